@@ -14,10 +14,11 @@ use std::time::Duration;
 use ordu_core::hosts::{Host, Tap};
 use ordu_core::network::{Network, address, id};
 use ordu_core::placement::Requirement;
+use ordu_core::resolution::Precedence;
 use ordu_core::wire::message::Message;
 use ordu_core::{
-    Blob, ChildSpec, Command, Config, Input, Name, Node, NodeId, Output, Precedence, ProcessEvent,
-    ProcessId, Replicas, Reply, Scope, Time,
+    Blob, ChildSpec, Command, Config, Input, Name, Node, NodeId, Output, ProcessEvent, ProcessId,
+    Replicas, Reply, Scope, Time,
 };
 
 type Cluster = Network<Host<Counter>>;

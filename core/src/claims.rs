@@ -13,9 +13,9 @@ use core::mem;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Config, Holder};
-use crate::spec::{Precedence, Rank, Rule};
+use crate::resolution::Rank;
 use crate::types::{Blob, MemberId, Name, ProcessId, Scope, Set, Stamp, Table, TableSecret};
-use crate::wire::entry::{DeletionReason, RankInputs};
+use crate::wire::entry::DeletionReason;
 use crate::wire::message::ClaimKey;
 
 /// A process that claims a name or a child.
@@ -28,13 +28,17 @@ pub(crate) struct Claimant {
     pub(crate) value: Blob,
 }
 
+impl AsRef<Rank> for Claimant {
+    fn as_ref(&self) -> &Rank {
+        &self.rank
+    }
+}
+
 impl Claimant {
     /// Returns the simplest claimant of a name: an unsupervised process with no value and no
     /// user-defined priority. `stamp` is the spawn time of the process.
     fn plain(process: &ProcessId, stamp: Stamp) -> Self {
-        let inputs = RankInputs::unsupervised(process.number, stamp, Precedence::default());
-        let (rank, value) = (inputs.rank(&process.member_id), Blob::default());
-        Self { rank, running: true, value }
+        Self { rank: Rank::new(process.clone(), stamp), running: true, value: Blob::default() }
     }
 
     fn holder(&self) -> Holder {
@@ -116,14 +120,11 @@ impl ClaimIndex {
         let successor = after.as_ref().map(|claimant| &claimant.rank.process);
         claimants.retain(|other| ![before, successor].contains(&Some(&other.rank.process)));
         if let Some(claimant) = after {
-            let beats = |other: &Claimant| config.rule.beats(&other.rank, &claimant.rank);
             // Reserve no spare capacity, because most keys have only one claimant.
             claimants.reserve_exact(1);
-            claimants.insert(claimants.partition_point(beats), claimant);
+            claimants.push(claimant);
         }
-        if !config.rule.is_built_in() {
-            sort_by_rule(&config.rule, &mut claimants);
-        }
+        config.rule.sort(&mut claimants);
         if is_contested(config, claim_key, &claimants) {
             self.contested.insert(claim_key.clone());
         } else {
@@ -146,11 +147,7 @@ impl ClaimIndex {
         claim_key: &ClaimKey,
         mut claimants: Vec<Claimant>,
     ) {
-        if config.rule.is_built_in() {
-            claimants.sort_by(|a, b| config.rule.compare(&a.rank, &b.rank));
-        } else {
-            sort_by_rule(&config.rule, &mut claimants);
-        }
+        config.rule.sort(&mut claimants);
         self.contested.set(claim_key.clone(), is_contested(config, claim_key, &claimants));
         if 1 < claimants.len() || claimants.iter().any(|only| only.rank.process.member_id == *me) {
             *self.claim_keys.get_or_default(claim_key) = Claimants::Any(claimants.into());
@@ -241,22 +238,6 @@ fn holder_change(
 
 fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
     claimants.iter().find(|claimant| claimant.running)
-}
-
-/// Sorts `claimants` by a user-defined conflict rule. The result does not depend on the previous
-/// order. Uses an insertion sort, because the standard library's sort can panic if the rule is
-/// cyclic (a beats b, b beats c, c beats a).
-fn sort_by_rule(rule: &Rule, claimants: &mut [Claimant]) {
-    if claimants.len() < 2 {
-        return;
-    }
-    claimants.sort_unstable_by(|a, b| a.rank.cmp(&b.rank));
-    for end in 1..claimants.len() {
-        let (before, rest) = claimants.split_at(end);
-        let is_outranked = |other: &Claimant| rule.beats(&rest[0].rank, &other.rank);
-        let place = before.iter().position(is_outranked).unwrap_or(end);
-        claimants[place..=end].rotate_right(1);
-    }
 }
 
 /// Returns whether two of the `claimants` conflict, so that one of them must stop. Claims that need

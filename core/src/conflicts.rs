@@ -28,7 +28,7 @@ use crate::api::{Conflict, Event, NameConflict, Output, StateLoss};
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::processes::Registry;
-use crate::spec::Rule;
+use crate::resolution::Rule;
 use crate::supervisor::{Children, Instances, Transfers, send_chunk};
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, ProcessId, Set, Time};

@@ -2,6 +2,20 @@
 //!
 //! This crate is `no_std`, so that it cannot use a clock, a socket, a thread, or a map with a
 //! random iteration order.
+//!
+//! # Four parts that stand alone
+//!
+//! A [`Node`] runs these modules, and each of them also works without one.
+//!
+//! | module | answers | begin with |
+//! |---|---|---|
+//! | [`crdt`] | What do replicas show after they merge their writes? | [`crdt::SharedEntry`] |
+//! | [`ring`] | Which member owns a key? | [`ring::Ring`] |
+//! | [`quorum`] | Which side of a split may continue? | [`quorum::Quorum`] |
+//! | [`resolution`] | Which of several processes keeps a name? | [`resolution::Rule`] |
+//!
+//! Each has a module `laws`, with functions that check its promises on given values. The feature
+//! `proptest` adds a module `strategies`, which generates such values.
 
 #![no_std]
 #![cfg_attr(docsrs, feature(doc_cfg))]
@@ -16,7 +30,6 @@ mod api;
 mod claims;
 mod codec;
 mod conflicts;
-#[doc(hidden)]
 pub mod crdt;
 mod driver;
 mod effect;
@@ -28,9 +41,11 @@ pub mod messages;
 mod node;
 pub mod placement;
 mod processes;
-mod quorum;
+pub mod quorum;
 #[allow(unreachable_pub, reason = "internal state machine, used only by `Node`")]
 mod replication;
+pub mod resolution;
+pub mod ring;
 mod spec;
 mod supervisor;
 mod testing;
@@ -49,26 +64,23 @@ pub use crate::api::{
 };
 #[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;
-pub use crate::crdt::CausalToken;
+pub use crate::crdt::token::CausalToken;
 pub use crate::driver::{Driver, DriverOutput};
 #[doc(hidden)]
 pub use crate::node::Tables;
 pub use crate::node::{Node, TimerKind};
-pub use crate::quorum::{Mode, Quorum, QuorumView, SharedSettings};
+pub use crate::quorum::mode::{Mode, SharedSettings};
+pub use crate::quorum::state::QuorumView;
 pub use crate::spec::{
-    Budget, ChildSpec, ConflictRule, Contender, FencingToken, Origin, Outcome, Precedence, Rank,
-    Restart, Rule, VoterChange, VoterRecord, VoterRecordError, VoterSet, VoterStore, Voters,
-    VotersError,
+    Budget, ChildSpec, FencingToken, Outcome, Restart, VoterChange, VoterRecord, VoterRecordError,
+    VoterSet, VoterStore, Voters, VotersError,
 };
-pub use crate::testing::laws;
-#[cfg(feature = "proptest")]
-pub use crate::testing::strategies;
 #[cfg(feature = "network")]
 #[doc(hidden)]
 pub use crate::testing::{hosts, network};
 pub use crate::types::{
-    Address, Blob, ChildId, IdError, Incarnation, LabelError, Labels, Life, MemberId, MemberKey,
-    Name, NameError, NodeId, ProcessId, Role, Scope, Stamp, Time, WallTime, limits,
+    Address, Blob, ChildId, IdError, Incarnation, LabelError, Labels, LawViolation, Life, MemberId,
+    MemberKey, Name, NameError, NodeId, ProcessId, Role, Scope, Stamp, Time, WallTime, limits,
 };
 #[doc(hidden)]
 pub use crate::types::{HybridClock, Map, Random, Set, hash64, hash64_seeded, hash128};

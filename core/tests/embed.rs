@@ -7,9 +7,10 @@ use std::time::Duration;
 use ordu_core::hosts::DriverHost;
 use ordu_core::messages::{CallInfo, Payload, RouterInput, RouterOutput};
 use ordu_core::network::{Network, Signal, address, id};
+use ordu_core::resolution::Precedence;
 use ordu_core::{
     Blob, CallError, ChildSpec, Command, Config, Driver, DriverOutput, Input, Name, Output,
-    Precedence, ProcessEvent, Replicas, Reply, Scope, Target,
+    ProcessEvent, Replicas, Reply, Scope, Target,
 };
 
 const DELAY: Duration = Duration::from_millis(1);

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use ordu_core::crdt::strategies::incarnations;
 use ordu_core::crdt::{
     Applied, Change, Delta, DeltaEntry, DeltaLimits, Journal, JournalCopy, Written,
 };
 use ordu_core::network::member;
-use ordu_core::strategies::incarnations;
 use ordu_core::{Blob, wire};
 use proptest::collection::vec;
 use proptest::prelude::*;

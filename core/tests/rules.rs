@@ -7,10 +7,11 @@ use std::cmp::Ordering;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use ordu_core::laws::lawful_rule;
-use ordu_core::strategies::{precedences, ranks};
+use ordu_core::resolution::laws::check_rule;
+use ordu_core::resolution::strategies::{claims, precedences, ranks};
+use ordu_core::resolution::{ConflictRule, Contender, Precedence, Rank, Rule};
 use ordu_core::wire;
-use ordu_core::{Config, ConfigError, ConflictRule, Contender, IdError, Precedence, Rank, Rule};
+use ordu_core::{Config, ConfigError, IdError};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config as Runs, RngAlgorithm, TestError, TestRng, TestRunner};
@@ -55,23 +56,13 @@ fn counterexample(rule: &dyn ConflictRule) -> Option<(String, [Rank; 3])> {
     let runs = Runs { failure_persistence: None, cases: 2_000, ..Runs::default() };
     let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let runner = &mut TestRunner::new_with_rng(runs, random);
-    let found = runner.run(&(ranks(), ranks(), ranks()), |(a, b, c)| {
-        lawful_rule(rule, [&a, &b, &c]).map_err(TestCaseError::fail)
-    });
+    let found =
+        runner.run(&(ranks(), ranks(), ranks()), |(a, b, c)| Ok(check_rule(rule, &[a, b, c])?));
     match found {
         Ok(()) => None,
         Err(TestError::Fail(reason, (a, b, c))) => Some((reason.message().to_owned(), [a, b, c])),
         Err(TestError::Abort(reason)) => panic!("{reason}"),
     }
-}
-
-/// Returns the ranks of up to seven different processes that claim the same key.
-fn claims() -> impl Strategy<Value = Vec<Rank>> {
-    vec(ranks(), 1..8).prop_map(|mut claims| {
-        claims.sort_by(|a, b| a.process.cmp(&b.process));
-        claims.dedup_by(|a, b| a.process == b.process);
-        claims
-    })
 }
 
 /// Returns `claims` in random order. Some of them can occur more than once.

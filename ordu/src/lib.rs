@@ -104,18 +104,20 @@ pub mod simulation {
 pub mod placement {
     pub use ordu_core::placement::{
         Candidate, Choice, Cordon, CordonView, Exclusion, Move, MovePlan, Placement,
-        PlacementStrategy, Rebalance, Requirement, Weight,
+        PlacementStrategy, Rebalance, Requirement,
     };
+    pub use ordu_core::ring::Weight;
 }
 
 /// What a [`NodeBuilder`] takes beyond the basics: credentials, discovery, voters and runtimes.
 pub mod config {
     #[cfg(feature = "flight")]
     pub use ordu_core::flight::Payloads;
+    pub use ordu_core::quorum::Quorum;
+    pub use ordu_core::resolution::{ConflictRule, Contender, Rule};
     pub use ordu_core::transport::{BoxFuture, Runtime, Transport};
     pub use ordu_core::{
-        ConfigError, ConflictRule, Contender, IdError, LabelError, Labels, Quorum, Role, Rule,
-        VoterRecordError, Voters, VotersError,
+        ConfigError, IdError, LabelError, Labels, Role, VoterRecordError, Voters, VotersError,
     };
     pub use ordu_transport_tcp::{Credentials, CredentialsError, SecretError};
 
@@ -131,11 +133,11 @@ pub mod config {
 
 /// What a node shows: views of the cluster, health, numbers, and the details of events.
 pub mod inspect {
+    pub use ordu_core::resolution::{Origin, Rank};
     pub use ordu_core::{
         BootstrapProgress, CandidateView, ChildMove, ChildView, ClaimKey, ClaimView, Conflict,
         Delay, DeletionReason, Explanation, GivenUp, Incarnation, Link, LinkView, MemberId,
-        MemberStatus, MemberView, Origin, Outcome, Published, Quarantined, QuorumView, Rank,
-        StateLoss,
+        MemberStatus, MemberView, Outcome, Published, Quarantined, QuorumView, StateLoss,
     };
 
     pub use crate::api::admin::tools::Inspection;

@@ -12,7 +12,9 @@ use crate::codec;
 use crate::crdt::DeltaLimits;
 use crate::placement::Rebalance;
 use crate::quorum::{Mode, Quorum, SharedSettings};
-use crate::spec::{Rule, UserStrategies, VoterSet, VoterStore, Voters, VotersError, Weight};
+use crate::resolution::Rule;
+use crate::ring::Weight;
+use crate::spec::{UserStrategies, VoterSet, VoterStore, Voters, VotersError};
 use crate::types::limits::{
     DELTA_BYTES_MAX, DELTA_ENTRIES_MAX, JOURNAL_BYTES_MAX, KINDS_MAX, MEMBERS_MAX,
     METADATA_ENTRIES_MAX, STRATEGIES_MAX, VALUE_BYTES_MAX,

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{Exclusion, Rank};
+use crate::resolution::Rank;
+use crate::spec::Exclusion;
 use crate::types::{Blob, ChildId, Name, NodeId, WallTime};
 use crate::wire::entry::DeletionReason;
 

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::crdt::CausalToken;
 use crate::placement::Cordon;
-use crate::spec::{ChildSpec, Precedence, VoterChange};
+use crate::resolution::Precedence;
+use crate::spec::{ChildSpec, VoterChange};
 use crate::types::{Address, Blob, ChildId, Name, NodeId, ProcessId, Scope, WallTime};
 use crate::wire::message::Envelope;
 

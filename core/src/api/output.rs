@@ -14,7 +14,9 @@ use crate::api::error::{
 use crate::api::event::Event;
 use crate::api::start::Start;
 use crate::crdt::CausalToken;
-use crate::spec::{Rank, VoterRecord, VoterSet, Weight};
+use crate::resolution::Rank;
+use crate::ring::Weight;
+use crate::spec::{VoterRecord, VoterSet};
 use crate::types::{
     Address, Blob, ChildId, Incarnation, Labels, Life, Name, NodeId, ProcessId, Role, Scope, Time,
 };

@@ -26,10 +26,10 @@ use crate::types::{Blob, Map, Set};
 ///
 /// Old, repeated and overlapping deltas are harmless, because a copy ignores entries that it
 /// already has.
-///
-/// Invariants: `staged.to` (the last received version) is below `staged.until` (the version at
-/// which the copy closes). If the staged entries are not a replacement, `staged.to` is above the
-/// latest version that readers see.
+//
+// Invariants: `staged.to` (the last received version) is below `staged.until` (the version at
+// which the copy closes). If the staged entries are not a replacement, `staged.to` is above the
+// latest version that readers see.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct JournalCopy {
     closed: Journal,
@@ -78,6 +78,7 @@ pub enum Applied {
 }
 
 impl JournalCopy {
+    /// Creates an empty copy, at version 0.
     pub fn new() -> Self {
         Self::default()
     }

@@ -37,12 +37,15 @@ pub struct Delta {
     pub entries: Vec<DeltaEntry>,
 }
 
+/// The last write of one key, in a [`Delta`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DeltaEntry {
     /// The version of this entry minus the version of the previous entry. For the first entry of a
     /// delta, the step is the entry's version minus [`Delta::from`].
     pub step: Version,
+    /// The key that was written.
     pub key: Blob,
+    /// The value or the tombstone.
     pub written: Written,
 }
 
@@ -51,6 +54,7 @@ pub struct DeltaEntry {
 pub enum Written {
     /// A tombstone. The byte encodes why the writer deleted the entry.
     Deleted(u8),
+    /// Opaque bytes, which replace the previous value.
     Value(Blob),
 }
 
@@ -141,6 +145,7 @@ pub struct Change {
     /// The version of the write. A key can also vanish without a write, when a copy of the journal
     /// is removed or replaced. In that case, this field holds the latest version of the journal.
     pub version: Version,
+    /// The key that has changed.
     pub key: Blob,
     /// The previous value, or `None` if the key did not exist.
     pub before: Option<Blob>,

@@ -19,11 +19,11 @@ use crate::types::{Blob, MemberId, Set, TableSecret, hash64_seeded};
 /// An entry takes about 65 to 90 bytes. Keys and values of more than 22 bytes take additional
 /// memory. A write takes O(log n) amortized time for n entries. A write that compacts the storage
 /// takes O(n) time.
-///
-/// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most a quarter of
-/// the slots are empty. `places` maps the hash of each key to the index of its entry in `slots`.
-/// `tombstones` contains the versions of the entries without a value. The versions in `tombstones`
-/// are above `floor`. `fingerprint` is the sum of `entry_hash` over all entries that have a value.
+//
+// Invariants: The versions in `slots` ascend, and lie between 1 and `head`. At most a quarter of
+// the slots are empty. `places` maps the hash of each key to the index of its entry in `slots`.
+// `tombstones` contains the versions of the entries without a value. The versions in `tombstones`
+// are above `floor`. `fingerprint` is the sum of `entry_hash` over all entries that have a value.
 #[derive(Clone, Default)]
 pub struct Journal {
     head: Version,
@@ -98,10 +98,12 @@ impl Journal {
         self.places.len() - self.tombstones.len()
     }
 
+    /// Returns the number of deleted keys that the journal still records.
     pub fn tombstone_count(&self) -> usize {
         self.tombstones.len()
     }
 
+    /// Returns the value of `key`, or `None` if it is absent or deleted. Takes O(1) time.
     pub fn get(&self, key: &[u8]) -> Option<&Blob> {
         self.last_write(key)?.1.value()
     }

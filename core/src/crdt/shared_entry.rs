@@ -38,7 +38,9 @@ pub struct HeldWrite {
     /// The member that has the write in its own journal. This member either made the write or
     /// copied it from another journal.
     pub holder: MemberId,
+    /// The id of the write, which is the same in each journal.
     pub dot: Dot,
+    /// The value, and the writes that it supersedes.
     pub write: Write,
 }
 
@@ -70,22 +72,27 @@ pub struct SharedEntry {
 impl Write {
     /// Returns whether this write needs a later cleanup. That is the case if the write is a delete,
     /// or if its list of superseded writes (`seen`) is not empty.
-    pub fn needs_cleanup(&self) -> bool {
+    pub(crate) fn needs_cleanup(&self) -> bool {
         self.value.is_none() || !self.seen.is_empty()
     }
 }
 
 impl SharedEntry {
-    /// Records that the journal of `holder` contains `write`. If `write` is `None`, removes the
-    /// write with this `dot`. Takes O(log w) time for w stored writes.
-    pub fn set(&mut self, holder: &MemberId, dot: Dot, write: Option<Write>) {
-        let held = write.map(|write| HeldWrite { holder: holder.clone(), dot, write });
-        self.writes.set((holder.clone(), dot), held);
+    /// Adds a write of any replica, including this one. It replaces a write with the same holder
+    /// and dot. Superseded writes stay until [`remove`](Self::remove). Takes O(log w) time.
+    pub fn merge(&mut self, held: HeldWrite) {
+        self.writes.insert((held.holder.clone(), held.dot), held);
+    }
+
+    /// Forgets a write that `holder` has dropped, such as an [outdated](Self::outdated) one. Takes
+    /// O(log w) time.
+    pub fn remove(&mut self, holder: &MemberId, dot: Dot) {
+        self.writes.remove(&(holder.clone(), dot));
     }
 
     /// Returns the write with the id `dot` from the journal of `holder`. Takes O(log w) time for w
     /// writes.
-    pub fn get(&self, holder: &MemberId, dot: Dot) -> Option<&Write> {
+    pub(crate) fn get(&self, holder: &MemberId, dot: Dot) -> Option<&Write> {
         self.writes.get(&(holder.clone(), dot)).map(|held| &held.write)
     }
 
@@ -96,7 +103,7 @@ impl SharedEntry {
     }
 
     /// Iterates over the writes in the journal of `holder`.
-    pub fn of<'a>(&'a self, holder: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
+    pub(crate) fn of<'a>(&'a self, holder: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
         let first = Dot { stamp: Stamp::default(), writer: MemberKey(0) };
         let later = self.writes.range((holder.clone(), first)..).map(|(_, held)| held);
         later.take_while(move |held| held.holder == *holder)
@@ -115,9 +122,14 @@ impl SharedEntry {
         values.max_by_key(|(dot, _)| *dot).map(|(_, value)| value)
     }
 
-    /// Returns a new write by `writer`. The new write supersedes all existing writes of this entry.
-    /// If `value` is `None`, the write is a delete.
-    pub fn write(&self, writer: MemberKey, value: Option<Blob>) -> Write {
+    /// Returns a write of `member` that supersedes all writes of this replica. If `value` is
+    /// `None`, the write is a delete. It takes effect where it is [merged](Self::merge).
+    ///
+    /// `stamp` must be higher than the stamps of all earlier writes of `member`. The clocks of
+    /// different members need not agree. One write supersedes those of at most 16,384 writers.
+    #[must_use]
+    pub fn prepare(&self, member: &MemberId, stamp: Stamp, value: Option<Blob>) -> HeldWrite {
+        let writer = member.key();
         let mut seen: Vec<(MemberKey, Stamp)> = Vec::new();
         for held in self.writes() {
             seen.push((held.dot.writer, held.dot.stamp));
@@ -131,7 +143,11 @@ impl SharedEntry {
             seen.retain(|(other, _)| writers.contains(other));
             seen.truncate(SEEN_MAX);
         }
-        Write { value, seen }
+        HeldWrite {
+            holder: member.clone(),
+            dot: Dot { stamp, writer },
+            write: Write { value, seen },
+        }
     }
 
     /// Iterates over the superseded writes that can be removed from this node's journal. `me`
@@ -163,7 +179,7 @@ impl SharedEntry {
 
     /// Iterates over the writes in the journal of `me`. Skips a write if any journal still holds an
     /// older write that it supersedes.
-    pub fn outlived<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
+    pub(crate) fn outlived<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = &'a HeldWrite> {
         let mut oldest: Map<MemberKey, Stamp> = Map::new();
         for &HeldWrite { dot, .. } in self.writes() {
             let stamp = oldest.get_or_insert_with(dot.writer, || dot.stamp);

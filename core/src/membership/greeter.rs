@@ -7,8 +7,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::Config;
-use crate::placement::Ring;
 use crate::quorum::SharedSettings;
+use crate::ring::Ring;
 use crate::spec::VoterSet;
 use crate::types::{Incarnation, NodeId, Time, WallTime};
 use crate::wire::ProtocolRange;

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::claims::ClaimIndex;
-use crate::crdt::{SharedEntry, Write};
+use crate::crdt::{HeldWrite, SharedEntry, Write};
 use crate::node::cluster::Cluster;
 use crate::node::view::{claim, is_oversized_spec};
 use crate::processes::Registry;
@@ -65,7 +65,8 @@ impl Audit<'_> {
                 if let Key::SharedEntry(key, dot) = key
                     && let Some(write) = Write::decode(value)
                 {
-                    shared_entries.get_or_default(key).set(member_id, dot, Some(write));
+                    let held = HeldWrite { holder: member_id.clone(), dot, write };
+                    shared_entries.get_or_default(key).merge(held);
                 }
             }
         }
@@ -169,7 +170,8 @@ mod tests {
     use crate::api::{Command, Input, Replicas};
     use crate::node::tests::{ask, founder, scope};
     use crate::node::{Node, STEPS_MAX, TimerKind};
-    use crate::spec::{ChildSpec, Precedence};
+    use crate::resolution::Precedence;
+    use crate::spec::ChildSpec;
     use crate::types::{ChildId, Life, MemberId, Name, ProcessId, Time};
     use crate::wire::message::Operation;
 

@@ -90,7 +90,7 @@ mod tests {
     use crate::api::{Command, Input, Output, ProcessEvent};
     use crate::node::Node;
     use crate::node::tests::{ask, founder, member, outputs, scope};
-    use crate::spec::Precedence;
+    use crate::resolution::Precedence;
     use crate::types::{Name, Stamp, Time};
     use crate::wire::entry::{ClaimEntry, DeletionReason, RankInputs};
 

@@ -7,8 +7,9 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::placement::moves::Cordon;
-use crate::placement::ring::Ring;
-use crate::spec::{ChildSpec, Exclusion, Placement, Weight};
+use crate::ring::Ring;
+use crate::ring::Weight;
+use crate::spec::{ChildSpec, Exclusion, Placement};
 use crate::types::{Blob, Labels, Life, Map, NodeId, Time, hash64};
 use crate::wire::entry::MemberEntry;
 
@@ -222,7 +223,7 @@ impl From<Parts> for CandidateSet {
 
 fn weights<'a>(
     members: impl Iterator<Item = (&'a NodeId, &'a MemberEntry)>,
-) -> Map<NodeId, Weight> {
+) -> Vec<(NodeId, Weight)> {
     members.map(|(node, entry)| (node.clone(), entry.weight)).collect()
 }
 

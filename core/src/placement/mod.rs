@@ -2,10 +2,8 @@
 
 pub(crate) mod candidates;
 mod moves;
-mod ring;
 
 pub use crate::placement::moves::{Cordon, CordonView, Move, MovePlan, Rebalance};
-pub use crate::placement::ring::Ring;
 pub use crate::spec::{
-    Candidate, Choice, Exclusion, Placement, PlacementStrategy, Requirement, UserStrategies, Weight,
+    Candidate, Choice, Exclusion, Placement, PlacementStrategy, Requirement, UserStrategies,
 };

@@ -16,7 +16,7 @@ use crate::spec::VoterSet;
 #[non_exhaustive]
 pub enum Mode {
     /// Each side of a partition runs all children. When the sides reconnect, the conflict
-    /// [`Rule`](crate::Rule) decides which process continues.
+    /// [`Rule`](crate::resolution::Rule) decides which process continues.
     #[default]
     Eventual,
     /// A node that has no quorum under the given rule stops its children, and starts none until it

@@ -1,26 +1,9 @@
 //! Quorum rules: how a node decides whether it is in the minority.
-//!
-//! Each node applies the rule to the members from which it receives heartbeats. If the network
-//! splits cleanly into two sides, at most one side has a quorum. With either quorum rule, two nodes
-//! can still run the same child in these cases:
-//!
-//! * If frames are lost in only one direction, a node can hear members that do not hear it. That
-//!   node keeps its quorum, and its children keep running. The other members consider the node
-//!   down, and start the same children elsewhere. A single broken link has no effect if other
-//!   members can relay heartbeats in both directions.
-//! * The two sides detect a partition at different times, so one side can start a child before the
-//!   other side has stopped it.
-//! * During a partition, a side can gain new members, or forget silent members
-//!   (`Config::forget_after`). The two sides then apply the rule to different sets of members. As a
-//!   result, both sides can have a quorum.
-//!
-//! Only [`Mode::Exclusive`](crate::Mode::Exclusive) guarantees that a child never runs on two nodes
-//! at once.
 
 use serde::{Deserialize, Serialize};
 
 use crate::spec::Voters;
-use crate::types::NodeId;
+use crate::types::{Map, NodeId};
 
 /// The rule by which a node decides whether it has a quorum.
 ///
@@ -54,73 +37,110 @@ pub enum Quorum {
     Uniform,
 }
 
-/// A member as this node sees it.
+/// What one node knows about a member. Begin with a constant, as in `Observation::ALIVE.leaving()`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct ObservedMember<'a> {
-    pub(crate) node: &'a NodeId,
+#[must_use]
+pub struct Observation {
     /// Whether the member is alive or suspect.
-    pub(crate) is_reachable: bool,
-    /// Whether the member has been silent for so long that it may soon be marked down.
-    pub(crate) is_suspect: bool,
-    /// Whether the member has copied the cluster's state after joining.
-    pub(crate) is_ready: bool,
-    pub(crate) is_leaving: bool,
-    /// Whether the member counts towards the cluster size. Clients do not count, nor do nodes that
-    /// are missing from the list of allowed members.
-    pub(crate) counts: bool,
+    is_reachable: bool,
+    is_suspect: bool,
+    is_ready: bool,
+    is_leaving: bool,
+    counts: bool,
+}
+
+impl Observation {
+    /// The heartbeats of the member arrive.
+    pub const ALIVE: Self = Self {
+        is_reachable: true,
+        is_suspect: false,
+        is_ready: true,
+        is_leaving: false,
+        counts: true,
+    };
+
+    /// The member has been silent for so long that it may soon be down. It is still up.
+    pub const SUSPECT: Self = Self { is_suspect: true, ..Self::ALIVE };
+
+    /// The member has failed, or is on the other side of a split.
+    pub const DOWN: Self = Self::ALIVE.down();
+
+    /// Marks the member as down, and keeps its other marks.
+    pub const fn down(self) -> Self {
+        Self { is_reachable: false, is_suspect: false, ..self }
+    }
+
+    /// Marks a member that still copies the state of the cluster. [`Quorum::Uniform`] counts it in
+    /// the total, but not as up.
+    pub const fn joining(self) -> Self {
+        Self { is_ready: false, ..self }
+    }
+
+    /// Marks a member that has announced its leave. [`Quorum::Uniform`] ignores it.
+    pub const fn leaving(self) -> Self {
+        Self { is_leaving: true, ..self }
+    }
+
+    /// Marks a client, or a node that the list of allowed members lacks. [`Quorum::Uniform`]
+    /// ignores it.
+    pub const fn uncounted(self) -> Self {
+        Self { counts: false, ..self }
+    }
+
+    /// Returns whether the member is [suspect](Self::SUSPECT).
+    pub const fn is_suspect(self) -> bool {
+        self.is_suspect
+    }
 }
 
 /// The result of a quorum rule.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Tally {
+#[non_exhaustive]
+pub struct Tally {
     /// Whether this node has a quorum.
-    pub(crate) is_met: bool,
+    pub is_met: bool,
     /// Whether this node would have a quorum even if all suspect members were down. Children start
     /// only if this field is `true`. An isolated node marks its peers as down one by one. After the
     /// first few peers, `is_met` is still `true`. Without this field, the node would take over the
     /// children of those peers.
-    pub(crate) is_met_without_suspects: bool,
+    pub is_met_without_suspects: bool,
     /// The number of members that are up and count toward the quorum.
-    pub(crate) up: usize,
+    pub up: usize,
     /// The total number of members that the quorum rule counts.
-    pub(crate) of: usize,
+    pub of: usize,
 }
 
 impl Quorum {
-    /// Checks whether the members in `seen` meet this quorum rule. `seen` must be sorted by id.
-    pub(crate) fn tally(self, seen: &[ObservedMember<'_>], voters: Option<&Voters>) -> Tally {
-        debug_assert!(seen.is_sorted_by_key(|member| member.node), "members are sorted by id");
-        let (is_met, up, of) = self.count(seen, voters, |member| member.is_reachable);
-        let is_alive = |member: &ObservedMember<'_>| member.is_reachable && !member.is_suspect;
-        let (is_met_without_suspects, ..) = self.count(seen, voters, is_alive);
-        Tally { is_met, is_met_without_suspects, up, of }
-    }
-
-    /// Returns the fields `(is_met, up, of)` of a `Tally`: whether this node has a quorum, how many
-    /// members are up, and out of how many. `is_here` tells whether a member is on this node's side
-    /// of a partition.
-    fn count(
-        self,
-        seen: &[ObservedMember<'_>],
-        voters: Option<&Voters>,
-        is_here: impl Fn(&ObservedMember<'_>) -> bool,
-    ) -> (bool, usize, usize) {
+    /// Applies the rule to the `members` that a node knows, including that node itself. Their order
+    /// does not matter. If a node occurs twice, its last observation counts.
+    ///
+    /// Only [`Quorum::Voters`] reads `voters`, and is never met without them. A voter that is
+    /// missing from `members` is down. Takes O(n log n) time for n members.
+    pub fn tally(self, members: &[(NodeId, Observation)], voters: Option<&Voters>) -> Tally {
+        let members: Map<NodeId, Observation> = members.iter().cloned().collect();
         match self {
             Self::Voters => {
-                let Some(voters) = voters else { return (false, 0, 0) };
-                let heard = seen.iter().filter(|member| voters.nodes.contains(member.node));
-                let up = heard.filter(|member| is_here(member)).count();
-                (voters.majority() <= up, up, voters.nodes.len())
+                let nodes = voters.into_iter().flat_map(|voters| &voters.nodes);
+                majority(nodes.map(|node| members.get(node).copied().unwrap_or(Observation::DOWN)))
             }
             Self::Uniform => {
-                let stay = seen.iter().filter(|member| member.counts && !member.is_leaving);
-                let rest = stay.clone().skip(usize::from(stay.count().is_multiple_of(2)));
-                let of = rest.clone().count();
-                let up = rest.filter(|member| member.is_ready && is_here(member)).count();
-                (of < 2 * up, up, of)
+                let staying = members.values().filter(|member| member.counts && !member.is_leaving);
+                let is_even = staying.clone().count().is_multiple_of(2);
+                let counted = staying.skip(usize::from(is_even));
+                majority(
+                    counted.map(|member| if member.is_ready { *member } else { member.down() }),
+                )
             }
         }
     }
+}
+
+/// Counts whether more than half of `members` are up.
+fn majority(members: impl Iterator<Item = Observation> + Clone) -> Tally {
+    let total = members.clone().count();
+    let up = members.clone().filter(|member| member.is_reachable).count();
+    let alive = members.filter(|member| member.is_reachable && !member.is_suspect).count();
+    Tally { is_met: total < 2 * up, is_met_without_suspects: total < 2 * alive, up, of: total }
 }
 
 #[cfg(test)]
@@ -138,15 +158,15 @@ mod tests {
     /// `u`p, `s`uspect, `d`own, `j`oining, `l`eaving, `g`one silent while leaving, or a `c`lient.
     fn tally(quorum: Quorum, members: &str) -> Tally {
         let nodes = Vec::from_iter(('a'..='z').take(members.len()).flat_map(NodeId::new));
-        let seen = nodes.iter().zip(members.chars()).map(|(node, is)| ObservedMember {
-            node,
+        let seen = members.chars().map(|is| Observation {
             is_reachable: !matches!(is, 'd' | 'g'),
             is_suspect: is == 's',
             is_ready: is != 'j',
             is_leaving: matches!(is, 'l' | 'g'),
             counts: is != 'c',
         });
-        quorum.tally(&Vec::from_iter(seen), Some(&Voters::new(nodes.iter().take(5).cloned())))
+        let seen = Vec::from_iter(nodes.iter().cloned().zip(seen));
+        quorum.tally(&seen, Some(&Voters::new(nodes.iter().take(5).cloned())))
     }
 
     #[test]

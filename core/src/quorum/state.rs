@@ -7,9 +7,9 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::quorum::mode::Mode;
-use crate::quorum::policy::{ObservedMember, Quorum, Tally};
+use crate::quorum::policy::{Observation, Quorum, Tally};
 use crate::spec::{VoterSet, Voters};
-use crate::types::{Map, Scope, Time};
+use crate::types::{Map, NodeId, Scope, Time};
 
 /// The quorum of a supervisor, as one node sees it. The quorum decides whether that node may run
 /// the supervisor's children.
@@ -82,8 +82,7 @@ impl Quorums {
         (!tracked.mode.is_exclusive()).then_some(tracked.tally)
     }
 
-    /// Evaluates the quorum of each supervisor against the members in `seen`. `seen` must be sorted
-    /// by node id.
+    /// Evaluates the quorum of each supervisor against the members in `seen`.
     ///
     /// Returns each [`Tally`] that has changed, with its supervisor. The `bool` is `true` if the
     /// quorum was gained or lost. Omits supervisors in the exclusive mode, which use leases
@@ -91,7 +90,7 @@ impl Quorums {
     pub(crate) fn update(
         &mut self,
         now: Time,
-        seen: &[ObservedMember<'_>],
+        seen: &[(NodeId, Observation)],
         voters: Option<&Voters>,
     ) -> Vec<(Scope, Tally, bool)> {
         let mut changed = Vec::new();

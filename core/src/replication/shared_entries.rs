@@ -130,7 +130,10 @@ impl SharedEntries {
         write: Option<Write>,
     ) {
         let entry = self.entries.get_or_default(key.clone());
-        entry.set(holder, dot, write);
+        match write {
+            Some(write) => entry.merge(HeldWrite { holder: holder.clone(), dot, write }),
+            None => entry.remove(holder, dot),
+        }
         if entry.writes().next().is_none() {
             self.entries.remove(key);
             self.cleanup_candidates.remove(key);
@@ -149,8 +152,8 @@ impl SharedEntries {
     ) {
         let none = SharedEntry::default();
         let entry = self.entries.get(key).unwrap_or(&none);
-        let dot = Dot { stamp, writer: me.key() };
-        let value = entry.write(dot.writer, value).encode();
+        let HeldWrite { dot, write, .. } = entry.prepare(me, stamp, value);
+        let value = write.encode();
         self.effects.push_back(Effect::Put { key: encode(key, dot), value });
         self.effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
     }

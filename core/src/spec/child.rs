@@ -6,8 +6,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::resolution::Precedence;
 use crate::spec::requirement::Requirement;
-use crate::spec::rule::Precedence;
 use crate::spec::strategy::Placement;
 use crate::types::{Blob, ChildId, Name};
 

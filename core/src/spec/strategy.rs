@@ -5,9 +5,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
-use serde::de::{Deserializer, Error as _};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::ring::Weight;
 use crate::spec::child::ChildSpec;
 use crate::types::limits::RULE_BYTES_MAX;
 use crate::types::{ChildId, Labels, Map, NodeId, check_text};
@@ -309,37 +309,5 @@ impl<'de> Deserialize<'de> for UserStrategies {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let names = Vec::<String>::deserialize(deserializer)?;
         Ok(Self(names.into_iter().map(|name| (Arc::from(name), None)).collect()))
-    }
-}
-
-/// The weight of a member: its number of points (virtual nodes) on the consistent-hash ring. The
-/// member's share of the children is proportional to its weight.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
-pub struct Weight(u16);
-
-impl Weight {
-    /// The maximum weight: the most points that one member can have on the consistent-hash ring.
-    pub const MAX: u16 = 4_096;
-
-    /// The default weight: 256 points on the consistent-hash ring. With 256 points, children are
-    /// spread about as evenly as by random assignment.
-    pub const DEFAULT: Self = Self(256);
-
-    /// Creates a weight of `points` points on the consistent-hash ring. Returns `None` if `points`
-    /// is outside `1..=4096`.
-    pub const fn new(points: u16) -> Option<Self> {
-        if points == 0 || points > Self::MAX { None } else { Some(Self(points)) }
-    }
-
-    /// Returns the weight as a number of points on the hash ring.
-    pub const fn points(self) -> u16 {
-        self.0
-    }
-}
-
-impl<'de> Deserialize<'de> for Weight {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let weight = Self::new(u16::deserialize(deserializer)?);
-        weight.ok_or_else(|| D::Error::custom("a weight has 1 to 4,096 points"))
     }
 }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{ChildMove, ChildView, GivenUp, StartReason};
 use crate::placement::candidates::CandidateSet;
-use crate::spec::{ChildSpec, Exclusion, Rank, Rule};
+use crate::resolution::{Rank, Rule};
+use crate::spec::{ChildSpec, Exclusion};
 use crate::supervisor::lives::{Creation, Lives};
 use crate::supervisor::loads::{ChildLocation, PlacementGroup};
 use crate::supervisor::transfers::Transfer;

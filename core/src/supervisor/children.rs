@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{ChildView, StateLoss};
 use crate::placement::candidates::CandidateSet;
-use crate::spec::{Origin, Outcome, Rule};
+use crate::resolution::{Origin, Rule};
+use crate::spec::Outcome;
 use crate::supervisor::child::Child;
 use crate::supervisor::lives::{Creation, Lives, RecentSettings};
 use crate::supervisor::loads::{ChildLocation, Loads};

@@ -22,7 +22,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec;
 use crate::crdt::Dot;
-use crate::spec::{ChildSpec, Origin, Outcome, Precedence, Rank, Restart, Weight};
+use crate::resolution::{Origin, Precedence, Rank};
+use crate::ring::Weight;
+use crate::spec::{ChildSpec, Outcome, Restart};
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
     Address, Blob, ChildId, Incarnation, Labels, Life, MemberId, MemberKey, Name, NodeId,
@@ -340,10 +342,9 @@ impl RankInputs {
     pub(crate) fn rank(&self, member_id: &MemberId) -> Rank {
         let &Self { number, stamp, takeovers, ballot, moves, .. } = self;
         let process = ProcessId { member_id: member_id.clone(), number };
-        let id = u128::from(member_id.key().0) << 64 | u128::from(number);
-        let own = Origin { stamp, id: ChildId::from_bytes(id.to_be_bytes()) };
-        let (origin, precedence) = (self.origin.unwrap_or(own), self.precedence.clone());
-        Rank { origin, takeovers, ballot, moves, stamp, process, precedence }
+        let plain = Rank::new(process, stamp);
+        let origin = self.origin.unwrap_or(plain.origin);
+        Rank { origin, takeovers, ballot, moves, precedence: self.precedence.clone(), ..plain }
     }
 }
 

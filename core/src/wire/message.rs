@@ -100,7 +100,7 @@ pub struct Hello {
     /// answer.
     pub echo: Option<Time>,
     /// The version of the hash ring that the sender uses to place children
-    /// ([`Ring::VERSION`](crate::placement::Ring::VERSION)).
+    /// ([`Ring::VERSION`](crate::ring::Ring::VERSION)).
     pub ring: u16,
     /// The settings that must match for leases to be safe, such as the voters and the lease
     /// duration.

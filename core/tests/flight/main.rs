@@ -15,9 +15,10 @@ use ordu_core::flight::{
 };
 use ordu_core::hosts::FINAL_STATE as SECRET;
 use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy, UserStrategies};
+use ordu_core::resolution::{ConflictRule, Contender, Rule};
 use ordu_core::{
-    Address, ChildSpec, Command, Config, ConfigError, ConflictRule, Contender, DecodeError, Input,
-    Name, Node, Output, ProcessEvent, Random, Replicas, Rule, Scope, Time, hash64, wire,
+    Address, ChildSpec, Command, Config, ConfigError, DecodeError, Input, Name, Node, Output,
+    ProcessEvent, Random, Replicas, Scope, Time, hash64, wire,
 };
 
 /// The size of a ring buffer that holds the whole scenario.

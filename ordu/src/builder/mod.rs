@@ -12,10 +12,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::placement::{PlacementStrategy, Rebalance, Weight};
+use ordu_core::placement::{PlacementStrategy, Rebalance};
+use ordu_core::resolution::Rule;
+use ordu_core::ring::Weight;
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
 use ordu_core::{
-    Address, Blob, Config, ConfigError, Map, Name, NameError, NodeId, Role, Rule, Scope, Set, Time,
+    Address, Blob, Config, ConfigError, Map, Name, NameError, NodeId, Role, Scope, Set, Time,
 };
 
 use crate::api::credentials::CredentialFiles;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ordu_core::{Mode, Name, Quorum, Scope, Voters, VotersError};
+use ordu_core::quorum::Quorum;
+use ordu_core::{Mode, Name, Scope, Voters, VotersError};
 
 use crate::builder::{NodeBuilder, StartNodeError};
 use crate::driver::voter_store::RecordStore;

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu_core::placement::{Candidate, Choice, PlacementStrategy};
+use ordu_core::resolution::{ConflictRule, Contender};
 use ordu_core::transport::Runtime;
-use ordu_core::{Config, ConflictRule, Contender, Map, Time};
+use ordu_core::{Config, Map, Time};
 
 use crate::telemetry::problem::Problem;
 use crate::util::locks::lock;

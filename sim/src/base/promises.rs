@@ -88,7 +88,7 @@ const PROMISES: &[Promise] = &[
         .says("the view changes of a node add up to its state"),
     promise("S10", Safety, "ordu_core::Command::Register")
         .says("no two processes of one node claim one name"),
-    promise("S11", Safety, "ordu_core::Rank")
+    promise("S11", Safety, "ordu_core::resolution::Rank")
         .says("nodes with equal visible journals show the same holders and processes"),
     promise("S12", Safety, "ordu_core::NameConflict")
         .says("a loser is notified once, of an existing winner, and one claimant always wins"),
@@ -128,7 +128,7 @@ const PROMISES: &[Promise] = &[
         .says("messages are bounded by requests and faults; without a fault a child runs once"),
     promise("S32", Bounds, "ordu_core::Node::poll_timeout")
         .says("time advances: no node causes endless steps at one moment"),
-    promise("S33", Safety, "ordu_core::placement::Ring")
+    promise("S33", Safety, "ordu_core::ring::Ring")
         .says("a child placed by the ring starts on its first candidate that can run it"),
     promise("S34", Safety, "ordu_core::StartedChild::replicated")
         .says("a child reported as replicated, or as ended, is known to two nodes"),

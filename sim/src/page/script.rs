@@ -5,7 +5,8 @@
 
 use ordu_console::model::{ApiError, ErrorCode, File};
 use ordu_core::placement::Cordon;
-use ordu_core::{Mode, Quorum, Restart};
+use ordu_core::quorum::Quorum;
+use ordu_core::{Mode, Restart};
 
 use crate::base::host::{Host, N1};
 use crate::base::network::topology::Topology;

@@ -1,7 +1,8 @@
 //! Turns the requests of a plan into commands for a node.
 
 use ordu_core::placement::Requirement;
-use ordu_core::{Blob, ChildId, ChildSpec, Command, Precedence, ProcessId, Replicas, VoterChange};
+use ordu_core::resolution::Precedence;
+use ordu_core::{Blob, ChildId, ChildSpec, Command, ProcessId, Replicas, VoterChange};
 
 use crate::base::host::Host;
 use crate::base::shorthands::{name, named, register, scope, spec};

@@ -5,7 +5,8 @@
 //! Source: Groce et al., "Swarm Testing", ISSTA 2012.
 
 use ordu_core::placement::Placement;
-use ordu_core::{Quorum, Random, Replicas, Restart};
+use ordu_core::quorum::Quorum;
+use ordu_core::{Random, Replicas, Restart};
 
 use crate::base::host::Host;
 use crate::base::network::{Network, happens};

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ordu_core::limits::{DELTA_BYTES_MAX, DELTA_ENTRIES_MAX};
 use ordu_core::placement::Rebalance;
-use ordu_core::{Config, Mode, Quorum, Random, VoterStore, Voters};
+use ordu_core::quorum::Quorum;
+use ordu_core::{Config, Mode, Random, VoterStore, Voters};
 use serde::{Deserialize, Serialize};
 
 use crate::base::host::Host;

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use ordu_core::messages::{CallInfo, RouterInput};
 use ordu_core::placement::Rebalance;
+use ordu_core::resolution::Precedence;
 use ordu_core::{
     Blob, CallError, CausalToken, ChildError, ChildId, ChildSpec, Command, EvictError, Input,
-    LeaveError, Precedence, ProcessId, Published, Replicas, Reply, StartChildError, StartedChild,
-    Target, WaitError, WriteError,
+    LeaveError, ProcessId, Published, Replicas, Reply, StartChildError, StartedChild, Target,
+    WaitError, WriteError,
 };
 
 use crate::base::host::Host;

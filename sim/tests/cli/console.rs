@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ordu_core::flight::Dump;
-use ordu_core::{Rule, wire};
+use ordu_core::resolution::Rule;
+use ordu_core::wire;
 use ordu_sim::plan::{Action, Plan};
 use ordu_sim::{Host, N1, N2, N3, N4, Verdict, World, named, replay};
 use serde_json::{Value, json};

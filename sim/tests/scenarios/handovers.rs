@@ -4,8 +4,9 @@ use std::cell::Cell;
 
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::placement::Cordon;
+use ordu_core::quorum::Quorum;
 use ordu_core::wire::message::Message;
-use ordu_core::{Budget, Delay, LeaveError, Mode, Quorum, StateLoss, Voters};
+use ordu_core::{Budget, Delay, LeaveError, Mode, StateLoss, Voters};
 use ordu_sim::{Replies, Starting};
 
 use super::*;

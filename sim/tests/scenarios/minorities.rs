@@ -1,7 +1,8 @@
 //! Nodes in the minority stop their children, and cases where they do not.
 
 use ordu_core::StartChildError::NoQuorum;
-use ordu_core::{Delay, ExitReason, Mode, Quorum, Voters};
+use ordu_core::quorum::Quorum;
+use ordu_core::{Delay, ExitReason, Mode, Voters};
 
 use super::*;
 

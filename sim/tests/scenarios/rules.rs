@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use ordu_core::{ConflictRule, Contender, Precedence, Rule};
+use ordu_core::resolution::{ConflictRule, Contender, Precedence, Rule};
 
 use super::*;
 

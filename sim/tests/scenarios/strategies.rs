@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use ordu_core::Delay;
-use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy, Weight};
+use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy};
+use ordu_core::ring::Weight;
 
 use super::*;
 use crate::drift::{run_until_voters_grant, with_separate_voters};

@@ -26,7 +26,8 @@ use crate::api::{Command, Config, Event, ExitReason, Input, MemberStatus, Replic
 use crate::crdt::{Delta, DeltaEntry, Dot, Write, Written};
 use crate::messages::{AnswerWhen, CallKey};
 use crate::quorum::Mode;
-use crate::spec::{ChildSpec, Precedence, Voters};
+use crate::resolution::Precedence;
+use crate::spec::{ChildSpec, Voters};
 use crate::types::limits::*;
 use crate::types::{
     Address, Blob, ChildId, Incarnation, Life, MemberId, MemberKey, Name, NodeId, ProcessId, Scope,

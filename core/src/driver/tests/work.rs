@@ -4,8 +4,8 @@
 use alloc::collections::BTreeSet;
 
 use super::*;
-use crate::placement::Ring;
-use crate::spec::Weight;
+use crate::ring::Ring;
+use crate::ring::Weight;
 
 /// Writes all `entries` to the attacker's journal, and sends them in as few deltas as possible.
 fn write_all(c: &mut Cluster, entries: impl IntoIterator<Item = (Key, Blob)>) {

@@ -9,8 +9,8 @@ use crate::crdt::Version;
 use crate::membership::Standing;
 use crate::membership::members::{IncarnationRecord, Liveness, Members};
 use crate::membership::timeouts::Timeouts;
-use crate::quorum::ObservedMember;
-use crate::spec::Weight;
+use crate::quorum::Observation;
+use crate::ring::Weight;
 use crate::types::{Incarnation, MemberId, NodeId, Set, Time};
 use crate::wire::entry::{MemberEntry, Presence};
 
@@ -53,26 +53,34 @@ impl Members {
     /// Returns the members from which quorums are computed, in the order of their ids. If operators
     /// have set a member list, only listed nodes count toward a quorum. The result includes listed
     /// nodes that this node has never seen.
-    pub(crate) fn seen<'a>(
-        &'a self,
-        listed: Option<&'a BTreeSet<NodeId>>,
-    ) -> Vec<ObservedMember<'a>> {
+    pub(crate) fn seen(&self, listed: Option<&BTreeSet<NodeId>>) -> Vec<(NodeId, Observation)> {
         let nodes = self.current.keys().chain(listed.into_iter().flatten());
         let nodes: Set<&NodeId> = nodes.collect();
-        let seen = |node| {
+        let seen = |node: &NodeId| {
             let is_listed = listed.is_none_or(|listed| listed.contains(node));
             let record = self.present(node).filter(|record| record.state != Liveness::Retired);
             let is_expected = listed.is_some() && is_listed;
-            (record.is_some() || is_expected).then(|| ObservedMember {
-                node,
-                is_reachable: record.is_some_and(|record| record.state.is_up()),
-                is_suspect: record.is_some_and(|record| record.state == Liveness::Suspect),
-                // Assume that a member is still joining until its `MemberEntry` arrives.
-                is_ready: record
-                    .is_some_and(|record| record.entry.is_some() && !record.is_bootstrapping()),
-                is_leaving: record.is_some_and(IncarnationRecord::is_leaving),
-                counts: is_listed && record.is_none_or(|record| record.role.counts()),
-            })
+            let Some(record) = record else {
+                return is_expected.then(|| (node.clone(), Observation::DOWN));
+            };
+            let mut observation = if record.state == Liveness::Suspect {
+                Observation::SUSPECT
+            } else if record.state.is_up() {
+                Observation::ALIVE
+            } else {
+                Observation::DOWN
+            };
+            // Assume that a member is still joining until its `MemberEntry` arrives.
+            if record.entry.is_none() || record.is_bootstrapping() {
+                observation = observation.joining();
+            }
+            if record.is_leaving() {
+                observation = observation.leaving();
+            }
+            if !is_listed || !record.role.counts() {
+                observation = observation.uncounted();
+            }
+            Some((node.clone(), observation))
         };
         nodes.into_iter().filter_map(seen).collect()
     }

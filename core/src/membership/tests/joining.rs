@@ -71,10 +71,14 @@ fn joining_node_is_not_ready_before_its_entry_arrives() {
     for mut cluster in (0..20).map(|seed| TestCluster::starting(seed, 2)) {
         while cluster.live(1).len() < 2 {
             let seen = cluster.of(1).table().seen(None);
-            assert!(seen.iter().all(|member| *member.node == id(1) || !member.is_ready));
+            assert!(
+                seen.iter().all(|(node, member)| *node == id(1) || *member == member.joining())
+            );
             cluster.run_for(Duration::from_micros(100));
         }
-        assert!(cluster.of(1).table().seen(None).iter().all(|member| member.is_ready));
+        assert!(
+            cluster.of(1).table().seen(None).iter().all(|(_, member)| *member != member.joining())
+        );
     }
 }
 

@@ -13,7 +13,7 @@ use std::vec::Vec;
 use self::cluster::TestCluster;
 use crate::api::{Config, Event, ExitReason, MemberStatus, Output};
 use crate::membership::{Membership, MembershipOutput, SenderStatus};
-use crate::placement::Ring;
+use crate::ring::Ring;
 use crate::testing::network::{address, id, member};
 use crate::types::{Incarnation, MemberId, Random, Role, Stamp, Time, WallTime};
 use crate::wire::ProtocolRange;

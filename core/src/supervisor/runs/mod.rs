@@ -14,7 +14,8 @@ use crate::api::{
 };
 use crate::effect::Effect;
 use crate::quorum::Quorums;
-use crate::spec::{FencingToken, Origin, Outcome, Restart};
+use crate::resolution::Origin;
+use crate::spec::{FencingToken, Outcome, Restart};
 use crate::supervisor::Context;
 use crate::supervisor::fetches::Fetches;
 use crate::supervisor::instances::{AfterStop, Instance, Instances, RunPhase};

@@ -2,9 +2,10 @@
 
 use std::fmt::{self, Debug};
 
-use ordu_core::laws::lawful_rule;
-use ordu_core::strategies::ranks;
-use ordu_core::{ConflictRule, NodeId};
+use ordu_core::NodeId;
+use ordu_core::resolution::ConflictRule;
+use ordu_core::resolution::laws::check_rule;
+use ordu_core::resolution::strategies::ranks;
 use proptest::collection::vec;
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, TestCaseError, TestError, TestRunner};
@@ -102,7 +103,9 @@ pub fn check_merge_of_changes<P: Process + Data + Debug, C: Debug>(
 ///
 /// Returns the broken law with a shrunk counterexample.
 pub fn check_conflict_rule(rule: &dyn ConflictRule) -> Result<(), BrokenLaw> {
-    search("rule", [ranks(), ranks(), ranks()], |[a, b, c]| lawful_rule(rule, [&a, &b, &c]))
+    search("rule", [ranks(), ranks(), ranks()], |ranks| {
+        check_rule(rule, &ranks).map_err(|violation| violation.to_string())
+    })
 }
 
 fn search<S: Strategy>(
@@ -168,7 +171,7 @@ impl<P: Process + Data> Merger<P> {
 mod tests {
     use std::cmp::Ordering;
 
-    use ordu_core::Contender;
+    use ordu_core::resolution::Contender;
     use serde::{Deserialize, Serialize};
 
     use super::*;

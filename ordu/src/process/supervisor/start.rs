@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use ordu_core::limits::PRECEDENCE_BYTES_MAX;
 use ordu_core::placement::{Placement, Requirement};
+use ordu_core::resolution::Precedence;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, Budget, ChildId, ChildSpec, Command, Name, NameError, NodeId, Outcome, Precedence,
-    RequestError, Restart, StartChildError, StartedChild,
+    Blob, Budget, ChildId, ChildSpec, Command, Name, NameError, NodeId, Outcome, RequestError,
+    Restart, StartChildError, StartedChild,
 };
 use serde::Serialize;
 

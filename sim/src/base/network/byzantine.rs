@@ -7,7 +7,7 @@
 //! them.
 
 use ordu_core::crdt::{Delta, DeltaEntry, Written};
-use ordu_core::placement::Ring;
+use ordu_core::ring::Ring;
 use ordu_core::wire::ProtocolRange;
 use ordu_core::wire::message::{
     Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message,

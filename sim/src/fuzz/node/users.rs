@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use ordu_core::{
-    Blob, ChildSpec, Command, Input, Name, Precedence, ProcessEvent, Replicas, Restart, Scope,
-};
+use ordu_core::resolution::Precedence;
+use ordu_core::{Blob, ChildSpec, Command, Input, Name, ProcessEvent, Replicas, Restart, Scope};
 
 use super::member::{KIND, ProcessStatus, Request};
 use super::{FuzzCluster, NODES, TIMEOUT, id};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::StartReason::{FailedOver, Fresh, Moved};
 use ordu_core::placement::Exclusion::{Cordoned, Drained, Version};
-use ordu_core::placement::{Ring, Weight};
+use ordu_core::ring::{Ring, Weight};
 use ordu_core::{CandidateView, ChildId, Event, MemberStatus, MemberView, NodeId, Output, Start};
 
 use crate::base::host::Host;

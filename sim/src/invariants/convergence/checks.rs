@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::slice;
 
-use ordu_core::{ChildId, MemberId, MemberStatus, Node, ProcessId, Quorum, Tables};
+use ordu_core::quorum::Quorum;
+use ordu_core::{ChildId, MemberId, MemberStatus, Node, ProcessId, Tables};
 
 use crate::base::host::Host;
 use crate::base::shorthands::scope;

@@ -1,5 +1,34 @@
+//! The hash ring: which member owns a key, and which members follow if it fails.
+//!
+//! Nodes that know the same members compute the same [`Ring`], so they agree without a message.
+//!
+//! ```
+//! use ordu_core::NodeId;
+//! use ordu_core::ring::{Ring, Weight};
+//!
+//! let nodes = [NodeId::new("a")?, NodeId::new("b")?, NodeId::new("c")?];
+//! let mut members = Vec::from(nodes.map(|node| (node, Weight::DEFAULT)));
+//! let ring = Ring::from_iter(members.clone());
+//!
+//! let candidates = Vec::from_iter(ring.candidates(b"cart/7"));
+//! assert_eq!(ring.owner(b"cart/7"), Some(candidates[0]));
+//!
+//! // The owner leaves, and the next candidate takes the key.
+//! members.retain(|(node, _)| node != candidates[0]);
+//! assert_eq!(ring.with_members(members).owner(b"cart/7"), Some(candidates[1]));
+//! # Ok::<(), ordu_core::IdError>(())
+//! ```
+//!
+//! # Laws
+//!
+//! * The candidates for a key are all members, and the first one owns it: [`laws::check_lookup`].
+//! * A change of the members moves no key between the unchanged ones, and a ring does not depend
+//!   on its history: [`laws::check_change`].
+//!
+//! # Algorithm
+//!
 //! Multi-probe consistent hashing: each member has points on a ring, and each key is hashed to
-//! [`PROBES`] positions. A lookup finds the next point after each position. The point that is
+//! 16 positions. A lookup finds the next point after each position. The point that is
 //! closest to its position wins. The key belongs to the member that owns the winning point.
 //!
 //! If each key had only one position, a point would own all keys between the previous point and
@@ -8,10 +37,15 @@
 //! share. With 256 points per member, multi-probe hashing spreads keys as evenly as single-probe
 //! hashing with 8,000 points.
 
+pub mod laws;
+#[cfg(feature = "proptest")]
+pub mod strategies;
+mod weight;
+
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::spec::Weight;
+pub use crate::ring::weight::Weight;
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Map, NodeId, hash64, hash128};
 
@@ -37,14 +71,14 @@ const _: () = assert!(MEMBERS_MAX <= 1 << RANK_BITS, "the rank of every member f
 /// The owner of a key depends only on the members and their weights, not on the order of joining.
 /// If a member leaves, only the keys of that member change owner. If a member joins, it takes over
 /// its share of the keys, and no key moves between the other members.
-///
-/// Invariants:
-///
-/// * `members` is sorted by id, without duplicates. The rank of a member is its index in `members`.
-/// * `points` is sorted, and each member has as many points as its weight.
-/// * The upper 48 bits of a point are its ring position, and the lower 16 are its member's rank.
-/// * `starts` divides the ring into sections for fast lookup. The section of a point is
-///   `point >> shift`, and `starts[b]` counts the points in the sections below `b`.
+//
+// Invariants:
+//
+// * `members` is sorted by id, without duplicates. The rank of a member is its index in `members`.
+// * `points` is sorted, and each member has as many points as its weight.
+// * The upper 48 bits of a point are its ring position, and the lower 16 are its member's rank.
+// * `starts` divides the ring into sections for fast lookup. The section of a point is
+//   `point >> shift`, and `starts[b]` counts the points in the sections below `b`.
 #[derive(Clone, Debug, Default)]
 pub struct Ring {
     members: Vec<(NodeId, Weight)>,
@@ -59,8 +93,14 @@ impl Ring {
     pub const VERSION: u16 = 1;
 
     /// Returns the ring of `members`. Reuses the points of this ring, so a small change takes
-    /// linear time.
-    pub(crate) fn with_members(&self, members: Map<NodeId, Weight>) -> Self {
+    /// linear time. If a node occurs twice, the ring uses its last weight.
+    ///
+    /// # Panics
+    ///
+    /// Panics if there are more than [`MEMBERS_MAX`] members. A cluster never admits that many.
+    #[must_use]
+    pub fn with_members(&self, members: impl IntoIterator<Item = (NodeId, Weight)>) -> Self {
+        let members: Map<NodeId, Weight> = members.into_iter().collect();
         assert!(members.len() <= MEMBERS_MAX, "the ring has room for all members");
         let members: Vec<(NodeId, Weight)> = members.into_iter().collect();
         let rank_of = |member| members.binary_search(member).ok().map(|rank| rank as u64);
@@ -208,7 +248,7 @@ impl FromIterator<(NodeId, Weight)> for Ring {
     ///
     /// Panics if there are more than [`MEMBERS_MAX`] members. A cluster never admits that many.
     fn from_iter<I: IntoIterator<Item = (NodeId, Weight)>>(members: I) -> Self {
-        Self::default().with_members(members.into_iter().collect())
+        Self::default().with_members(members)
     }
 }
 

@@ -172,7 +172,7 @@ proptest! {
         let (mut shuffled, turn) = (ring.members.clone(), turn % members.len());
         shuffled.rotate_left(turn);
         shuffled.swap(0, turn);
-        let changed = ring_with(&before).with_members(shuffled.into_iter().collect());
+        let changed = ring_with(&before).with_members(shuffled);
         let Ring { members, points, starts, .. } = changed;
         prop_assert_eq!((members, points, starts), (ring.members, ring.points, ring.starts));
     }

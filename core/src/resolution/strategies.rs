@@ -1,22 +1,15 @@
 //! `proptest` strategies for conflict rules. The strategies draw incarnations and ranks from small
 //! sets of values, so that equal values are frequent.
 
-use alloc::format;
+use alloc::vec::Vec;
 
 use proptest::collection::vec;
 use proptest::option::of;
 use proptest::prelude::*;
 
-use crate::spec::{Origin, Precedence, Rank};
-use crate::types::{ChildId, Incarnation, MemberId, NodeId, ProcessId, Stamp, WallTime};
-
-/// Generates one of six incarnations, two for each of three nodes.
-pub fn incarnations() -> impl Strategy<Value = MemberId> {
-    (0..3u8, 1..3u64).prop_map(|(node, counter)| {
-        let node = NodeId::new(format!("n{node}")).expect("the node id is valid");
-        MemberId::new(node, Incarnation { counter, nonce: 1 })
-    })
-}
+use crate::crdt::strategies::incarnations;
+use crate::resolution::{Origin, Precedence, Rank};
+use crate::types::{ChildId, ProcessId, Stamp, WallTime};
 
 /// Generates the byte strings that user-defined conflict rules compare. Most have at most two
 /// bytes.
@@ -46,4 +39,14 @@ pub fn ranks() -> impl Strategy<Value = Rank> {
             precedence,
         },
     )
+}
+
+/// Generates the ranks of one to seven different processes that claim one name, in any order.
+pub fn claims() -> impl Strategy<Value = Vec<Rank>> {
+    let distinct = vec(ranks(), 1..8).prop_map(|mut claims| {
+        claims.sort_by(|a, b| a.process.cmp(&b.process));
+        claims.dedup_by(|a, b| a.process == b.process);
+        claims
+    });
+    distinct.prop_shuffle()
 }

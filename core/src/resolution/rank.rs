@@ -4,7 +4,7 @@ use core::cmp::{Ordering, Reverse};
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::rule::{Contender, Precedence};
+use crate::resolution::{Contender, Precedence};
 use crate::types::{ChildId, ProcessId, Stamp};
 
 /// The creation time and the id of the child that a process runs.
@@ -27,7 +27,7 @@ pub struct Origin {
 ///
 /// The default order compares `origin`, `takeovers`, `ballot`, `moves`, `stamp` and `process`, in
 /// this order. For `ballot` and `moves`, the higher value wins. For the other fields, the lower
-/// value wins. A custom [`Rule`](crate::Rule) sees only `origin`, `takeovers` and `precedence`. If
+/// value wins. A custom [`Rule`](crate::resolution::Rule) sees only `origin`, `takeovers` and `precedence`. If
 /// the custom rule treats two processes as equal, the default order decides.
 ///
 /// After a planned move of a child, the new process wins against the old process under every rule.
@@ -58,9 +58,24 @@ pub struct Rank {
 }
 
 impl Rank {
+    /// Returns the rank of an unsupervised process that was spawned at `stamp`. Its precedence is
+    /// empty.
+    pub fn new(process: ProcessId, stamp: Stamp) -> Self {
+        let id = u128::from(process.member_id.key().0) << 64 | u128::from(process.number);
+        let origin = Origin { stamp, id: ChildId::from_bytes(id.to_be_bytes()) };
+        let precedence = Precedence::default();
+        Self { origin, takeovers: 0, ballot: None, moves: 0, stamp, process, precedence }
+    }
+
     /// Returns the part of the rank that a custom conflict rule sees.
     pub fn contender(&self) -> Contender<'_> {
         Contender::new(self.origin, self.takeovers, self.precedence.as_bytes())
+    }
+}
+
+impl AsRef<Self> for Rank {
+    fn as_ref(&self) -> &Self {
+        self
     }
 }
 

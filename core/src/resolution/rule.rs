@@ -8,7 +8,7 @@ use core::fmt;
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::{Serialize, Serializer};
 
-use crate::spec::rank::{Origin, Rank};
+use crate::resolution::{Origin, Rank};
 use crate::types::limits::{PRECEDENCE_BYTES_MAX, RULE_BYTES_MAX};
 use crate::types::{Blob, IdError, check_text};
 
@@ -88,7 +88,7 @@ impl<'a> Contender<'a> {
 /// The rule must order the competing processes (the contenders) consistently, like a comparator for
 /// sorting. Ties are allowed. The default order of [`Rank`] breaks such ties. The result must
 /// depend only on the arguments, and not on a clock, randomness or other state.
-/// `ordu::test::check_conflict_rule` tests whether a rule is valid. All
+/// [`check_rule`](crate::resolution::laws::check_rule) tests whether a rule is valid. All
 /// nodes must have the same rule: a node refuses peers that have a rule with a different name.
 ///
 /// # Invalid rules
@@ -111,7 +111,7 @@ impl<'a> Contender<'a> {
 ///
 /// ```
 /// use core::cmp::Ordering;
-/// use ordu_core::{ConflictRule, Contender};
+/// use ordu_core::resolution::{ConflictRule, Contender};
 ///
 /// /// The highest level of service goes on.
 /// struct BestService;
@@ -247,6 +247,28 @@ impl Rule {
     /// so keeps running.
     pub fn beats(&self, a: &Rank, b: &Rank) -> bool {
         self.compare(a, b).is_lt()
+    }
+
+    /// Sorts the claims of different processes on one name or child, with the winner first. The
+    /// result does not depend on their previous order, even if a custom rule is cyclic.
+    ///
+    /// Makes O(n log n) comparisons for n claims, and O(n²) with a custom rule.
+    ///
+    /// # Panics
+    ///
+    /// Panics like [`compare`](Self::compare).
+    pub fn sort<C: AsRef<Rank>>(&self, claims: &mut [C]) {
+        if self.is_built_in() {
+            claims.sort_by(|a, b| self.compare(a.as_ref(), b.as_ref()));
+            return;
+        }
+        // The standard sorts can panic on a cycle. An insertion sort from a fixed order cannot.
+        claims.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+        for end in 1..claims.len() {
+            let is_beaten = |other: &C| self.beats(claims[end].as_ref(), other.as_ref());
+            let place = claims[..end].iter().position(is_beaten).unwrap_or(end);
+            claims[place..=end].rotate_right(1);
+        }
     }
 }
 
