@@ -145,7 +145,7 @@ impl Attacker {
             // The core does not export the types of entries, so tuples stand for them.
             let (stamp, empty) = (Stamp::default(), Blob::default());
             let rank = (1_u64, stamp, None::<Origin>, 0_u32, None::<u64>, 0_u64, &empty);
-            let claim = (FORMAT, rank, u64::MAX, false, 0_u64, None::<()>, &empty);
+            let claim = (FORMAT, rank, u64::MAX, false, false, 0_u64, None::<()>, &empty);
             self.journal.put(key(CLAIM), encode(&claim).into());
             let needs = vec![Requirement::Node(victim.node().clone())];
             let spec = ChildSpec { needs, ..ChildSpec::new("sum", empty) };
