@@ -30,6 +30,7 @@ mod documents {
         Console: "../../docs/src/console.md",
         Consistency: "../../docs/src/consistency.md",
         ConflictRules: "../../docs/src/conflict-rules.md",
+        Parts: "../../docs/src/parts.md",
         HostileMembers: "../../docs/src/hostile-members.md",
         InMemory: "../../docs/src/in-memory.md",
         TransportMem: "../../transport-mem/README.md",
