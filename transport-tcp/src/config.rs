@@ -76,7 +76,8 @@ pub struct Limits {
     pub handshake: Duration,
     /// How long a write may stall before the session ends. Default: 10 s.
     pub write_stall: Duration,
-    /// Maximum number of accepted connections that have not authenticated yet. Default: 64.
+    /// Maximum number of accepted connections that wait for their first message. As many again can
+    /// be in the rest of their handshake. New connections displace stalled ones. Default: 64.
     pub unauthenticated: usize,
     /// Once the transport has sessions with this many peers, it accepts no further peer. A peer
     /// with the secret could otherwise connect under any number of ids. Default: 2,048, which is

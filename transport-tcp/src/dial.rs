@@ -78,6 +78,7 @@ impl<N: Net> Dial<N> {
                 | GreetError::Superseded { .. }
                 | GreetError::TooManySessions { .. }
                 | GreetError::NoSession
+                | GreetError::Crowded
                 | GreetError::Closing => {
                     tracing::debug!(%address, %error, "cannot connect");
                     None

@@ -26,6 +26,8 @@ pub(crate) enum GreetError {
     Superseded { peer: NodeId },
     #[error("the second connection belongs to no session between these nodes")]
     NoSession,
+    #[error("too many other connections are in their handshake")]
+    Crowded,
     #[error(
         "the transport is closing, is too busy for a new session, or has other credentials now"
     )]
@@ -41,6 +43,7 @@ impl GreetError {
             | Self::Io(_)
             | Self::Superseded { .. }
             | Self::NoSession
+            | Self::Crowded
             | Self::Closing => RejectionKind::Other,
         }
     }
@@ -51,7 +54,7 @@ pub(crate) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     handshake: &mut Handshake,
 ) -> Result<Peer, GreetError> {
-    let Step::State(peer) = advance(stream, handshake).await? else {
+    let Step::State(peer) = advance(stream, handshake, |_| Ok(())).await? else {
         unreachable!("a dialer's first step is to state its sessions");
     };
     Ok(peer)
@@ -64,7 +67,7 @@ pub(crate) async fn state<S: AsyncRead + AsyncWrite + Unpin>(
     statement: &Statement,
 ) -> Result<Verdict, GreetError> {
     handshake.state(statement);
-    let Step::Answered(verdict) = advance(stream, handshake).await? else {
+    let Step::Answered(verdict) = advance(stream, handshake, |_| Ok(())).await? else {
         unreachable!("a dialer's second step is the answer");
     };
     Ok(verdict)
@@ -73,16 +76,20 @@ pub(crate) async fn state<S: AsyncRead + AsyncWrite + Unpin>(
 /// Exchanges messages of `handshake` over `stream` until the caller must perform a step.
 ///
 /// Sends all output of the handshake before it returns, even on an error. The caller must send the
-/// output of [`Handshake::decide`] itself.
+/// output of [`Handshake::decide`] itself. `check` runs before and after each input. Its error
+/// ends the handshake without further output.
 pub(crate) async fn advance<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     handshake: &mut Handshake,
+    mut check: impl FnMut(&Handshake) -> Result<(), GreetError>,
 ) -> Result<Step, GreetError> {
     let mut bytes = [0; MESSAGE_BYTES_MAX];
     let mut read = 0;
     loop {
+        check(handshake)?;
         let step = handshake.handle(&bytes[..read]);
         let output = handshake.take_output();
+        check(handshake)?;
         if !output.is_empty() {
             let sent = send(stream, &output).await;
             // If the handshake failed, return its error instead of a failure to send the alert.

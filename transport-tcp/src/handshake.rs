@@ -40,8 +40,10 @@ const RECEIVED_BYTES_MAX: usize = 32 << 10;
 /// The size of the length prefix of a message.
 const LENGTH_BYTES: usize = 2;
 
-/// The first byte of a TLS alert, and of a TLS handshake.
-const TLS_FIRST_BYTES: [u8; 2] = [0x15, 0x16];
+/// The first byte of a TLS record with an alert.
+const TLS_ALERT: u8 = 0x15;
+/// The first byte of a TLS record with a handshake message.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 const KIND_STEP: u8 = 1;
 const KIND_ALERT: u8 = 2;
@@ -155,6 +157,7 @@ pub(crate) struct Handshake {
     output: Vec<u8>,
     preamble_received: bool,
     preamble_sent: bool,
+    has_answered: bool,
 }
 
 enum State {
@@ -204,6 +207,7 @@ impl Handshake {
             output: Vec::new(),
             preamble_received: false,
             preamble_sent: false,
+            has_answered: false,
         }
     }
 
@@ -225,7 +229,14 @@ impl Handshake {
 
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
         self.channel.encrypt_stream(&mut self.output, 0);
+        self.has_answered |= self.output.first() == Some(&TLS_HANDSHAKE);
         std::mem::take(&mut self.output)
+    }
+
+    /// Returns whether an acceptor has answered a valid first message, of TLS or of Ordu. The caller
+    /// must have taken the output. An alert is no answer.
+    pub(crate) fn has_answered(&self) -> bool {
+        self.has_answered
     }
 
     /// Sends the dialer's statement. Must be called once, after [`Step::State`].
@@ -299,6 +310,7 @@ impl Handshake {
         let welcome = self.channel.write_exchange(&introduction);
         self.write_preamble();
         self.push(KIND_STEP, &welcome);
+        self.has_answered = true;
         self.state = State::AwaitStatement;
         self.advance()
     }
@@ -347,7 +359,7 @@ impl Handshake {
 
     /// Reads the preamble. Returns whether the preamble is complete.
     fn read_preamble(&mut self) -> Result<bool, HandshakeError> {
-        if self.input.first().is_some_and(|first| TLS_FIRST_BYTES.contains(first)) {
+        if matches!(self.input[..], [TLS_ALERT | TLS_HANDSHAKE, ..]) {
             return Err(HandshakeError::PeerUsesTls);
         }
         let known = self.input.len().min(MAGIC.len());

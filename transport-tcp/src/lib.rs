@@ -31,6 +31,7 @@ mod handshake;
 mod net;
 mod noise;
 mod outbox;
+mod places;
 mod records;
 mod runtime;
 mod second;

@@ -12,6 +12,7 @@ mod authority;
 mod mutations;
 mod scene;
 mod second;
+mod strangers;
 
 use std::sync::Arc;
 
@@ -368,7 +369,14 @@ table! {
         assert_eq!(count_answers(s, 1).await, 8);
         assert_eq!(count_answers(s, 100).await, 64);
     };
+    r2_garbage_keeps_no_place, [Noise, Tls], Rejected(Other), |s| {
+        assert_eq!(flood(s, 100, 1, b"garbage").await, 0);
+        s.connect_honest("honest-meanwhile", HOST).await;
+    };
     r4_flood_from_one_address, [Noise, Tls], Rejected(TimedOut), |s| {
+        let hello = s.recorded().await.remove(0);
+        pass(250).await;
+        assert_eq!(flood(s, 100, 1, &hello).await, 8);
         assert_eq!(flood(s, 100, 1, &[]).await, 8);
         s.connect_honest("honest-meanwhile", 4).await;
     };
@@ -515,7 +523,7 @@ async fn answer_after(
     let (mut stream, _) = net.accept(&listener).await.unwrap();
     if let Some(identity) = identity {
         let mut handshake = Handshake::acceptor(identity, Entropy { key: [1; 32], nonce: 1 });
-        if crate::greet::advance(&mut stream, &mut handshake).await.is_ok() {
+        if crate::greet::advance(&mut stream, &mut handshake, |_| Ok(())).await.is_ok() {
             before_verdict(scene);
             handshake.decide(&Verdict { admitted: true, sequence: 1, address: None });
             write(&mut stream, &handshake.take_output()).await;
@@ -576,6 +584,7 @@ async fn flood(scene: &mut Scene, count: usize, hosts: u8, bytes: &[u8]) -> usiz
         drop(stream.write_all(bytes).await);
         scene.kept.push(stream);
     }
+    pass(200).await;
     scene.open_connections().await
 }
 
