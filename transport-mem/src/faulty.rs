@@ -89,10 +89,6 @@ impl<T: Transport> Transport for Faulty<T> {
         self.inner.send(peer, lane, frame)
     }
 
-    fn prepare_messages(&self, peer: &NodeId) -> bool {
-        self.inner.prepare_messages(peer)
-    }
-
     async fn next(&self) -> Option<TransportEvent> {
         loop {
             let event = self.inner.next().await?;

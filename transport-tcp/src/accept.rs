@@ -27,6 +27,7 @@ pub(crate) async fn accept_all<N: Net>(shared: &Arc<Shared<N>>, listener: N::Lis
     let net = &*shared.net;
     loop {
         let accepted = net.accept(&listener).await;
+        shared.state().accept_error = accepted.as_ref().err().map(ToString::to_string);
         match accepted {
             Ok((stream, from)) => {
                 let place = places.enter(net, from.ip()).await;

@@ -99,6 +99,11 @@ impl Outbox {
         *self.lock() = Lanes { notice: Some(Notice::Finished), ..Lanes::default() };
     }
 
+    /// Ends the current or the next [`Outbox::wait_for_change`].
+    pub(crate) fn wake(&self) {
+        self.wake.notify_one();
+    }
+
     /// Waits for a frame in an empty queue, or for a notice. Returns at once if that has happened
     /// since the last wait.
     pub(crate) async fn wait_for_change(&self) {

@@ -34,8 +34,10 @@ const FLAG_LAST: u8 = 2;
 pub(crate) enum Notice {
     /// This is the last record of the session.
     Finished = 4,
-    /// The sender has frames for the [second connection](crate::second).
+    /// The sender needs the [second connection](crate::second).
     NeedsSecond = 8,
+    /// All further messages of the sender use the second connection.
+    Switched = 16,
 }
 
 pub(crate) struct Packer {
@@ -183,7 +185,7 @@ impl Unpacker {
             let (bytes, after) = after.split_at_checked(length).ok_or(RecordError::Malformed)?;
             rest = after;
             if bytes.is_empty() && rest.is_empty() {
-                let notices = [Notice::Finished, Notice::NeedsSecond];
+                let notices = [Notice::Finished, Notice::NeedsSecond, Notice::Switched];
                 unpacked.notice = notices.into_iter().find(|notice| *notice as u8 == flags);
                 if unpacked.notice.is_some() {
                     break;

@@ -3,11 +3,18 @@
 //! It opens when either side queues its first message, and lasts as long as the session. The node
 //! that has dialled the session also dials this connection, and the other node asks for it with a
 //! [`Notice`]. So two dials never compete, and a node that accepts no connections gets messages.
+//!
+//! If the connection is late, the first one carries the messages meanwhile. They keep their order:
+//!
+//! 1. After its handshake, the dialer sends [`Notice::Switched`] behind its last message there.
+//! 2. The acceptor answers with the same notice, behind its own last message.
+//! 3. Each side uses the second connection once its caller has handled all frames before the notice.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ordu_core::Address;
-use tokio::sync::{Mutex, MutexGuard, SetOnce};
+use tokio::sync::{Mutex, MutexGuard, SetOnce, watch};
 
 use crate::channel::Proof;
 use crate::dial::Backoff;
@@ -20,15 +27,38 @@ use crate::session::Session;
 use crate::shared::Shared;
 use crate::signal::Signal;
 
+/// How long messages wait for the second connection, before the first one carries them.
+const PATIENCE: Duration = Duration::from_millis(250);
+
+/// What the first connection does with the queued messages.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum MessageDuty {
+    /// It leaves them to the second connection.
+    Leave,
+    /// It sends them.
+    Carry,
+    /// It completes the frames that it has begun, and then sends [`Notice::Switched`].
+    Switch,
+}
+
 #[derive(Default)]
 pub(crate) struct Second {
     /// Accepts frames before the connection opens.
     pub(crate) outbox: Outbox,
     /// What has authenticated the peer, once the connection is admitted.
     pub(crate) proof: SetOnce<Proof>,
-    /// Raised once the caller has handled the start of the session. No frame arrives earlier.
+    /// Raised once the caller has handled all frames before the peer's [`Notice::Switched`].
     pub(crate) is_expected: Signal,
+    /// Raised once the first connection has sent [`Notice::Switched`].
+    pub(crate) has_switched: Signal,
+    /// Raised once both sides have the connection.
+    is_open: Signal,
+    /// Raised with the first message of either side.
     is_needed: Signal,
+    /// Raised [`PATIENCE`] after that.
+    is_late: Signal,
+    /// Why the connection has not opened so far.
+    failure: watch::Sender<Option<String>>,
     /// Locked while a frame is delivered.
     delivery: Mutex<()>,
 }
@@ -40,6 +70,23 @@ impl Second {
         if !self.is_needed.is_raised() {
             self.is_needed.raise();
         }
+    }
+
+    pub(crate) fn duty_of_first(&self) -> MessageDuty {
+        if self.has_switched.is_raised() {
+            MessageDuty::Leave
+        } else if self.is_open.is_raised() {
+            MessageDuty::Switch
+        } else if self.is_late.is_raised() {
+            MessageDuty::Carry
+        } else {
+            MessageDuty::Leave
+        }
+    }
+
+    /// Returns why the connection does not open; `None` if it is open, or no attempt has failed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone().filter(|_| !self.is_open.is_raised())
     }
 
     /// Keeps the end of the session from being reported.
@@ -61,15 +108,34 @@ pub(crate) async fn open<N: Net>(
     session: Arc<Session>,
     addresses: Vec<Address>,
 ) {
-    let opened = async {
-        session.second.is_needed.raised().await;
+    let net = &*shared.net;
+    let second = &session.second;
+    let fall_back = async {
+        net.sleep_until(net.now() + PATIENCE).await;
+        second.is_late.raise();
+        session.outbox.wake();
+    };
+    let connect = async {
         if addresses.is_empty() {
-            session.outbox.post(Notice::NeedsSecond);
+            net.sleep_until(net.now() + shared.limits.handshake).await;
+            second.failure.send_replace(Some("the connection of the peer has not arrived".into()));
         } else {
             dial(&shared, &session, &addresses).await;
+            switch(&session);
         }
     };
-    session.end.cancels(opened).await;
+    let opened = async {
+        second.is_needed.raised().await;
+        session.outbox.post(Notice::NeedsSecond);
+        tokio::join!(fall_back, connect);
+    };
+    session.end.cancels(second.is_open.cancels(opened)).await;
+}
+
+/// Moves the messages of this side to the second connection, which both sides must have.
+pub(crate) fn switch(session: &Session) {
+    session.second.is_open.raise();
+    session.outbox.wake();
 }
 
 async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses: &[Address]) {
@@ -78,13 +144,9 @@ async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses
         for address in addresses {
             let attempt = attempt(shared, session, address);
             let attempt = within(&*shared.net, shared.limits.handshake, attempt).await;
-            match attempt.unwrap_or(Err(GreetError::TimedOut)) {
-                Ok(()) => return,
-                Err(GreetError::Handshake(error)) => {
-                    tracing::warn!(%address, %error, "a handshake failed");
-                }
-                Err(error) => tracing::debug!(%address, %error, "cannot connect"),
-            }
+            let Err(error) = attempt.unwrap_or(Err(GreetError::TimedOut)) else { return };
+            tracing::debug!(%address, %error, "cannot open a second connection");
+            session.second.failure.send_replace(Some(format!("{address}: {error}")));
         }
         backoff.wait(&*shared.net).await;
     }
@@ -114,6 +176,10 @@ pub(crate) fn start<N: Net>(
     mut handshake: Handshake,
 ) -> Result<(), GreetError> {
     let state = shared.lock_for(&handshake)?;
+    // The dialer has given up a connection that this side has admitted.
+    if session.second.proof.initialized() && !session.second.is_open.is_raised() {
+        session.end.raise();
+    }
     if shared.has_backlog(&state) || session.second.proof.set(handshake.channel().proof()).is_err()
     {
         return Err(GreetError::Closing);
@@ -124,6 +190,7 @@ pub(crate) fn start<N: Net>(
         let adopted = async {
             // The verdict must not wait for the other runtime, which processes can block.
             greet::send(&mut stream, &handshake.take_output()).await?;
+            session.second.has_switched.raised().await;
             session.second.is_expected.raised().await;
             shared.second_net().adopt(stream)
         };

@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 use std::{io, mem};
 
-use ordu_core::transport::BoxFuture;
+use ordu_core::transport::{BoxFuture, Lane};
 use ordu_core::{Address, Blob, NodeId};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,7 +16,7 @@ use crate::handshake::{Handshake, Peer, SessionId};
 use crate::net::{Net, within};
 use crate::outbox::{FRAME_COST_BYTES, Outbox};
 use crate::records::{Notice, Packer, Unpacker};
-use crate::second::{self, Second};
+use crate::second::{self, MessageDuty, Second};
 use crate::shared::{Delivery, Shared};
 use crate::signal::Signal;
 
@@ -144,6 +144,8 @@ impl<N: Net> Connection<N> {
         let (session, channel) = (&self.session, &*self.channel);
         let outbox = if self.is_second { &session.second.outbox } else { &session.outbox };
         let (mut packer, mut written_at) = (Packer::new(), None);
+        let messages = &session.second.outbox;
+        let mut turns = [outbox, messages];
         self.send(&mut stream, &out).await?;
         loop {
             out.clear();
@@ -153,9 +155,20 @@ impl<N: Net> Connection<N> {
             if notice == Some(Notice::NeedsSecond) {
                 packer.pack_notice(Notice::NeedsSecond, channel, &mut out);
             }
-            if packer.pack(|lane| outbox.pop(lane), channel, &mut out) || !out.is_empty() {
+            let duty =
+                if self.is_second { MessageDuty::Leave } else { session.second.duty_of_first() };
+            let next = |lane| match duty {
+                MessageDuty::Carry => pop_in_turns(&mut turns, lane),
+                MessageDuty::Switch if lane == Lane::Bulk => None,
+                MessageDuty::Switch | MessageDuty::Leave => outbox.pop(lane),
+            };
+            if packer.pack(next, channel, &mut out) || !out.is_empty() {
                 self.send(&mut stream, &out).await?;
                 written_at = Some(self.net().now());
+            } else if duty == MessageDuty::Switch {
+                packer.pack_notice(Notice::Switched, channel, &mut out);
+                self.send(&mut stream, &out).await?;
+                session.second.has_switched.raise();
             } else if notice == Some(Notice::Finished) {
                 packer.pack_notice(Notice::Finished, channel, &mut out);
                 self.send(&mut stream, &out).await?;
@@ -163,7 +176,11 @@ impl<N: Net> Connection<N> {
             } else {
                 packer.shrink(IDLE_BUFFER_BYTES);
                 out.shrink_to(IDLE_BUFFER_BYTES);
-                outbox.wait_for_change().await;
+                tokio::select! {
+                    biased;
+                    () = outbox.wait_for_change() => (),
+                    () = messages.wait_for_change(), if duty == MessageDuty::Carry => (),
+                }
                 let now = self.net().now();
                 if written_at.is_some_and(|at| now.since(at) < BUSY_PERIOD) {
                     give_way().await;
@@ -209,6 +226,7 @@ impl<N: Net> Connection<N> {
                 match unpacked.notice {
                     Some(Notice::Finished) => return Ok(()),
                     Some(Notice::NeedsSecond) => self.session.second.request(),
+                    Some(Notice::Switched) => self.handle_switch().await?,
                     None => (),
                 }
             };
@@ -224,6 +242,15 @@ impl<N: Net> Connection<N> {
                 unpacker.shrink(IDLE_BUFFER_BYTES);
             }
         }
+    }
+
+    async fn handle_switch(&self) -> io::Result<()> {
+        if !self.session.second.proof.initialized() {
+            return Err(io::Error::other("the peer has switched without a second connection"));
+        }
+        second::switch(&self.session);
+        self.shared.report(Delivery::Switched(Arc::clone(&self.session))).await;
+        Ok(())
     }
 
     /// Delivers `frame`. Returns `false` if the session must end.
@@ -253,6 +280,13 @@ impl<N: Net> Connection<N> {
         let room = room.expect("the semaphore is never closed");
         shared.report(Delivery::Frame { peer: session.peer.clone(), frame, room }).await
     }
+}
+
+/// Takes the next frame of `lane`. The outbox that has given the last frame comes second.
+fn pop_in_turns(turns: &mut [&Outbox; 2], lane: Lane) -> Option<Blob> {
+    let Some(frame) = turns[0].pop(lane) else { return turns[1].pop(lane) };
+    turns.reverse();
+    Some(frame)
 }
 
 /// Lets the tasks run that are already scheduled. Unlike after `yield_now`, any thread of the

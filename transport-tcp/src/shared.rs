@@ -45,6 +45,8 @@ pub(crate) struct Shared<N: Net> {
 
 pub(crate) struct TransportState {
     pub(crate) address: Address,
+    /// The error of the listener, if its last attempt to accept a connection has failed.
+    pub(crate) accept_error: Option<String>,
     pub(crate) table: Table<Arc<Session>>,
     pub(crate) dials: Map<Address, Arc<Signal>>,
     /// A session holds the lock of its peer from its `Connected` event to its `Disconnected` event.
@@ -65,7 +67,13 @@ type Receive = dyn Fn(&NodeId, &Blob) -> bool + Send + Sync;
 pub(crate) enum Delivery {
     Connected(Arc<Session>),
     Disconnected(Arc<Session>),
-    Frame { peer: NodeId, frame: Blob, room: OwnedSemaphorePermit },
+    Frame {
+        peer: NodeId,
+        frame: Blob,
+        room: OwnedSemaphorePermit,
+    },
+    /// Follows the last message that the first connection of the session has carried.
+    Switched(Arc<Session>),
     Other(TransportEvent),
 }
 
@@ -88,7 +96,13 @@ impl<N: Net> Shared<N> {
             closing: Signal::default(),
             closed: Signal::default(),
             running: Arc::new(Semaphore::new(RUNNING_MAX as usize)),
-            state: Mutex::new(TransportState { address, table, dials, report_locks }),
+            state: Mutex::new(TransportState {
+                address,
+                accept_error: None,
+                table,
+                dials,
+                report_locks,
+            }),
             routes: Mutex::default(),
             rejection_limiter: Mutex::default(),
         }
@@ -129,26 +143,31 @@ impl<N: Net> Shared<N> {
         self.events.send(delivery).await.is_ok()
     }
 
-    /// Updates the sessions that [`Shared::route`] returns, and returns the event.
-    pub(crate) fn handle_delivery(&self, delivery: Delivery) -> TransportEvent {
+    /// Updates the sessions that [`Shared::route`] returns, and returns the event, if any. The caller
+    /// of the transport must have handled all earlier events.
+    pub(crate) fn handle_delivery(&self, delivery: Delivery) -> Option<TransportEvent> {
         match delivery {
             Delivery::Connected(session) => {
                 let peer = session.peer.clone();
                 let before = self.routes().insert(peer.clone(), session);
                 assert!(before.is_none(), "a session started before the last one ended");
-                TransportEvent::Connected { peer }
+                Some(TransportEvent::Connected { peer })
             }
             Delivery::Disconnected(session) => {
                 let peer = session.peer.clone();
                 let before = self.routes().remove(&peer);
                 assert!(before.is_some_and(|of| of.id == session.id), "the session was reported");
-                TransportEvent::Disconnected { peer }
+                Some(TransportEvent::Disconnected { peer })
             }
             Delivery::Frame { peer, frame, room } => {
                 drop(room);
-                TransportEvent::Frame { peer, frame }
+                Some(TransportEvent::Frame { peer, frame })
             }
-            Delivery::Other(event) => event,
+            Delivery::Switched(session) => {
+                session.second.is_expected.raise();
+                None
+            }
+            Delivery::Other(event) => Some(event),
         }
     }
 

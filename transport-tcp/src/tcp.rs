@@ -35,8 +35,7 @@ const END_REPORT_TIMEOUT: Duration = Duration::from_millis(100);
 /// [`Transport::send`] uses the session that was last reported as `Connected`.
 pub struct Tcp<N: Net> {
     shared: Arc<Shared<N>>,
-    /// The queue of events, and the session if the last event was its start.
-    events: AsyncMutex<(mpsc::Receiver<Delivery>, Option<Arc<Session>>)>,
+    events: AsyncMutex<mpsc::Receiver<Delivery>>,
 }
 
 impl<N: Net> Tcp<N> {
@@ -74,7 +73,7 @@ impl<N: Net> Tcp<N> {
             own.closing.cancels(accept::accept_all(&own, listener)).await;
             drop(running);
         }));
-        Ok(Self { shared, events: AsyncMutex::new((events, None)) })
+        Ok(Self { shared, events: AsyncMutex::new(events) })
     }
 
     /// Replaces [`Transport::local_address`], which new sessions tell their peers.
@@ -113,15 +112,15 @@ impl<N: Net> Tcp<N> {
     /// so that they delay no other frames. That connection runs on `net`, which can be another
     /// runtime. Call this method before [`Transport::next`].
     ///
-    /// The connection opens when either side sends its first such frame, which waits in the queue
-    /// meanwhile. The session goes on while the connection cannot open, and ends if it breaks.
-    /// [`Transport::close`] does not wait for its frames.
+    /// The connection opens when either side sends its first such frame. If that takes more than
+    /// 250 ms, the first connection carries the frames meanwhile, and `next` returns them. The
+    /// session ends if either connection breaks. [`Transport::close`] does not wait for the second.
     ///
-    /// The task that reads the connection passes each frame to `receive`, so a frame waits for no
-    /// other task. That begins with the call of `next` that follows `Connected`, and ends before
-    /// `Disconnected`, or when `receive` calls [`Transport::disconnect`]. If `receive` returns
-    /// `true`, the next frame of this peer waits 20 µs. The frames of different peers can arrive at
-    /// the same time.
+    /// The task that reads the second connection passes each frame to `receive`, so a frame waits
+    /// for no other task. That begins with a call of `next` after all earlier such frames, so the
+    /// order holds. It ends before `Disconnected`, or when `receive` calls
+    /// [`Transport::disconnect`]. If `receive` returns `true`, the next frame of this peer waits
+    /// 20 µs. The frames of different peers can arrive at the same time.
     ///
     /// # Panics
     ///
@@ -133,6 +132,21 @@ impl<N: Net> Tcp<N> {
     ) {
         let messages = Messages { net, receive: Box::new(receive) };
         assert!(self.shared.messages.set(messages).is_ok(), "the messages are already separate");
+    }
+
+    /// Returns each peer with which the [second connection](Tcp::separate_messages) does not open,
+    /// and the reason. The node that has dialled the session lists its peer after the first failed
+    /// attempt, and the other node after the timeout of a handshake.
+    pub fn shared_connections(&self) -> Vec<(NodeId, String)> {
+        let state = self.shared.state();
+        let failure = |session: &Arc<Session>| {
+            let mut reason = session.second.failure()?;
+            if let Some(error) = &state.accept_error {
+                reason = format!("{reason}, and this node accepts no connections: {error}");
+            }
+            Some((session.peer.clone(), reason))
+        };
+        state.table.sessions().filter_map(failure).collect()
     }
 
     /// Prevents new dials and sessions. Returns the current sessions.
@@ -192,28 +206,18 @@ impl<N: Net> Transport for Tcp<N> {
         })
     }
 
-    fn prepare_messages(&self, peer: &NodeId) -> bool {
-        let Some(session) = self.shared.route(peer) else { return false };
-        self.shared.messages.get().is_none() || {
-            session.second.request();
-            session.second.proof.initialized()
-        }
-    }
-
     async fn next(&self) -> Option<TransportEvent> {
-        let (events, started) = &mut *self.events.lock().await;
-        if let Some(session) = started.take() {
-            session.second.is_expected.raise();
+        let mut events = self.events.lock().await;
+        loop {
+            let delivery = tokio::select! {
+                biased;
+                delivery = events.recv() => delivery.expect("the transport holds a sender"),
+                () = self.shared.closed.raised() => return None,
+            };
+            if let Some(event) = self.shared.handle_delivery(delivery) {
+                return Some(event);
+            }
         }
-        let delivery = tokio::select! {
-            biased;
-            delivery = events.recv() => delivery.expect("the transport holds a sender"),
-            () = self.shared.closed.raised() => return None,
-        };
-        if let Delivery::Connected(session) = &delivery {
-            *started = Some(Arc::clone(session));
-        }
-        Some(self.shared.handle_delivery(delivery))
     }
 
     async fn close(&self) {

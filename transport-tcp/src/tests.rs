@@ -342,6 +342,9 @@ table! {
         s.send_records(&[b"\x00\x00\x00"]).await;
         s.send_records(&[b"\x00\x00\x01a", b"\x02\x00\x00"]).await;
     };
+    w11_switch_without_a_second_connection, [Noise, Tls], Ended(0), |s| {
+        s.send_records(&[b"\x10\x00\x00", FRAME]).await
+    };
     w12_wrong_tag, [Noise, Tls], Ended(0), |s| {
         s.send_in_session(|intruder| {
             let mut record = intruder.record(FRAME);

@@ -256,8 +256,14 @@ impl Source for Live {
     async fn health(&self) -> Result<Health, ApiError> {
         let health = self.node.health().await;
         let problem = |problem: &ordu::inspect::Problem, is_stranger: bool| {
-            let tolerated =
-                ["joining", "abstaining", "clocks-apart", "discovery-fails", "members-down"];
+            let tolerated = [
+                "joining",
+                "abstaining",
+                "clocks-apart",
+                "discovery-fails",
+                "members-down",
+                "shared-connection",
+            ];
             let is_early =
                 matches!(problem, ordu::inspect::Problem::CertificateExpires { hours_left: 1.. });
             let is_warning = is_stranger || is_early || tolerated.contains(&problem.code());

@@ -144,14 +144,6 @@ pub trait Transport: Send + Sync + 'static {
     /// [`crate::types::limits::FRAME_BYTES_MAX`]. The transport then drops the frame.
     fn send(&self, peer: &NodeId, lane: Lane, frame: Blob) -> Result<(), SendError>;
 
-    /// Returns whether a connection carries messages to `peer`, and lets one open if not. Once
-    /// true, the result stays so for the session. A node accepts no one-way message before that.
-    ///
-    /// Only a transport that opens such a connection on first use needs to implement this method.
-    fn prepare_messages(&self, _peer: &NodeId) -> bool {
-        true
-    }
-
     /// Waits for the next event. Returns `None` when the transport is closed. Must not be called
     /// concurrently.
     async fn next(&self) -> Option<TransportEvent>;

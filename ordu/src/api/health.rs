@@ -49,6 +49,9 @@ impl Health {
         let wall = node.runtime().wall();
         problems.extend(node.reporter().symptoms().problems(now, wall, &connected_members(node)));
         problems.extend(node.callback_panics().problems(now));
+        for (peer, reason) in node.tcp().map(|tcp| tcp.shared_connections()).unwrap_or_default() {
+            problems.push(Problem::SharedConnection { peer, reason });
+        }
         problems.extend(found);
         problems.extend(node.entity_store().problems(now));
         let down = node.members().into_iter().filter(|member| member.status == MemberStatus::Down);

@@ -229,8 +229,6 @@ struct LinkState {
     unsent: u64,
     /// The sum of `unsent` at the ends of all sessions.
     dropped: u64,
-    /// Whether [`Transport::prepare_messages`] has succeeded in this session.
-    is_prepared: bool,
     /// The number of [`Waiter::Call`]s in `peer`.
     calls: usize,
     /// Whether a [`farewell`] of either node has closed this session to new calls and sends.
@@ -357,11 +355,6 @@ impl Link {
     /// must [flush](Link::flush).
     pub(crate) fn cast(&self, process: &ProcessId, message: &[u8]) -> Sent<bool> {
         let Some(mut state) = self.reachable(process)? else { return Ok(None) };
-        // No error would report the loss of a message that waits for a connection.
-        state.is_prepared = state.is_prepared || self.transport.prepare_messages(&self.node);
-        if !state.is_prepared {
-            return Ok(None);
-        }
         let is_first = state.bundle.is_empty();
         if state.held.is_empty() && state.bundle.push(process, message) {
             state.unsent += 1;
@@ -493,7 +486,7 @@ impl Link {
         let calls = state.peer.handle_disconnected();
         let unsent = mem::take(&mut state.unsent);
         state.dropped += unsent;
-        (state.bundle, state.held, state.held_bytes, state.is_prepared) = Default::default();
+        (state.bundle, state.held, state.held_bytes) = Default::default();
         (state.calls, state.is_closing, state.farewell) = (0, false, None);
         drop(state);
         calls.into_iter().for_each(Waiter::end);

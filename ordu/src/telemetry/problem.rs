@@ -83,6 +83,18 @@ pub enum Problem {
     /// The handshake with a dialled address has failed for another reason.
     #[error("no session with {peer}: {reason}")]
     HandshakeFailed { peer: String, reason: String },
+    /// The connection for messages to a peer does not open. Messages still arrive, but share the
+    /// connection and the thread of the heartbeats. The nodes keep trying.
+    #[error(
+        "no connection for messages opens with node {peer} ({reason}), so they share that of the \
+         heartbeats; check the limits of open files, the credentials and the firewall"
+    )]
+    SharedConnection {
+        /// The node at the other end.
+        peer: NodeId,
+        /// Why the last attempt has failed.
+        reason: String,
+    },
     /// This node sees too few members or voters for a supervisor.
     #[error(
         "supervisor {supervisor:?} has no quorum, with {up} of {of} nodes up; start the missing \
@@ -244,6 +256,7 @@ impl Problem {
             Self::DuplicateName { .. } => "duplicate-name",
             Self::Incompatible { .. } => "incompatible",
             Self::HandshakeFailed { .. } => "handshake-failed",
+            Self::SharedConnection { .. } => "shared-connection",
             Self::NoQuorum { .. } => "no-quorum",
             Self::Stranded { .. } => "stranded",
             Self::Delayed { .. } => "delayed",

@@ -33,6 +33,8 @@ mod rotation;
 #[cfg(unix)]
 mod signals;
 mod slow_links;
+#[cfg(unix)]
+mod sockets;
 mod stats;
 mod subscriptions;
 mod threads;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use ordu::placement::Rebalance;
-use ordu::{Address, CallError, Context, EndReason, LeaveError, Node, NodeId};
+use ordu::{Address, Context, EndReason, LeaveError, Node, NodeId};
 use ordu_core::Blob;
 use ordu_core::transport::{Lane, SendError, Transport, TransportEvent};
 use ordu_core::wire::{Plane, plane_of};
@@ -25,7 +25,7 @@ const LONG: Duration = Duration::from_secs(600);
 struct Slow {
     inner: Arc<Mem>,
     queue: mpsc::UnboundedSender<(Instant, NodeId, Blob)>,
-    /// The queue is too full for a longer frame. With 0, no connection for messages opens.
+    /// The queue is too full for a longer frame.
     room: AtomicUsize,
 }
 
@@ -56,10 +56,6 @@ impl Transport for Slow {
         }
         drop(self.queue.send((Instant::now() + DELAY, peer.clone(), frame)));
         Ok(())
-    }
-
-    fn prepare_messages(&self, _: &NodeId) -> bool {
-        self.room.load(Ordering::Relaxed) != 0
     }
 
     async fn next(&self) -> Option<TransportEvent> {
@@ -179,22 +175,6 @@ async fn leaving_nodes_do_not_wait_for_each_other() {
     let began = Instant::now();
     assert_eq!(tokio::join!(a.leave().into_future(), b.leave().into_future()), (Ok(()), Ok(())));
     assert!(began.elapsed() < 10 * DELAY);
-}
-
-#[tokio::test(start_paused = true)]
-async fn send_fails_in_each_session_without_a_connection() {
-    let (a, b, slow) = pair().await;
-    let (local, remote) = spawn(&b, &a).await;
-    for _ in 0..2 {
-        slow.room.store(0, Ordering::Relaxed);
-        assert!(matches!(remote.add(String::new()).send().await, Err(CallError::TimedOut { .. })));
-        slow.room.store(usize::MAX, Ordering::Relaxed);
-        remote.add(String::new()).send().await.unwrap();
-        pass(1).await;
-        slow.disconnect(b.id());
-        pass(1).await;
-    }
-    assert_eq!((local.count_after(0).await, a.dropped_messages()), (Ok(2), 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex};
 
 use ordu_core::transport::{Lane, Transport, TransportEvent};
 use ordu_core::{Address, Blob};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::scene::{bind, node};
 use crate::credentials::Credentials;
+use crate::net::Net;
 use crate::secret::Secret;
 use crate::tcp::Tcp;
 use crate::testing::{VirtualNet, pass};
@@ -17,18 +19,21 @@ use crate::testing::{VirtualNet, pass};
 struct Side {
     tcp: Arc<Tcp<VirtualNet>>,
     log: Arc<Mutex<Vec<String>>>,
+    /// The node handles no queued frame while a test holds this lock.
+    pause: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Side {
     /// `messages` is the runtime of the second connections, if the node separates them.
     async fn start(net: VirtualNet, name: &str, messages: Option<VirtualNet>) -> Self {
-        let side =
-            Self { tcp: Arc::new(bind(net, name, secret(0).into()).await), log: Arc::default() };
+        let tcp = Arc::new(bind(net, name, secret(0).into()).await);
+        let side = Self { tcp, log: Arc::default(), pause: Arc::default() };
+        let pause = Arc::clone(&side.pause);
         let (tcp, log) = (Arc::clone(&side.tcp), Arc::clone(&side.log));
         if let Some(net) = messages {
             let (own, log) = (Arc::downgrade(&tcp), Arc::clone(&log));
             tcp.separate_messages(Arc::new(net), move |peer, frame| {
-                log.lock().unwrap().push(frame.to_string());
+                log.lock().unwrap().push(text(frame));
                 own.upgrade().filter(|_| **frame == *b"end").inspect(|own| own.disconnect(peer));
                 false
             });
@@ -40,7 +45,12 @@ impl Side {
                     log.lock().unwrap().extend(kind);
                     continue;
                 };
-                log.lock().unwrap().push(format!("queued {frame}"));
+                drop(pause.lock().await);
+                // A long frame takes time, in which other frames could overtake it.
+                if 1_000 < frame.len() {
+                    pass(1).await;
+                }
+                log.lock().unwrap().push(format!("queued {}", text(&frame)));
             }
         });
         side
@@ -57,6 +67,11 @@ impl Side {
         pass(millis).await;
         mem::take(&mut self.log.lock().unwrap())
     }
+}
+
+/// Returns the text of `frame`, without the zeros that pad it.
+fn text(frame: &Blob) -> String {
+    frame.iter().take_while(|byte| **byte != 0).map(|byte| char::from(*byte)).collect()
 }
 
 async fn sides(net: &VirtualNet, messages_of_b: Option<VirtualNet>) -> [Side; 2] {
@@ -117,15 +132,57 @@ async fn next_session_gets_no_old_message_and_no_unused_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_waits_for_its_connection_and_the_session_goes_on() {
+async fn messages_use_the_first_connection_until_the_second_opens() {
     let (net, a, b) = pair().await;
     let listeners = mem::take(&mut *net.listeners.lock().unwrap());
-    b.send("a", &["patient", "1 heartbeat"]);
-    assert_eq!(a.log_after(60_000).await, ["queued 1 heartbeat"]);
-    assert!(!b.tcp.prepare_messages(&node("a")));
+    b.send("a", &["call", "1 heartbeat"]);
+    assert_eq!(a.log_after(260).await, ["queued 1 heartbeat", "queued call"]);
+    a.send("b", &["reply"]);
+    assert_eq!(b.log_after(1).await, ["queued reply"]);
+
+    pass(60_000).await;
+    assert!(a.tcp.shared_connections()[0].1.contains("refused"));
+    assert!(b.tcp.shared_connections()[0].1.contains("has not arrived"));
     *net.listeners.lock().unwrap() = listeners;
-    assert_eq!(a.log_after(60_000).await, ["patient"]);
-    assert!(b.tcp.prepare_messages(&node("a")));
+    pass(3_000).await;
+    a.send("b", &["there"]);
+    b.send("a", &["back"]);
+    assert_eq!([b.log_after(1).await, a.log_after(0).await], [["there"], ["back"]]);
+    assert_eq!([a.tcp.shared_connections(), b.tcp.shared_connections()], [[], []]);
+}
+
+/// The frames are longer than a record, and the receivers fall behind.
+#[tokio::test(start_paused = true)]
+async fn messages_keep_their_order_while_they_change_the_connection() {
+    let (net, a, b) = pair().await;
+    let listeners = mem::take(&mut *net.listeners.lock().unwrap());
+    let pauses = [a.pause.lock().await, b.pause.lock().await];
+    let names = Vec::from_iter((0..70).map(|number| format!("message {number}")));
+    for name in &names {
+        let frame = name.clone() + &"\0".repeat(100_000);
+        a.send("b", &[&frame]);
+        b.send("a", &[&frame]);
+    }
+    pass(1_000).await;
+    *net.listeners.lock().unwrap() = listeners;
+    pass(3_000).await;
+    drop(pauses);
+
+    for side in [&a, &b] {
+        let log = side.log_after(1_000).await;
+        assert_eq!([&log[0], &log[69]], ["queued message 0", "message 69"]);
+        assert_eq!(Vec::from_iter(log.iter().map(|line| line.replace("queued ", ""))), names);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_and_bulk_frames_take_turns_on_the_first_connection() {
+    let (net, a, b) = pair().await;
+    net.listeners.lock().unwrap().clear();
+    a.send("b", &["first"]);
+    assert_eq!(b.log_after(260).await, ["queued first"]);
+    a.send("b", &["one", "two", "1", "2"]);
+    assert_eq!(b.log_after(10).await, ["queued 1", "queued one", "queued 2", "queued two"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,7 +240,30 @@ async fn blocked_runtime_keeps_few_ended_connections() {
         a.send("b", &["unread"]);
         pass(1_000).await;
         assert_eq!(connections(&net) == before + 1, ended < 64, "refused dials are repeated");
+        assert_eq!(b.log_after(0).await == ["queued unread"], 64 <= ended);
         b.tcp.disconnect(&node("a"));
         assert_eq!([a.log_after(10).await, b.log_after(0).await], [["Disconnected"]; 2]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_verdict_delays_no_message_and_leads_to_a_new_session() {
+    let (net, a, b) = pair().await;
+    let far = net.connect(b.tcp.local_address().as_str()).await.unwrap();
+    let listeners = mem::take(&mut *net.listeners.lock().unwrap());
+    let (proxy, _) = net.bind(net.host(2).address()).await.unwrap();
+    a.send("b", &["call"]);
+    let mut ends = [net.accept(&proxy).await.unwrap().0, far];
+    for _ in 0..3 {
+        let mut message = Vec::with_capacity(4 << 10);
+        ends[0].read_buf(&mut message).await.unwrap();
+        ends[1].write_all(&message).await.unwrap();
+        ends.reverse();
+    }
+    assert_eq!(b.log_after(260).await, ["queued call"]);
+    b.send("a", &["reply"]);
+    assert_eq!(a.log_after(1).await, ["queued reply"]);
+
+    *net.listeners.lock().unwrap() = listeners;
+    assert_eq!([a.log_after(6_000).await, b.log_after(0).await], [["Disconnected"]; 2]);
 }
