@@ -28,6 +28,7 @@ use crate::node::Node;
 use crate::node::decoder::{decode_on, take_on};
 use crate::node::operation::TIMEOUT;
 use crate::telemetry::observer::{Activity, Fact, Watch};
+use crate::telemetry::repeats::counted;
 
 /// How long a periodic timer waits for a busy process, before it sends the next message.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -174,7 +175,11 @@ impl Call<()> {
         self.timeout.get_or_insert(OUTPUT_TIMEOUT);
         let terms = Terms { is_admitted: true, ..self.terms(Some(AnswerWhen::Delivered)) };
         if let Err(error) = self.transmit_encoded(&terms).await {
-            tracing::warn!(%error, to = ?self.route.to(), "a message of an entity has failed");
+            let repeats = self.route.node().reporter().repeats();
+            counted!(
+                repeats, warn, "a message of an entity has failed",
+                %error, to = ?self.route.to()
+            );
             self.route.node().reporter().record_dropped_message(0, CallFailure::NoProcess);
         }
     }

@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::engine::mail::Mail;
 use crate::node::{Node, dispatch};
+use crate::telemetry::repeats::counted;
 
 /// Forwards the events of `transport` until it is closed or `node` has stopped. The processes of a
 /// stopping node receive replies until they have ended.
@@ -83,7 +84,8 @@ impl Inbox {
 /// message is more than half full.
 pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool {
     dispatch::handle_frame(node, peer, frame).unwrap_or_else(|error| {
-        tracing::warn!(%peer, %error, "received an invalid frame; closing the session");
+        let repeats = node.reporter().repeats();
+        counted!(repeats, warn, "received an invalid frame; closing the session", %peer, %error);
         node.tcp().inspect(|transport| transport.disconnect(peer));
         false
     })
@@ -117,7 +119,14 @@ fn input_of(
             Some(Input::Refused { address })
         }
         TransportEvent::Rejected { address, from, kind, reason } => {
-            tracing::warn!(?address, ?from, reason, "a handshake failed");
+            counted!(
+                node.reporter().repeats(),
+                warn,
+                "a handshake failed",
+                ?address,
+                ?from,
+                reason
+            );
             // A slow peer has refused nothing, and a refusal would end a joining node.
             let address = address.filter(|_| kind != RejectionKind::TimedOut);
             address.map(|address| Input::Rejected { address, reason })
@@ -126,7 +135,11 @@ fn input_of(
         TransportEvent::Frame { peer, frame } => match handle_frame(node, &peer, &frame) {
             Ok(input) => input,
             Err(error) => {
-                tracing::warn!(%peer, %error, "received an invalid frame; closing the session");
+                let repeats = node.reporter().repeats();
+                counted!(
+                    repeats, warn, "received an invalid frame; closing the session",
+                    %peer, %error
+                );
                 transport.disconnect(&peer);
                 distrusted.insert(peer);
                 None

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::entity::ledger::BATCH_BYTES;
 use crate::node::Node;
 use crate::store::{Commit, Key, Shard, Store, StoreError};
+use crate::telemetry::repeats::counted;
 use crate::util::locks::lock;
 use crate::util::panics::catch_future;
 
@@ -146,7 +147,12 @@ impl Lanes {
                 }
             };
             if unfinished.fail(error.clone()) {
-                tracing::warn!(error, "an operation of the store has failed; repeating it");
+                counted!(
+                    node.reporter().repeats(),
+                    warn,
+                    "an operation of the store has failed; repeating it",
+                    error
+                );
             }
             node.runtime().sleep_until(node.runtime().now() + pause).await;
             pause = PAUSE_MAX.min(2 * pause);

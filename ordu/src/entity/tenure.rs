@@ -23,6 +23,7 @@ use crate::links::publications::Author;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::store::{Commit, Key, Shard};
+use crate::telemetry::repeats::counted;
 use crate::util::locks::lock;
 use crate::util::panics::{catch_future, discard};
 
@@ -208,7 +209,8 @@ impl Tenure {
         self.node().runtime().spawn(Box::pin(async move {
             let run = async { drop(select(pin!(tenure.ended()), task).await) };
             if let Err(text) = catch_future(run).await {
-                tracing::error!(text, shard = %tenure.shard, "a task of a shard panicked");
+                let repeats = tenure.node().reporter().repeats();
+                counted!(repeats, error, "a task of a shard panicked", text, shard = %tenure.shard);
                 tenure.end();
             }
         }));

@@ -28,6 +28,7 @@ use crate::process::durable::{Durable, DurableTimer, TurnEnd};
 use crate::process::method::Later;
 use crate::store::Key;
 use crate::telemetry::observer::{Activity, Cause, Fact, Watch, Work};
+use crate::telemetry::repeats::counted;
 use crate::util::panics::{Contained, catch_future};
 
 /// A turn that takes longer is discarded, so that it cannot block its entity forever.
@@ -187,7 +188,12 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
             self.entity.is_spent |= failure.is_some();
             tenure.agenda().handle_attempt(self.entity.cx.wall_time(), key, timer, failure.clone());
             match failure {
-                Some(reason) => tracing::warn!(reason, "a timer has failed, and will fire again"),
+                Some(reason) => counted!(
+                    self.tenure.node().reporter().repeats(),
+                    warn,
+                    "a timer has failed, and will fire again",
+                    reason
+                ),
                 None => timers = self.entity.timers(),
             }
         }
@@ -200,7 +206,8 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         if sleeps && !self.entity.is_spent {
             let result = contain(self.tenure, self.run_stop()).await;
             if let Err(error) = self.check(result) {
-                tracing::warn!(%error, "the stop hook of an entity has failed");
+                let repeats = self.tenure.node().reporter().repeats();
+                counted!(repeats, warn, "the stop hook of an entity has failed", %error);
             }
         }
         let stays = !sleeps && !self.entity.is_spent;

@@ -33,6 +33,7 @@ use crate::instance::lease_guard::Expiry;
 use crate::instance::luggage::Luggage;
 use crate::instance::watchers::{Watcher, Watchers};
 use crate::links::Link;
+use crate::telemetry::repeats::{Repeats, counted};
 use crate::util::locks::{lock, wait_for};
 use crate::util::panics::catch;
 
@@ -242,7 +243,11 @@ impl Instance {
 
     /// Closes the inbox, and refuses the unread calls. `outcome` is the result of
     /// [`Instance::guarded`] for the code of the process.
-    pub(crate) fn finish(&self, outcome: Option<Result<ProcessEvent, String>>) -> Ending {
+    pub(crate) fn finish(
+        &self,
+        outcome: Option<Result<ProcessEvent, String>>,
+        repeats: &Repeats,
+    ) -> Ending {
         let mut last = self.close();
         let unmerged = last.loser_states.len();
         let (mut unread, calls): (Vec<_>, Vec<_>) =
@@ -253,7 +258,7 @@ impl Instance {
         unread.retain(|_| !self.kind.is_subscriber());
         let watchers = std::mem::take(&mut last.watchers);
         let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
-        let mut event = self.final_event(last, outcome);
+        let mut event = self.final_event(last, outcome, repeats);
         let mut dropped = unread.len();
         if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
             (departure, &mut event)
@@ -276,6 +281,7 @@ impl Instance {
         &self,
         mut last: InstanceState,
         outcome: Option<Result<ProcessEvent, String>>,
+        repeats: &Repeats,
     ) -> ProcessEvent {
         let (process, has_started) = (&self.process, last.phase == ProcessPhase::Running);
         let failed = |reason| {
@@ -291,7 +297,7 @@ impl Instance {
             // Hand over no state, because another process of the child may already have newer
             // state.
             None if last.lease == Expiry::PASSED => {
-                tracing::warn!(%process, "the lease of a process has expired");
+                counted!(repeats, warn, "the lease of a process has expired", %process);
                 return ProcessEvent::Exited { failure: Some("its lease ended".into()) };
             }
             None if has_started => failed("it did not stop within its grace period".into()),
@@ -311,7 +317,7 @@ impl Instance {
         // A process that was told to stop has stopped as requested, even if it failed.
         let (state, mut is_state_lost) = (last.saved_state.or(last.luggage.take_state()), false);
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
-            tracing::warn!(%process, reason, "a process failed while it stopped");
+            counted!(repeats, warn, "a process failed while it stopped", %process, reason);
             is_state_lost = last.has_state && state.is_none();
         }
         ProcessEvent::Stopped { state, is_state_lost }

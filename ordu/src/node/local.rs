@@ -46,7 +46,8 @@ impl LocalProcess {
     /// Runs `body`, the code of the process, and reports how the process ended.
     pub(crate) async fn run(self, body: BoxFuture<ProcessEvent>) {
         let outcome = self.instance.guarded(body).await;
-        let Ending { event, dropped, unmerged, watchers } = self.instance.finish(outcome);
+        let Ending { event, dropped, unmerged, watchers } =
+            self.instance.finish(outcome, self.node.reporter().repeats());
         self.node.processes().remove_name(&self.instance);
         (0..unmerged).for_each(|_| self.report_unmerged());
         self.node.reporter().record_dropped_messages(self.number(), dropped as u64);

@@ -34,6 +34,7 @@ use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
 use crate::telemetry::problem::Problem;
+use crate::telemetry::repeats::counted;
 use crate::telemetry::reporter::Reporter;
 use crate::util::locks::lock;
 use crate::util::scheduler::Scheduler;
@@ -289,6 +290,7 @@ impl Node {
     pub(crate) fn record_undecodable(&self, reason: String) -> String {
         self.note(|| Fact::Undecodable(reason.clone()));
         self.reporter().symptoms().add_undecodable(self.runtime().now(), &reason);
+        counted!(self.reporter().repeats(), warn, "cannot decode a value", reason);
         reason
     }
 

@@ -27,6 +27,7 @@ use crate::process::Process;
 use crate::process::durable::{Durable, DurableTimer, TurnEnd};
 use crate::process::handle::Handle;
 use crate::telemetry::observer::{Activity, Fact, Observer, Reading, Watch};
+use crate::telemetry::repeats::counted;
 use crate::util::panics::catch_future;
 
 /// The minimum period of a timer, so that a timer cannot keep a thread busy.
@@ -191,6 +192,12 @@ impl<P: Process> Context<P> {
         if let Some(what) = self.unknown.follow(known) {
             let reason = format!("{} {what}", self.describe());
             self.node().reporter().symptoms().add_unknown_field(self.now(), &reason);
+            counted!(
+                self.node().reporter().repeats(),
+                warn,
+                "cannot keep an unknown field in its place",
+                reason
+            );
         }
     }
 }
@@ -306,17 +313,17 @@ impl<P> Context<P> {
     /// ```
     pub fn send_after<R: Data>(&self, delay: Duration, call: Call<R>) -> Timer {
         let (expiry, activity) = (self.sleep(delay), self.timer_activity(delay, &call));
-        let observer = self.node().observer().cloned();
+        let node = self.node().clone();
         let (timer, registration) = AbortHandle::new_pair();
         self.spawn(async move {
             // The task of an entity begins only if its turn commits.
-            let watch = Watch::begin(observer.as_ref(), || activity.map(|activity| *activity));
+            let watch = Watch::begin(node.observer(), || activity.map(|activity| *activity));
             let delivery = async {
                 expiry.await;
                 watch.note(|| Fact::Settled);
                 call.timeout(TIMER_TIMEOUT).deliver().await
             };
-            report_timer(Abortable::new(delivery, registration).await);
+            report_timer(&node, Abortable::new(delivery, registration).await);
             watch.note(|| Fact::Settled);
         });
         Timer(timer)
@@ -338,7 +345,8 @@ impl<P> Context<P> {
     /// if its mailbox is full.
     pub fn send_every<R: Data>(&self, period: Duration, call: Call<R>) -> Timer {
         let (timer, handle) = abortable(call.untyped().repeat(period.max(PERIOD_MIN)));
-        self.spawn(async move { report_timer(timer.await) });
+        let node = self.node().clone();
+        self.spawn(async move { report_timer(&node, timer.await) });
         Timer(handle)
     }
 
@@ -368,10 +376,11 @@ impl<P> Context<P> {
 fn spawn(local: &LocalProcess, durable: Option<&Durable>, task: BoxFuture<()>) {
     if let (Some(durable), Some(gate)) = (durable, current_gate()) {
         let asleep = durable.asleep();
-        let task = Box::pin(async {
+        let node = local.node().clone();
+        let task = Box::pin(async move {
             let run = async { drop(select(pin!(asleep), task).await) };
             if let Err(text) = catch_future(run).await {
-                tracing::warn!(text, "a task of an entity panicked");
+                counted!(node.reporter().repeats(), warn, "a task of an entity panicked", text);
             }
         });
         let runtime = Arc::clone(local.node().runtime());
@@ -385,9 +394,9 @@ fn spawn(local: &LocalProcess, durable: Option<&Durable>, task: BoxFuture<()>) {
     }));
 }
 
-fn report_timer(outcome: Result<Result<(), CallError>, Aborted>) {
+fn report_timer(node: &Node, outcome: Result<Result<(), CallError>, Aborted>) {
     if let Ok(Err(error)) = outcome {
-        tracing::warn!(%error, "a timer could not send its message");
+        counted!(node.reporter().repeats(), warn, "a timer could not send its message", %error);
     }
 }
 

@@ -1,9 +1,11 @@
 //! Logs the events of a node.
 
-use ordu_core::{Conflict, Event};
+use ordu_core::{CallFailure, Conflict, Event};
 use tracing::{debug, info, warn};
 
-pub(crate) fn event(event: &Event) {
+use crate::telemetry::repeats::{Repeats, counted};
+
+pub(crate) fn event(repeats: &Repeats, event: &Event) {
     match event {
         Event::Joined { member_id } => info!(%member_id, "joined the cluster"),
         Event::Ready { member_id } => info!(%member_id, "the node is ready"),
@@ -15,30 +17,45 @@ pub(crate) fn event(event: &Event) {
         }
         Event::Conflict(Conflict { claim_key, rule, winner, loser, .. }) => {
             let (winner, loser) = (&winner.process, &loser.process);
-            warn!(%winner, %loser, ?claim_key, rule, "two processes claim one child or name");
+            counted!(
+                repeats, warn, "two processes claim one child or name",
+                %winner, %loser, ?claim_key, rule
+            );
         }
         Event::Merged { winner, loser } => {
-            info!(%winner, loser, "merged a process into the winner of a conflict");
+            counted!(
+                repeats, info, "merged a process into the winner of a conflict",
+                %winner, loser
+            );
         }
         Event::StateMoved { child, to, bytes, duration, .. } => {
             debug!(%child, %to, bytes, ?duration, "a child has moved with its state");
         }
         Event::StateLost { child, number, reason } => {
-            warn!(?child, number, %reason, "discarded the final state of a process");
+            counted!(
+                repeats, warn, "discarded the final state of a process",
+                ?child, number, %reason
+            );
         }
         Event::MoveAborted { child, source, next } => {
-            warn!(%child, %source, %next, "the state of a moving child did not arrive");
+            counted!(
+                repeats, warn, "the state of a moving child did not arrive",
+                %child, %source, %next
+            );
         }
         Event::StateMissing { nodes } => {
             warn!(?nodes, "ready without the state of some nodes: no member can send it");
         }
         Event::ChildFailed { child, reason, backoff } => {
-            warn!(%child, reason, ?backoff, "a child failed and will be restarted");
+            counted!(
+                repeats, warn, "a child failed and will be restarted",
+                %child, reason, ?backoff
+            );
         }
         Event::ChildGivenUp { child, reason, given_up_by, quarantined } => {
-            warn!(
-                %child, reason, given_up_by, quarantined,
-                "a child exceeded its restart budget on this node"
+            counted!(
+                repeats, warn, "a child exceeded its restart budget on this node",
+                %child, reason, given_up_by, quarantined
             );
         }
         Event::ChildStranded { child, kind, obstacle } => {
@@ -46,15 +63,19 @@ pub(crate) fn event(event: &Event) {
                 Some(obstacle) => format!("the best candidate is excluded: {obstacle}"),
                 None => "the placement strategy chose no member".to_owned(),
             };
-            warn!(%child, kind, reason, "no member can run a child");
+            counted!(repeats, warn, "no member can run a child", %child, kind, reason);
         }
         Event::StartedAlone { seeds } => warn!(?seeds, "no seed answered: started a new cluster"),
         Event::ClockDiffers { peer, ours, theirs } => {
-            warn!(%peer, %ours, %theirs, "the wall clock of a peer differs");
+            counted!(repeats, warn, "the wall clock of a peer differs", %peer, %ours, %theirs);
         }
-        Event::Incompatible { peer, reason } => warn!(%peer, reason, "refused a peer"),
+        Event::Incompatible { peer, reason } => {
+            counted!(repeats, warn, "refused a peer", %peer, reason)
+        }
         Event::VotersChanged { voter_set } => info!(%voter_set, "the voters have changed"),
-        Event::LeaseExpired(child) => warn!(%child, "the lease on a child has expired"),
+        Event::LeaseExpired(child) => {
+            counted!(repeats, warn, "the lease on a child has expired", %child)
+        }
         Event::Quorum { supervisor, met: true, up, of } => {
             info!(?supervisor, up, of, "this node has gained a quorum");
         }
@@ -62,12 +83,15 @@ pub(crate) fn event(event: &Event) {
             warn!(?supervisor, up, of, "this node has lost a quorum");
         }
         Event::Refused { peer, reason } => {
-            warn!(%peer, ?reason, "refused data of a peer");
+            counted!(repeats, warn, "refused data of a peer", %peer, ?reason);
         }
-        Event::MessageDropped { number, failure } => {
-            debug!(number, ?failure, "dropped a message to a process");
-        }
+        Event::MessageDropped { number, failure } => dropped(repeats, *number, failure, 1),
         // `Event` is non-exhaustive: later variants are logged in their debug format.
-        other => info!(event = ?other, "event"),
+        other => counted!(repeats, info, "event", event = ?other),
     }
+}
+
+/// Logs that `count` messages to the process `number` were dropped.
+pub(crate) fn dropped(repeats: &Repeats, number: u64, failure: &CallFailure, count: u64) {
+    counted!(repeats, times = count, warn, "dropped a message to a process", number, ?failure);
 }

@@ -12,6 +12,7 @@ pub(crate) mod flight;
 pub(crate) mod log;
 pub(crate) mod observer;
 pub(crate) mod problem;
+pub(crate) mod repeats;
 pub(crate) mod reporter;
 pub(crate) mod spans;
 pub(crate) mod symptoms;

@@ -9,6 +9,7 @@ use ordu_core::{CallFailure, ChildId, Config, Conflict, Event, StateLoss, Time};
 use crate::telemetry::counters::Counters;
 use crate::telemetry::events::{Broadcast, Events};
 use crate::telemetry::log;
+use crate::telemetry::repeats::Repeats;
 use crate::telemetry::symptoms::{Symptoms, push_recent};
 use crate::util::locks::lock;
 
@@ -22,12 +23,20 @@ pub(crate) struct Reporter {
     dropped: AtomicU64,
     counters: Counters,
     symptoms: Symptoms,
+    repeats: Repeats,
 }
 
 impl Reporter {
     pub(crate) fn new(config: &Config) -> Self {
         let (events, conflicts, dropped, counters) = Default::default();
-        Self { events, conflicts, dropped, counters, symptoms: Symptoms::new(config) }
+        Self {
+            events,
+            conflicts,
+            dropped,
+            counters,
+            repeats: Repeats::default(),
+            symptoms: Symptoms::new(config),
+        }
     }
 
     #[inline]
@@ -37,6 +46,10 @@ impl Reporter {
 
     pub(crate) fn symptoms(&self) -> &Symptoms {
         &self.symptoms
+    }
+
+    pub(crate) fn repeats(&self) -> &Repeats {
+        &self.repeats
     }
 
     pub(crate) fn subscribe(&self) -> Events {
@@ -61,17 +74,20 @@ impl Reporter {
     }
 
     pub(crate) fn record_dropped_message(&self, number: u64, failure: CallFailure) {
-        let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
-        // Log only if the count is a power of two, so that many messages do not flood the log.
-        if dropped.is_power_of_two() {
-            tracing::warn!(number, ?failure, dropped, "dropped messages to processes");
-        }
-        self.publish(Event::MessageDropped { number, failure });
+        self.record_dropped(number, &failure, 1);
     }
 
     /// Counts `count` messages that the process `number` will never read.
     pub(crate) fn record_dropped_messages(&self, number: u64, count: u64) {
-        (0..count).for_each(|_| self.record_dropped_message(number, CallFailure::NoProcess));
+        self.record_dropped(number, &CallFailure::NoProcess, count);
+    }
+
+    fn record_dropped(&self, number: u64, failure: &CallFailure, count: u64) {
+        self.dropped.fetch_add(count, Ordering::Relaxed);
+        log::dropped(&self.repeats, number, failure, count);
+        for _ in 0..count {
+            self.events.send(|| Event::MessageDropped { number, failure: failure.clone() });
+        }
     }
 
     pub(crate) fn record_unmerged_state(&self, child: Option<ChildId>, number: u64) {
@@ -81,12 +97,13 @@ impl Reporter {
     }
 
     fn publish(&self, event: Event) {
-        log::event(&event);
+        log::event(&self.repeats, &event);
         self.events.send(|| event);
     }
 
-    /// Ends all subscriptions, because the node has stopped.
+    /// Ends all subscriptions and writes the counts of the log, because the node has stopped.
     pub(crate) fn close(&self) {
         self.events.close();
+        self.repeats.close();
     }
 }

@@ -177,17 +177,11 @@ impl Symptoms {
     }
 
     pub(crate) fn add_undecodable(&self, now: Time, reason: &str) {
-        let count = count_recent(&mut lock(&self.observed).undecodable, now, reason);
-        if count.is_power_of_two() {
-            tracing::warn!(count, "cannot decode {reason}");
-        }
+        count_recent(&mut lock(&self.observed).undecodable, now, reason);
     }
 
     pub(crate) fn add_unknown_field(&self, now: Time, reason: &str) {
-        let count = count_recent(&mut lock(&self.observed).unknown_fields, now, reason);
-        if count.is_power_of_two() {
-            tracing::warn!(count, "{reason}");
-        }
+        count_recent(&mut lock(&self.observed).unknown_fields, now, reason);
     }
 
     fn add_refusal(&self, at: Time, peer: Option<String>, problem: Problem) {
@@ -282,9 +276,9 @@ pub(super) fn push_recent<T>(recent: &mut VecDeque<T>, max: usize, latest: T) {
     recent.push_back(latest);
 }
 
-fn count_recent(last: &mut Option<(Time, u64, String)>, now: Time, reason: &str) -> u64 {
+fn count_recent(last: &mut Option<(Time, u64, String)>, now: Time, reason: &str) {
     let recent = last.take().filter(|(at, ..)| now.since(*at) < UNDECODABLE_TIMEOUT);
-    last.insert((now, recent.map_or(1, |(_, count, _)| count + 1), reason.to_owned())).1
+    *last = Some((now, recent.map_or(1, |(_, count, _)| count + 1), reason.to_owned()));
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod inspection;
 mod invalid_config;
 mod leases;
 mod lifecycle;
+mod logs;
 mod membership;
 mod messages;
 mod metadata;

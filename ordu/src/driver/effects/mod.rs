@@ -22,6 +22,7 @@ use crate::instance::luggage::Luggage;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::process::runner::Kinds;
+use crate::telemetry::repeats::counted;
 use crate::telemetry::spans;
 
 /// Carries out the outputs of the state machine. Starts and stops the node's processes, and owns
@@ -175,7 +176,7 @@ impl Effects {
         match self.transport.send(to, lane, frame.clone()) {
             Ok(()) => self.node.links().count_sent(to, frame.len()),
             Err(error @ SendError::TooLong { .. }) => {
-                tracing::error!(%error, "a frame was dropped")
+                counted!(self.node.reporter().repeats(), error, "a frame was dropped", %error)
             }
             Err(error) => tracing::debug!(%error, "a frame was dropped"),
         }

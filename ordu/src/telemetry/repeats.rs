@@ -1,0 +1,116 @@
+//! Counts the log lines that can repeat for each child, message or connection.
+//!
+//! The first lines with one text are written in full. The rest of a period becomes one line, with
+//! the same text and level, and with their number in the field `omitted`.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ordu_core::{Map, Time};
+
+use crate::util::locks::lock;
+
+/// How many lines with one text are written in full in each period.
+const LINES_MAX: u64 = 10;
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// Logs like the macro `$level` of `tracing`, unless `$repeats` counts the line instead. The text
+/// comes before the fields. With `times`, the line stands for that many equal ones.
+macro_rules! counted {
+    ($repeats:expr, times = $times:expr, $level:ident, $text:literal, $($fields:tt)+) => {
+        $repeats.record(
+            $text,
+            $times,
+            &|| tracing::$level!($($fields)+, $text),
+            |omitted| tracing::$level!(omitted, $text),
+        )
+    };
+    ($repeats:expr, $level:ident, $text:literal, $($fields:tt)+) => {
+        counted!($repeats, times = 1, $level, $text, $($fields)+)
+    };
+}
+
+pub(crate) use counted;
+
+/// The recent lines of one node. No line is written under the lock, because a subscriber can block.
+#[derive(Debug, Default)]
+pub(crate) struct Repeats(Mutex<Periods>);
+
+#[derive(Debug, Default)]
+struct Periods {
+    /// The period of each text. Texts are literals, so their number is bounded.
+    open: Map<&'static str, Period>,
+    /// Whether the node has stopped, so that nothing would end a period.
+    is_closed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Period {
+    /// Set by the first [`Repeats::flush`], so that a line needs no clock.
+    end: Option<Time>,
+    /// The number of lines that were written in full.
+    written: u64,
+    /// The number of the other lines.
+    omitted: u64,
+    /// Writes the line that stands for the omitted ones.
+    write_count: fn(u64),
+}
+
+impl Period {
+    fn finish(self) {
+        if 0 < self.omitted {
+            (self.write_count)(self.omitted);
+        }
+    }
+}
+
+impl Repeats {
+    /// Accounts for `times` equal lines, and writes at most one of them. Use [`counted`].
+    pub(crate) fn record(
+        &self,
+        text: &'static str,
+        times: u64,
+        write: &dyn Fn(),
+        write_count: fn(u64),
+    ) {
+        if times == 0 {
+            return;
+        }
+        let empty = Period { end: None, written: 0, omitted: 0, write_count };
+        let mut periods = lock(&self.0);
+        if periods.is_closed {
+            drop(periods);
+            write();
+            return Period { omitted: times - 1, ..empty }.finish();
+        }
+        let period = periods.open.get_or_insert_with(text, || empty);
+        if period.written < LINES_MAX {
+            period.written += 1;
+            period.omitted += times - 1;
+            drop(periods);
+            write();
+        } else {
+            period.omitted += times;
+        }
+    }
+
+    /// Writes the counts of the periods that have ended. The node calls this with each heartbeat.
+    pub(crate) fn flush(&self, now: Time) {
+        let mut ended = Vec::new();
+        lock(&self.0).open.retain(|_, period| {
+            let has_ended = *period.end.get_or_insert(now + PERIOD) <= now;
+            if has_ended {
+                ended.push(*period);
+            }
+            !has_ended
+        });
+        ended.into_iter().for_each(Period::finish);
+    }
+
+    /// Writes all counts. Later lines are written at once.
+    pub(crate) fn close(&self) {
+        let closed = Periods { open: Map::new(), is_closed: true };
+        let last = std::mem::replace(&mut *lock(&self.0), closed);
+        last.open.values().copied().for_each(Period::finish);
+    }
+}

@@ -1,0 +1,127 @@
+//! Lines that repeat in the log are counted.
+
+use std::fs;
+
+use futures_util::FutureExt;
+use ordu::test::Network;
+use ordu::{Event, Node};
+use tempfile::NamedTempFile;
+use tracing::Dispatch;
+use tracing::subscriber::{DefaultGuard, NoSubscriber, set_default};
+
+use crate::harness::{Counter, Puppet, lone_node, pass};
+
+const CONFLICT: &str = "two processes claim one child or name";
+const FAILURE: &str = "a child failed and will be restarted";
+
+/// What the tasks of this thread log.
+struct Log {
+    file: NamedTempFile,
+    _guard: DefaultGuard,
+    /// While only one subscriber exists, a thread without one can disable a line for all threads.
+    _second: Dispatch,
+}
+
+impl Log {
+    fn capture() -> Self {
+        let file = NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false);
+        let _second = Dispatch::new(NoSubscriber::new());
+        let _guard = set_default(subscriber.with_writer(file.reopen().unwrap()).finish());
+        Self { file, _guard, _second }
+    }
+
+    /// Returns for each line with `text` how many lines it stands for.
+    fn counts(&self, text: &str) -> Vec<u64> {
+        let count = |line: &str| {
+            line.split_once(" omitted=").map_or(1, |(_, count)| count.parse().unwrap())
+        };
+        let log = fs::read_to_string(&self.file).unwrap();
+        log.lines().filter(|line| line.contains(text)).map(count).collect()
+    }
+}
+
+async fn fail_children(node: &Node, count: usize) {
+    for number in 0..count {
+        let child = node.supervisor("default").ensure::<Puppet>(format!("child/{number}"), ());
+        child.await.unwrap().fail().await.unwrap();
+    }
+    pass(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn conflicts_are_counted_in_the_log_and_all_reach_subscribers() {
+    let log = Log::capture();
+    let network = Network::new();
+    let [a, b] = network.cluster(["a", "b"], |node| node.kind::<Puppet>(())).await;
+    for number in 0..100 {
+        a.supervisor("default").ensure::<Puppet>(format!("child/{number}"), ()).await.unwrap();
+    }
+    network.split(&[&a], &[&b]);
+    pass(20).await;
+    let subscriptions = [a.events(), b.events()];
+    network.heal();
+    pass(30).await;
+
+    let mut conflicts = 0;
+    for mut events in subscriptions {
+        while let Some(event) = tokio::task::unconstrained(events.next()).now_or_never() {
+            conflicts += u64::from(matches!(event, Some(Ok(Event::Conflict(_)))));
+        }
+    }
+    assert!(100 <= conflicts, "{conflicts}");
+    assert_eq!(a.stats().totals.conflicts + b.stats().totals.conflicts, conflicts);
+    assert_eq!(log.counts(CONFLICT).iter().sum::<u64>(), conflicts);
+    assert!(log.counts("").len() < 80, "{} lines", log.counts("").len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_period_has_ten_full_lines_and_a_count() {
+    let log = Log::capture();
+    let [node] = Network::new().cluster(["a"], |node| node.kind::<Puppet>(())).await;
+    let mut expected = Vec::new();
+    for (failures, omitted) in [(10, None), (11, Some(1)), (25, Some(15))] {
+        fail_children(&node, failures).await;
+        expected.extend([1; 10]);
+        assert_eq!(log.counts(FAILURE), expected);
+        pass(11).await;
+        expected.extend(omitted);
+        assert_eq!(log.counts(FAILURE), expected);
+    }
+}
+
+#[test]
+fn count_survives_each_end_of_a_node() {
+    for end in ["leave", "abort", "end of the runtime"] {
+        let log = Log::capture();
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let _node = runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+            let [node] = Network::new().cluster(["a"], |node| node.kind::<Puppet>(())).await;
+            fail_children(&node, 25).await;
+            match end {
+                "leave" => drop(node.leave().await),
+                "abort" => node.abort().await,
+                _ => return node,
+            }
+            assert_eq!(log.counts(FAILURE)[10..], [15], "{end}");
+            node
+        });
+        assert_eq!(log.counts(FAILURE)[10..], [15], "{end}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_accounts_for_each_dropped_message() {
+    let log = Log::capture();
+    let node = lone_node().await;
+    let counter = node.spawn::<Counter>((), ()).await.unwrap();
+    counter.hang().send().await.unwrap();
+    for _ in 0..100 {
+        counter.add(1).send().await.unwrap();
+    }
+    pass(1).await;
+    node.abort().await;
+    pass(1).await;
+    assert_eq!(node.dropped_messages(), 100);
+    assert_eq!(log.counts("dropped a message"), [1, 99]);
+}
