@@ -233,8 +233,8 @@ impl Handshake {
         std::mem::take(&mut self.output)
     }
 
-    /// Returns whether an acceptor has answered a valid first message, of TLS or of Ordu. The caller
-    /// must have taken the output. An alert is no answer.
+    /// Returns whether an acceptor has answered a valid first message, of TLS or of Ordu. The
+    /// caller must have taken the output. An alert is no answer.
     pub(crate) fn has_answered(&self) -> bool {
         self.has_answered
     }

@@ -8,7 +8,7 @@
 //!
 //! 1. After its handshake, the dialer sends [`Notice::Switched`] behind its last message there.
 //! 2. The acceptor answers with the same notice, behind its own last message.
-//! 3. Each side uses the second connection once its caller has handled all frames before the notice.
+//! 3. Each side uses the second connection once its caller has handled all earlier frames.
 
 use std::sync::Arc;
 use std::time::Duration;

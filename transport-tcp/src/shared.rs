@@ -143,8 +143,8 @@ impl<N: Net> Shared<N> {
         self.events.send(delivery).await.is_ok()
     }
 
-    /// Updates the sessions that [`Shared::route`] returns, and returns the event, if any. The caller
-    /// of the transport must have handled all earlier events.
+    /// Updates the sessions that [`Shared::route`] returns, and returns the event, if any. The
+    /// caller of the transport must have handled all earlier events.
     pub(crate) fn handle_delivery(&self, delivery: Delivery) -> Option<TransportEvent> {
         match delivery {
             Delivery::Connected(session) => {

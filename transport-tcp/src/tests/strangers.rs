@@ -13,7 +13,8 @@ use super::scene::Mode::{self, Noise, Tls};
 use super::scene::Outcome::Rejected;
 use super::scene::{HOST, Scene, TARGET, bind, node};
 use crate::net::Net;
-use crate::testing::pass;
+use crate::secret::Secret;
+use crate::testing::{VirtualNet, pass, soon};
 
 /// The default failure timeout, after which a new node would start its own cluster.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -113,4 +114,16 @@ async fn member_passes_63_other_hosts_that_repeat_their_first_message() {
         let strangers = Strangers { hosts: 100..163, bytes: usize::MAX, reconnects: true };
         strangers.assert_member_connects(mode).await;
     }
+}
+
+/// A listener usually fails because the process has no more file descriptors.
+#[tokio::test(start_paused = true)]
+async fn failing_listener_closes_the_connections_of_strangers() {
+    let net = VirtualNet::new();
+    let secret = Secret::from_bytes(Vec::from_iter(0..32)).unwrap();
+    let target = bind(net.host(1), TARGET, secret.into()).await;
+    let mut stranger = net.connect(target.local_address().as_str()).await.unwrap();
+    assert!(soon(stranger.read(&mut [0])).await.is_none());
+    net.listeners.lock().unwrap().clear();
+    assert!(matches!(soon(stranger.read(&mut [0])).await, Some(Ok(0))));
 }
