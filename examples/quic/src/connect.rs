@@ -1,15 +1,16 @@
 //! Dials and accepts connections.
 
+use std::cmp::Reverse;
 use std::future::pending;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::transport::TransportEvent;
 use ordu_core::{Address, NodeId, Random, hash64};
 use tokio::net::{UdpSocket, lookup_host};
-use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -27,22 +28,37 @@ const REDIAL_MAX: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn accept(shared: Arc<Shared>) {
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let mut handshakes = Vec::new();
     while let Some(incoming) = shared.endpoint.accept().await {
-        // A packet with a forged source address must not occupy a permit.
+        // A packet with a forged source address must not occupy a place.
         if !incoming.remote_address_validated() {
             let _ = incoming.retry();
             continue;
         }
-        let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else { continue };
+        make_room(&mut handshakes);
         let (shared, from) = (Arc::clone(&shared), incoming.remote_address());
-        tokio::spawn(shared.closing.clone().run_until_cancelled_owned(async move {
+        let task = tokio::spawn(shared.closing.clone().run_until_cancelled_owned(async move {
             let handshake = async { shared.handshake(&incoming.await?).await };
             if let Ok(Err(error)) = timeout(HANDSHAKE_TIMEOUT, handshake).await {
                 tracing::debug!(%from, %error, "an incoming connection failed");
             }
-            drop(permit);
         }));
+        handshakes.push((from.ip(), task));
+    }
+}
+
+/// If no place is free, ends the oldest handshake of the IP address that has the most. So stalled
+/// strangers keep no member out.
+fn make_room(handshakes: &mut Vec<(IpAddr, JoinHandle<Option<()>>)>) {
+    handshakes.retain(|(_, task)| !task.is_finished());
+    if handshakes.len() < HANDSHAKES_MAX {
+        return;
+    }
+    let places = |ip: &IpAddr| handshakes.iter().filter(|(other, _)| other == ip).count();
+    let oldest = handshakes.iter().enumerate().min_by_key(|(_, (ip, _))| Reverse(places(ip)));
+    if let Some((index, _)) = oldest {
+        let (_, task) = handshakes.remove(index);
+        task.abort();
     }
 }
 

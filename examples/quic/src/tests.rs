@@ -177,3 +177,18 @@ async fn length_above_the_limit_is_refused() {
     assert_eq!(read_frame(&mut &[0, 0, 0, 2, 7, 7][..], 2).await.unwrap(), [7, 7]);
     assert!(read_frame(&mut &[0, 0, 0, 3, 7, 7, 7][..], 2).await.is_err());
 }
+
+#[tokio::test]
+async fn member_connects_while_other_connections_stall() {
+    let authority = Authority::new("shop");
+    let [seed, member] = ["a", "b"].map(|name| bind("shop", name, authority.certify(name)));
+    let settings = authority.certify("x").to_rustls().unwrap();
+    let silent = endpoint((Ipv4Addr::LOCALHOST, 0).into(), settings).unwrap();
+    let address = seed.local_address().as_str().parse().unwrap();
+    let mut stalled = Vec::new();
+    for _ in 0..65 {
+        stalled.push(silent.connect(address, SERVER_NAME).unwrap().await.unwrap());
+    }
+    member.dial(&seed.local_address());
+    assert!(matches!(event(&member).await, TransportEvent::Connected { .. }));
+}
