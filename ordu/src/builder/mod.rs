@@ -44,6 +44,7 @@ use crate::telemetry::flight::Flight;
 #[cfg(feature = "flight")]
 use crate::telemetry::flight::FlightRecorder;
 use crate::telemetry::observer::Observer;
+use crate::telemetry::repeats::Repeats;
 
 /// Configures and starts a node. [`Node::builder`] creates a builder.
 ///
@@ -457,7 +458,8 @@ impl NodeBuilder {
             .map_err(|source| StartNodeError::Watchdog { source })?;
         let (mut config, address) = (self.config, transport.local_address());
         config.address = address.clone();
-        let callback_panics = CallbackPanics::catch_in(&mut config, &runtime);
+        let repeats = Repeats::default();
+        let callback_panics = CallbackPanics::catch_in(&mut config, &runtime, &repeats);
 
         let mut seed = [0; 8];
         runtime.fill_random(&mut seed);
@@ -481,6 +483,7 @@ impl NodeBuilder {
             always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),
             observer: self.observer,
             callback_panics,
+            repeats,
         };
         let node = Node::new(&config, [&runtime, &own_runtime], links, setup);
         let core = ordu_core::Node::new(config, seed, created_at);

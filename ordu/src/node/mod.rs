@@ -34,7 +34,7 @@ use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
 use crate::telemetry::problem::Problem;
-use crate::telemetry::repeats::counted;
+use crate::telemetry::repeats::{Repeats, counted};
 use crate::telemetry::reporter::Reporter;
 use crate::util::locks::lock;
 use crate::util::scheduler::Scheduler;
@@ -85,6 +85,8 @@ pub(crate) struct NodeSetup {
     pub(crate) always_encodes: bool,
     pub(crate) observer: Option<Arc<dyn Observer>>,
     pub(crate) callback_panics: CallbackPanics,
+    /// The counts of the log, which the callbacks share with the reporter.
+    pub(crate) repeats: Repeats,
 }
 
 impl Node {
@@ -175,7 +177,7 @@ impl Node {
             open_calls: Arc::default(),
             call_ids: CallIds::default(),
             publications: Mutex::default(),
-            reporter: Reporter::new(config),
+            reporter: Reporter::new(config, setup.repeats.clone()),
             setup,
         };
         Self { parts: Arc::new(parts) }

@@ -21,6 +21,7 @@ use crate::links::Links;
 use crate::node::entity_store::EntityStore;
 use crate::node::{Node, NodeSetup};
 use crate::telemetry::callbacks::CallbackPanics;
+use crate::telemetry::repeats::Repeats;
 use crate::util::locks::lock;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -165,6 +166,7 @@ pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
         always_encodes: false,
         observer: None,
         callback_panics: CallbackPanics::default(),
+        repeats: Repeats::default(),
     };
     let links = Links::new(config.id.clone(), Arc::clone(&runtime), transport.clone(), false);
     (Node::new(&config, [&runtime, &runtime], links, setup), transport)

@@ -12,6 +12,7 @@ use ordu_core::transport::Runtime;
 use ordu_core::{Config, Map, Time};
 
 use crate::telemetry::problem::Problem;
+use crate::telemetry::repeats::{Repeats, counted};
 use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch};
 
@@ -38,13 +39,18 @@ impl LastPanic {
 
 impl CallbackPanics {
     /// Wraps the callbacks of `config`, so that their panics end in the returned record.
-    pub(crate) fn catch_in(config: &mut Config, runtime: &Arc<dyn Runtime>) -> Self {
+    pub(crate) fn catch_in(
+        config: &mut Config,
+        runtime: &Arc<dyn Runtime>,
+        repeats: &Repeats,
+    ) -> Self {
         let panics = Self::default();
         config.rule = mem::take(&mut config.rule).wrapped(|rule| {
-            panics.guard(format!("conflict rule {:?}", rule.name()), rule, runtime)
+            panics.guard(format!("conflict rule {:?}", rule.name()), rule, runtime, repeats)
         });
         config.strategies = mem::take(&mut config.strategies).wrapped(|strategy| {
-            panics.guard(format!("placement strategy {:?}", strategy.name()), strategy, runtime)
+            let description = format!("placement strategy {:?}", strategy.name());
+            panics.guard(description, strategy, runtime, repeats)
         });
         panics
     }
@@ -60,18 +66,28 @@ impl CallbackPanics {
         problems.collect()
     }
 
-    fn guard<T>(&self, description: String, code: T, runtime: &Arc<dyn Runtime>) -> Callback<T> {
+    fn guard<T>(
+        &self,
+        description: String,
+        code: T,
+        runtime: &Arc<dyn Runtime>,
+        repeats: &Repeats,
+    ) -> Callback<T> {
         let code = Contained::new(code);
-        Callback { code, description, panics: self.clone(), runtime: Arc::clone(runtime) }
+        Callback {
+            code,
+            description,
+            panics: self.clone(),
+            runtime: Arc::clone(runtime),
+            repeats: repeats.clone(),
+        }
     }
 
-    /// Records a panic, and returns the count of its problem.
-    fn record(&self, now: Time, callback: &String, message: &str) -> u64 {
+    fn record(&self, now: Time, callback: &String, message: &str) {
         let mut panics = lock(&self.0);
         let earlier = panics.get(callback).filter(|panic| panic.is_recent(now));
         let count = earlier.map_or(1, |panic| panic.count + 1);
         panics.insert(callback.clone(), LastPanic { at: now, count, message: message.to_owned() });
-        count
     }
 }
 
@@ -81,16 +97,14 @@ struct Callback<T> {
     description: String,
     panics: CallbackPanics,
     runtime: Arc<dyn Runtime>,
+    repeats: Repeats,
 }
 
 impl<T> Callback<T> {
     fn call<R>(&self, method: impl FnOnce(&T) -> R) -> Result<R, String> {
         catch(|| method(&self.code)).map_err(|text| {
-            let count = self.panics.record(self.runtime.now(), &self.description, &text);
-            // The state machine repeats a call for each child, at each heartbeat.
-            if count.is_power_of_two() {
-                tracing::error!(text, count, "the {} panicked", self.description);
-            }
+            self.panics.record(self.runtime.now(), &self.description, &text);
+            counted!(self.repeats, error, "a callback panicked", callback = self.description, text);
             format!("it panicked: {text}")
         })
     }

@@ -3,7 +3,7 @@
 //! The first lines with one text are written in full. The rest of a period becomes one line, with
 //! the same text and level, and with their number in the field `omitted`.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu_core::{Map, Time};
@@ -32,9 +32,11 @@ macro_rules! counted {
 
 pub(crate) use counted;
 
-/// The recent lines of one node. No line is written under the lock, because a subscriber can block.
-#[derive(Debug, Default)]
-pub(crate) struct Repeats(Mutex<Periods>);
+/// The recent lines of one node. Clones share the counts.
+///
+/// No line is written under the lock, because a subscriber can block.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Repeats(Arc<Mutex<Periods>>);
 
 #[derive(Debug, Default)]
 struct Periods {
@@ -94,7 +96,7 @@ impl Repeats {
         }
     }
 
-    /// Writes the counts of the periods that have ended. The node calls this with each heartbeat.
+    /// Writes the counts of the periods that have ended. The keeper calls this in each turn.
     pub(crate) fn flush(&self, now: Time) {
         let mut ended = Vec::new();
         lock(&self.0).open.retain(|_, period| {

@@ -27,16 +27,9 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, repeats: Repeats) -> Self {
         let (events, conflicts, dropped, counters) = Default::default();
-        Self {
-            events,
-            conflicts,
-            dropped,
-            counters,
-            repeats: Repeats::default(),
-            symptoms: Symptoms::new(config),
-        }
+        Self { events, conflicts, dropped, counters, repeats, symptoms: Symptoms::new(config) }
     }
 
     #[inline]
