@@ -42,8 +42,7 @@
 //!   (`Config::forget_after`). The two sides then apply the rule to different sets of members. As a
 //!   result, both sides can have a quorum.
 //!
-//! Only [`Mode::Exclusive`](crate::Mode::Exclusive) guarantees that a child never runs on two nodes
-//! at once.
+//! Only [`Mode::Exclusive`] guarantees that a child never runs on two nodes at once.
 
 pub mod laws;
 pub(crate) mod mode;
