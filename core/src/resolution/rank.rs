@@ -27,8 +27,8 @@ pub struct Origin {
 ///
 /// The default order compares `origin`, `takeovers`, `ballot`, `moves`, `stamp` and `process`, in
 /// this order. For `ballot` and `moves`, the higher value wins. For the other fields, the lower
-/// value wins. A custom [`Rule`](crate::resolution::Rule) sees only `origin`, `takeovers` and `precedence`. If
-/// the custom rule treats two processes as equal, the default order decides.
+/// value wins. A custom [`Rule`](crate::resolution::Rule) sees only `origin`, `takeovers` and
+/// `precedence`. If the custom rule treats two processes as equal, the default order decides.
 ///
 /// After a planned move of a child, the new process wins against the old process under every rule.
 /// A takeover differs: a node restarts the child because the old process's node seems down. If the

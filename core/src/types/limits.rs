@@ -11,8 +11,8 @@ pub const VALUE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of metadata entries in a registry, including recently deleted ones. Concurrent
 /// writes can exceed this limit, because each member checks only the entries that it has received.
 pub const METADATA_ENTRIES_MAX: usize = 1_024;
-/// Maximum bytes of a [`Precedence`](crate::resolution::Precedence). A custom conflict rule can compare
-/// precedences to choose the winner.
+/// Maximum bytes of a [`Precedence`](crate::resolution::Precedence). A custom conflict rule can
+/// compare precedences to choose the winner.
 pub const PRECEDENCE_BYTES_MAX: usize = 64;
 /// Maximum bytes of the name of a conflict rule or placement strategy.
 pub const RULE_BYTES_MAX: usize = 64;
