@@ -121,7 +121,7 @@ pub enum WriteError {
          delete some and wait, or combine several in one value"
     )]
     TooMuchMetadata { max: usize },
-    /// The request would cordon a node (close it to new children), but that node is not a member.
+    /// The request would set or remove the cordon of a node that is not a member.
     #[error("{node} is not a member")]
     UnknownNode { node: NodeId },
     /// The request would upgrade the children of `kind`, but all members have its first version.
@@ -130,9 +130,25 @@ pub enum WriteError {
     /// A rollout was requested for more than 100 percent of the children.
     #[error("a rollout of {percent} percent exceeds 100 percent")]
     BadPercentage { percent: u8 },
-    /// The list of members is empty. The previous list still applies.
-    #[error("the member list is empty; name at least one node")]
-    NoMembers,
+    /// The list of members names nodes that are not members. The previous list still applies.
+    #[error(
+        "not members: {}; the members are {}; correct the names, join these nodes first, or set \
+         the list in advance",
+        listed(unknown),
+        listed(members)
+    )]
+    UnknownMembers {
+        /// The listed nodes that are not members.
+        unknown: Vec<NodeId>,
+        /// All members, including those that are down.
+        members: Vec<NodeId>,
+    },
+    /// The list of members would stop the whole cluster. The previous list still applies.
+    #[error("the member list would stop the cluster; list at least one of {}", listed(live))]
+    NoMembers {
+        /// The members that are up and ready, except for clients. The list has none of them.
+        live: Vec<NodeId>,
+    },
     /// The list of members contains more nodes than a cluster may have. The previous list still
     /// applies.
     #[error("the member list has {count} names; the maximum is {max}")]

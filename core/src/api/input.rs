@@ -180,10 +180,13 @@ pub enum Command {
         value: Option<Blob>,
         replicas: Replicas,
     },
-    /// Set the list of nodes that may be members. Members that are not listed leave.
+    /// Set the list of nodes that may be members. Members that are not listed leave. The list
+    /// must keep a live member, and joins no node.
     SetMembers {
         /// The nodes that may be members. `None` allows all nodes.
         members: Option<BTreeSet<NodeId>>,
+        /// Whether the list can name nodes that are not members yet.
+        in_advance: bool,
         replicas: Replicas,
     },
     /// Remove a member. The node can join again as a new incarnation.

@@ -125,8 +125,8 @@ impl Admission<'_> {
                 write(active, self.write_meta((scope, key), value, replicas))
             }
             Command::CatchUp { token } => admit(ready, Ok(self.catch_up(token)), Reply::CatchUp),
-            Command::SetMembers { members, replicas } => {
-                write(active, self.set_members(members, replicas))
+            Command::SetMembers { members, in_advance, replicas } => {
+                write(active, self.set_members(members, in_advance, replicas))
             }
             Command::Evict { node, at_once } => {
                 admit(active, self.evict(node, at_once), Reply::Evict)
@@ -288,21 +288,40 @@ impl Admission<'_> {
         Ok(self.write(shared_key, value, replicas))
     }
 
-    fn set_members(&self, members: Option<BTreeSet<NodeId>>, replicas: Replicas) -> WriteOrder {
-        let count = members.as_ref().map(BTreeSet::len);
-        if count == Some(0) {
-            return Err(WriteError::NoMembers);
+    fn set_members(
+        &self,
+        listed: Option<BTreeSet<NodeId>>,
+        in_advance: bool,
+        replicas: Replicas,
+    ) -> WriteOrder {
+        let Some(listed) = listed else {
+            return Ok(self.write(SharedKey::Members, None, replicas));
+        };
+        if MEMBERS_MAX < listed.len() {
+            return Err(WriteError::TooManyMembers { count: listed.len(), max: MEMBERS_MAX });
         }
-        if let Some(count) = count.filter(|count| MEMBERS_MAX < *count) {
-            return Err(WriteError::TooManyMembers { count, max: MEMBERS_MAX });
+        let unknown = Vec::from_iter(listed.iter().filter(|node| !self.0.is_member(node)).cloned());
+        if !in_advance && !unknown.is_empty() {
+            let members = self.0.membership.table().members().map(|(node, _)| node.clone());
+            return Err(WriteError::UnknownMembers { unknown, members: members.collect() });
         }
-        Ok(self.write(SharedKey::Members, members.map(|nodes| nodes.encode()), replicas))
+        if !self.live().any(|node| listed.contains(node)) {
+            return Err(WriteError::NoMembers { live: self.live().cloned().collect() });
+        }
+        Ok(self.write(SharedKey::Members, Some(listed.encode()), replicas))
+    }
+
+    fn live(&self) -> impl Iterator<Item = &NodeId> {
+        self.0.membership.live().map(|(node, _)| node)
     }
 
     fn evict(&self, node: NodeId, at_once: bool) -> Result<Order, EvictError> {
         let table = self.0.membership.table();
         let present = table.member(&node).and(table.current(&node));
         let Some(member_id) = present.cloned() else { return Err(EvictError::Unknown { node }) };
+        if self.live().eq([&node]) {
+            return Err(EvictError::Last { node });
+        }
         // Ignore `at_once` (immediate removal) if this node evicts itself. This node would
         // otherwise stop before any peer has received the eviction.
         let at_once = at_once && self.0.me != Some(&member_id);
@@ -311,7 +330,10 @@ impl Admission<'_> {
     }
 
     fn set_cordon(&self, node: NodeId, cordon: Option<Cordon>) -> WriteOrder {
-        if cordon.is_some() && self.0.membership.table().member(&node).is_none() {
+        // A cordon outlasts its member, and a removal can be repeated.
+        let is_removal =
+            cordon.is_none() && self.0.shared_entries.is_known(&SharedKey::Cordon(node.clone()));
+        if !is_removal && !self.0.is_member(&node) {
             return Err(WriteError::UnknownNode { node });
         }
         Ok(self.write(SharedKey::Cordon(node), cordon.map(|of| of.encode()), Replicas::One))

@@ -72,6 +72,11 @@ impl<'a> Cluster<'a> {
         peers.filter(move |member_id| self.membership.table().is_visible(member_id))
     }
 
+    /// Returns whether `node` is a member, even one that is down.
+    pub(super) fn is_member(self, node: &NodeId) -> bool {
+        self.membership.table().member(node).is_some()
+    }
+
     pub(super) fn is_all_up(self) -> bool {
         self.others().all(|member| self.membership.table().is_visible(member))
     }

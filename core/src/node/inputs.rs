@@ -529,6 +529,9 @@ impl Node {
                 Err(Wait::Evict { member_id })
             }
             Order::ChangeVoters(change) => {
+                if let Err(error) = self.leasing.check_change(&self.cluster(), &change) {
+                    return Ok(Reply::ChangeVoters(Err(error)));
+                }
                 self.leasing.proposer_mut().ask(self.now, request_id, change);
                 Err(Wait::VotersChanged)
             }

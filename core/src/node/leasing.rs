@@ -9,7 +9,7 @@ use crate::crdt::Change;
 use crate::leases::voter_set::{Acceptor, Proposer};
 use crate::leases::{ClaimSummary, LeaseHolder, Voter};
 use crate::node::cluster::Cluster;
-use crate::spec::{Ballot, EPOCHS_MAX, VoterSet, Voters};
+use crate::spec::{Ballot, EPOCHS_MAX, VoterChange, VoterSet, Voters};
 use crate::types::{Blob, ChildKey, MemberId, NodeId, Random, Time, hash64};
 use crate::wire::entry::{ClaimEntry, Entry as _, Key};
 use crate::wire::message::{LeaseReply, LeaseRequest, Message, Proposal};
@@ -251,6 +251,23 @@ impl Leasing {
 impl Leasing {
     pub(super) fn voter_set(&self) -> Option<&VoterSet> {
         self.acceptor.as_ref().map(Acceptor::voter_set)
+    }
+
+    /// Refuses to remove an unknown name. The voters would agree to that, and change nothing.
+    pub(super) fn check_change(
+        &self,
+        cluster: &Cluster<'_>,
+        change: &VoterChange,
+    ) -> Result<(), ChangeVotersError> {
+        if let VoterChange::Remove(node) = change
+            && let Some(voter_set) = self.voter_set()
+            && !voter_set.nodes.contains(node)
+            && !cluster.is_member(node)
+        {
+            let voters = voter_set.nodes.iter().cloned().collect();
+            return Err(ChangeVotersError::NotVoter { node: node.clone(), voters });
+        }
+        Ok(())
     }
 
     pub(super) fn proposer_mut(&mut self) -> &mut Proposer {

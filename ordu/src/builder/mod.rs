@@ -247,8 +247,9 @@ impl NodeBuilder {
     /// nodes.
     ///
     /// Once [ready](Node::wait_ready), the node sets the list like
-    /// [`Admin::set_members`](crate::admin::Admin::set_members), unless the cluster already has a
-    /// list. Nodes that are not on the list leave the cluster, and cannot join it.
+    /// [`set_members_in_advance`](crate::admin::Admin::set_members_in_advance), unless the cluster
+    /// already has a list. Nodes that are not on the list leave the cluster, and cannot join it.
+    /// The list has no addresses, so the node still needs [seeds](Self::seeds).
     ///
     /// Later changes by operators take precedence over this setting. If an operator [removes the
     /// list](crate::admin::Admin::open_membership), nodes that start with this setting do not set

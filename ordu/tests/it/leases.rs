@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use ordu::admin::ChangeVotersError;
 use ordu::config::{FileStore, RecordStore, Voters};
 use ordu::placement::Rebalance;
 use ordu::{Context, Event, Node, NodeBuilder, ProcessId, SupervisorConfig};
@@ -180,4 +181,14 @@ async fn broken_link_restarts_no_children() {
     }
     check::<3>().await;
     check::<5>().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_of_a_misspelt_voter_is_refused() {
+    let bank = Bank::new(&["a", "b", "c"]);
+    let [a, _, _] = bank.start(0).await;
+    let node = node_id("C");
+    let voters = ["a", "b", "c"].map(node_id).to_vec();
+    let removal = a.admin().remove_voter(&node).await;
+    assert_eq!(removal, Err(ChangeVotersError::NotVoter { node, voters }));
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ordu::admin::EvictError;
 use ordu::config::Role;
 use ordu::inspect::Link;
 use ordu::{Address, ExitReason, RequestError, WriteError};
@@ -25,7 +26,8 @@ async fn member_list_can_be_configured_at_start() {
 #[tokio::test(start_paused = true)]
 async fn invalid_member_list_is_refused() {
     let node = lone_node().await;
-    assert_eq!(node.admin().set_members([]).await, Err(WriteError::NoMembers));
+    let live = vec![node_id("a")];
+    assert_eq!(node.admin().set_members([]).await, Err(WriteError::NoMembers { live }));
     let many = (0..1_025).map(|number| node_id(&format!("n{number}")));
     let too_many = WriteError::TooManyMembers { count: 1_025, max: 1_024 };
     assert_eq!(node.admin().set_members(many).await, Err(too_many));
@@ -84,4 +86,46 @@ async fn every_node_reports_all_links() {
     assert_eq!(a.admin().links().await.unwrap().len(), 2);
     a.abort().await;
     assert!(a.admin().links().await.is_none(), "a stopped node reports nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_list_with_unknown_names_is_refused() {
+    let [a, b] = Network::new().nodes(|_, node| node).await;
+    let cases: [(&[&str], &str); 3] =
+        [(&["A", "B"], "A, B"), (&["a", "B"], "B"), (&["a", "b", "c"], "c")];
+    for (names, unknown) in cases {
+        let error = a.admin().set_members(names.iter().copied().map(node_id)).await.unwrap_err();
+        let expected = format!("not members: {unknown}; the members are a, b;");
+        assert!(error.to_string().starts_with(&expected), "{error}");
+    }
+    pass(5).await;
+    assert!(a.is_ready() && b.is_ready());
+    assert_eq!(a.admin().member_list(), None);
+}
+
+/// Neither a client nor a member that is down keeps a cluster running.
+#[tokio::test(start_paused = true)]
+async fn last_live_member_cannot_be_removed() {
+    let role = |name: &str| if name == "c" { Role::Client } else { Role::Worker };
+    let [a, b, client] = Network::new().nodes(|name, node| node.role(role(name))).await;
+    b.abort().await;
+    pass(10).await;
+    for admin in [a.admin(), client.admin()] {
+        let refusal = Err(WriteError::NoMembers { live: vec![node_id("a")] });
+        assert_eq!(admin.set_members(["b", "c"].map(node_id)).await, refusal);
+        assert_eq!(admin.set_members_in_advance(["A", "B"].map(node_id)).await, refusal);
+        assert_eq!(admin.evict(a.id()).await, Err(EvictError::Last { node: node_id("a") }));
+    }
+    a.admin().evict(b.id()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn uncordon_needs_a_member_or_a_cordon() {
+    let [a, b] = Network::new().nodes(|_, node| node).await;
+    a.admin().cordon(b.id()).await.unwrap();
+    let node = node_id("B");
+    assert_eq!(a.admin().uncordon(&node).await, Err(WriteError::UnknownNode { node }));
+    b.leave().await.unwrap();
+    a.admin().uncordon(b.id()).await.unwrap();
+    assert_eq!(a.admin().cordons().await, []);
 }

@@ -173,7 +173,7 @@ impl World {
     /// restriction.
     pub fn set_members(&mut self, host: Host, others: Option<&[Host]>) -> Result<(), WriteError> {
         let members = others.map(|others| others.iter().map(|other| other.id()).collect());
-        let command = Command::SetMembers { members, replicas: Replicas::One };
+        let command = Command::SetMembers { members, in_advance: true, replicas: Replicas::One };
         answer!(self, host, command => Write).map(drop)
     }
 

@@ -36,8 +36,11 @@ fn member_list_determines_membership() {
         c.registry("carts").register("clerk", &process).replicated(Replicas::All).await.unwrap();
         for node in [&a, &a, &b] {
             let all = ["n1", "n2", "n3", "unknown"].map(id);
-            let set =
-                node.admin().set_members(all.clone()).timeout(Duration::from_millis(500)).await;
+            let set = node
+                .admin()
+                .set_members_in_advance(all.clone())
+                .timeout(Duration::from_millis(500))
+                .await;
             let token = set.unwrap();
             for other in [&a, &b, &c] {
                 other.wait_for(&token).await.unwrap();

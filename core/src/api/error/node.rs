@@ -72,6 +72,14 @@ pub enum ChangeVotersError {
     /// The node to add is not a member, or is down. Start it first.
     #[error("{node} is not a member; start it before it becomes a voter")]
     Unknown { node: NodeId },
+    /// The node to remove is neither a voter nor a member. Nothing was changed.
+    #[error("{node} is neither a voter nor a member; the voters are {}", listed(voters))]
+    NotVoter {
+        /// The name in the request.
+        node: NodeId,
+        /// The voters, as far as this node knows.
+        voters: Vec<NodeId>,
+    },
     /// The cluster has the maximum number of voters. Remove one first.
     #[error("there are already {max} voters, the maximum; remove one first")]
     TooMany { max: usize },
@@ -119,6 +127,12 @@ pub enum EvictError {
     /// The node is not a member. Nothing was changed.
     #[error("{node} is not a member; nothing was changed")]
     Unknown { node: NodeId },
+    /// No other member is up and ready, except for clients. Nothing was changed.
+    #[error("{node} is the last live member; to stop the cluster, let that node leave")]
+    Last {
+        /// The name in the request.
+        node: NodeId,
+    },
     /// The evicted node had not left by the deadline. The eviction still applies. Wait longer, or
     /// request an immediate eviction.
     #[error("{node} has not left in time; wait longer, or evict it at once")]
@@ -187,7 +201,7 @@ fn unfinished_steps(remaining: usize, unaware: &[NodeId], unshared: &[NodeId]) -
     if open.is_empty() { "the other members were not notified".into() } else { open.join(", and ") }
 }
 
-fn listed(nodes: &[NodeId]) -> String {
+pub(super) fn listed(nodes: &[NodeId]) -> String {
     let names: Vec<&str> = nodes.iter().map(NodeId::as_str).collect();
     names.join(", ")
 }

@@ -23,7 +23,7 @@ impl Admin {
     }
 
     /// Removes the cordon of `node`, and cancels its drain. Rebalancing moves children back later.
-    /// Default timeout: 5 s.
+    /// Default timeout: 5 s. Fails if `node` is not a member and has no cordon.
     pub fn uncordon(&self, node: &NodeId) -> Operation<Result<CausalToken, WriteError>> {
         self.set_cordon(node, None)
     }

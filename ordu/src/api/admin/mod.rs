@@ -38,7 +38,7 @@ impl Admin {
     /// If the evicted member is down, the cluster forgets it, as if it had left. An evicted node
     /// stops with [`ExitReason::Evicted`](crate::ExitReason::Evicted) once it hears of the
     /// eviction. The node can join again after a restart, unless the list of members excludes it
-    /// ([`Admin::set_members`]). A node can evict itself.
+    /// ([`Admin::set_members`]). A node can evict itself. The last live member cannot be evicted.
     ///
     /// A node that cannot open a session, for example with outdated credentials, never hears of its
     /// eviction. It keeps running as the other side of a split, so stop its process.
@@ -58,25 +58,38 @@ impl Admin {
     ///
     /// Members that are not on the list leave the cluster, and stop with
     /// [`ExitReason::NotListed`](crate::ExitReason::NotListed). Nodes that are not on the list also
-    /// stop when they try to join. The list can contain nodes that have not joined yet. If two
-    /// lists are set concurrently, the later one applies.
+    /// stop when they try to join. If two lists are set concurrently, the later one applies.
     ///
     /// When the operation completes, the list applies on this node. Other members receive the list
     /// after a network delay, and can [wait](Node::wait_for) for it with the returned causal token.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`WriteError::UnknownMembers`] if a listed node is not a member, because a list
+    /// joins no nodes. Fails with [`WriteError::NoMembers`] if no live member would remain.
     pub fn set_members(&self, nodes: impl IntoIterator<Item = NodeId>) -> Write {
-        self.replace_member_list(Some(nodes.into_iter().collect()))
+        self.replace_member_list(Some(nodes.into_iter().collect()), false)
+    }
+
+    /// Like [`set_members`](Self::set_members), but the list can name nodes that join later.
+    ///
+    /// A misspelt name counts as such a node, so the member with the right name leaves.
+    pub fn set_members_in_advance(&self, nodes: impl IntoIterator<Item = NodeId>) -> Write {
+        self.replace_member_list(Some(nodes.into_iter().collect()), true)
     }
 
     /// Removes the restriction of [`Admin::set_members`]: any node with access to the cluster can
     /// be a member. Default timeout: 5 s.
     pub fn open_membership(&self) -> Write {
-        self.replace_member_list(None)
+        self.replace_member_list(None, false)
     }
 
-    fn replace_member_list(&self, members: Option<BTreeSet<NodeId>>) -> Write {
+    fn replace_member_list(&self, members: Option<BTreeSet<NodeId>>, in_advance: bool) -> Write {
         let node = self.node.clone();
-        Write::new(Replicas::One, TIMEOUT, |replicas, timeout| async move {
-            node.requests().send(Command::SetMembers { members, replicas }, timeout).await
+        Write::new(Replicas::One, TIMEOUT, move |replicas, timeout| async move {
+            node.requests()
+                .send(Command::SetMembers { members, in_advance, replicas }, timeout)
+                .await
         })
     }
 
@@ -108,6 +121,8 @@ impl Admin {
     }
 
     /// Removes `node` from the voters, even if it is down. See [`add_voter`](Self::add_voter).
+    ///
+    /// Succeeds for a member that is no voter. Fails for a name that is neither of the two.
     pub fn remove_voter(&self, node: &NodeId) -> Operation<Result<VoterSet, ChangeVotersError>> {
         let change = VoterChange::Remove(node.clone());
         Operation::request(&self.node, Command::ChangeVoters { change }, MEMBER_TIMEOUT)

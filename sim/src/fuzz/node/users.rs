@@ -73,7 +73,7 @@ impl FuzzCluster {
                     let listed = bytes.byte();
                     let on_it = (0..NODES).filter(|index| listed >> index & 1 == 1).map(id);
                     let members = (listed < 128).then(|| on_it.collect());
-                    Command::SetMembers { members, replicas }
+                    Command::SetMembers { members, in_advance: true, replicas }
                 }
                 (_, _) => return None,
             },
