@@ -1,6 +1,7 @@
 //! Errors of operations.
 
 mod child;
+mod join;
 mod node;
 
 use alloc::boxed::Box;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::{Blob, Name, NameError, NodeId, ProcessId};
 use crate::wire::message::CallFailure;
 
-pub use crate::api::error::{child::*, node::*};
+pub use crate::api::error::{child::*, join::*, node::*};
 
 /// The requested registry or process group namespace is not declared on this node. The name
 /// probably has a typo.

@@ -7,6 +7,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::transport::RejectionKind;
 use crate::crdt::CausalToken;
 use crate::placement::Cordon;
 use crate::resolution::Precedence;
@@ -28,6 +29,8 @@ pub enum Input {
     /// another cluster.
     Rejected {
         address: Address,
+        /// The machine-readable kind of failure.
+        kind: RejectionKind,
         /// Why the handshake failed, and how to solve the problem.
         reason: String,
     },
@@ -210,6 +213,12 @@ pub enum Command {
         /// The percentage of children to upgrade, at most 100. `None` lets every child run either
         /// the old or the newer code.
         percent: Option<u8>,
+    },
+    /// Dial running nodes, and merge their clusters with that of this node. The node replies with
+    /// its next heartbeat after each of them has failed, or is ready and knows all the others.
+    Join {
+        /// The name and the address of each node. If a name repeats, its last address counts.
+        nodes: Vec<(NodeId, Address)>,
     },
 }
 

@@ -8,8 +8,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::{
-    ChangeVotersError, ChildError, EvictError, LeaveError, RequestError, StartChildError,
-    WaitError, WriteError,
+    ChangeVotersError, ChildError, EvictError, JoinError, LeaveError, RequestError,
+    StartChildError, WaitError, WriteError,
 };
 use crate::api::event::Event;
 use crate::api::start::Start;
@@ -175,6 +175,8 @@ pub enum Reply {
     Converged(Result<(), WaitError>),
     /// Answers [`Command::Evict`](crate::Command::Evict).
     Evict(Result<(), EvictError>),
+    /// Answers [`Command::Join`](crate::Command::Join).
+    Join(Result<(), JoinError>),
 }
 
 /// How many nodes and group members a message was sent to.

@@ -7,6 +7,7 @@ use core::net::IpAddr;
 use core::pin::Pin;
 
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 
 use crate::types::{Address, Blob, NodeId, Time, WallTime};
 use crate::wire::GreetingError;
@@ -85,7 +86,7 @@ pub enum TransportEvent {
 }
 
 /// Why a handshake failed; see [`TransportEvent::Rejected`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RejectionKind {
     /// The two nodes have different cluster secrets, or only one of them has a secret.
@@ -96,7 +97,8 @@ pub enum RejectionKind {
     OtherCluster,
     /// The peer has the same node name as this node.
     DuplicateName,
-    /// The nodes have no version of the handshake or of the protocol in common.
+    /// The nodes have no version of the handshake or of the protocol in common. In a
+    /// [`JoinFailure`](crate::JoinFailure), their conflict rules, voters or modes can also differ.
     Incompatible,
     /// The handshake did not finish in time.
     TimedOut,

@@ -8,7 +8,7 @@ use core::time::Duration;
 use crate::api::{Event, ExitReason, Output};
 use crate::membership::peers::PeerSession;
 use crate::membership::policy::exit_reason;
-use crate::membership::{JUMP_MAX, JoinPhase, Membership, MembershipOutput};
+use crate::membership::{JUMP_MAX, JoinPhase, Membership, MembershipOutput, printable};
 use crate::spec::VoterSet;
 use crate::types::limits::MEMBERS_MAX;
 use crate::types::{Address, Incarnation, MemberId, NodeId, Stamp, Time, WallTime};
@@ -38,6 +38,10 @@ impl Membership {
         self.members.handle_connected(peer);
         if let JoinPhase::Joining(joining) = &mut self.phase {
             joining.handle_connected(now);
+        }
+        if !self.policy.permits(peer) {
+            // Before the greeting, a running peer can still end the session without a merge.
+            self.send(peer, Message::Excluded(Excluded::NotListed));
         }
         self.greet(peer);
         self.members.check();
@@ -127,6 +131,16 @@ impl Membership {
             // The peer has answered a `Hello` from an earlier session.
             Some(_) => (),
         }
+    }
+
+    /// Returns the reason if the sender of `hello` cannot be in one cluster with this node.
+    pub(crate) fn check_hello(&self, peer: &NodeId, hello: &Hello) -> Result<(), String> {
+        self.greeter.check(peer, hello).map_err(|reason| printable(&reason))
+    }
+
+    /// Stops dialling `address`, unless it belongs to a seed or to a known node.
+    pub(crate) fn hang_up(&mut self, address: Address) {
+        self.peers.hang_up(address, &mut self.outputs);
     }
 
     /// Answers a join request of the peer `from`. `stamp` is this node's hybrid logical clock.
@@ -358,7 +372,7 @@ impl Membership {
     }
 
     /// Ends the session with `peer` for `reason`, and redials only after the failure timeout.
-    fn reject(&mut self, peer: &NodeId, reason: String) {
+    pub(crate) fn reject(&mut self, peer: &NodeId, reason: String) {
         if let Some(session) = self.peers.session_mut(peer) {
             session.reject();
         }

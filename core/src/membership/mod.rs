@@ -30,6 +30,7 @@ mod rivals;
 mod timeouts;
 
 use alloc::collections::{BTreeSet, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -377,6 +378,11 @@ impl Membership {
         self.timeouts.down_after()
     }
 
+    /// Returns whether the member list, if there is one, contains `node`.
+    pub(crate) fn permits(&self, node: &NodeId) -> bool {
+        self.policy.permits(node)
+    }
+
     pub(crate) fn listed(&self) -> Option<&BTreeSet<NodeId>> {
         self.policy.listed()
     }
@@ -563,10 +569,15 @@ impl Membership {
             return;
         }
         if let Event::Incompatible { reason, .. } = &mut event {
-            *reason = reason.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
+            *reason = printable(reason);
         }
         self.emit(Output::Event(event));
     }
+}
+
+/// Makes a reason that quotes a peer safe for a log.
+fn printable(reason: &str) -> String {
+    reason.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect()
 }
 
 #[cfg(test)]

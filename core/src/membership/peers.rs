@@ -228,7 +228,7 @@ impl Peers {
     }
 
     /// Stops dialling `address`. Does nothing if the address belongs to a seed or to a known node.
-    fn hang_up(&mut self, address: Address, outputs: &mut Outputs) {
+    pub(super) fn hang_up(&mut self, address: Address, outputs: &mut Outputs) {
         let listens = |known: &NodeRecord| known.address.as_ref() == Some(&address);
         if !self.seeds.contains_key(&address) && !self.nodes.values().any(listens) {
             outputs.push_back(MembershipOutput::Emit(Output::HangUp { address }));

@@ -7,7 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::api::{
-    ChangeVotersError, ChildError, Command, EvictError, Replicas, Reply, RequestError,
+    ChangeVotersError, ChildError, Command, EvictError, JoinError, Replicas, Reply, RequestError,
     StartChildError, WriteError,
 };
 use crate::codec;
@@ -18,7 +18,7 @@ use crate::placement::Cordon;
 use crate::resolution::Precedence;
 use crate::spec::{ChildSpec, VoterChange};
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, SPEC_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::types::{Blob, ChildKey, MemberId, Name, NodeId, ProcessId, Scope};
+use crate::types::{Address, Blob, ChildKey, Map, MemberId, Name, NodeId, ProcessId, Scope};
 use crate::wire::entry::{Entry as _, EvictionEntry, Key, Presence, SharedKey};
 use crate::wire::message::{ClaimKey, Operation, Refusal};
 
@@ -44,6 +44,8 @@ pub(super) enum Order {
     Decide(Vec<(SharedKey, Option<Blob>)>, fn(CausalToken) -> Reply),
     Evict(MemberId, EvictionEntry),
     ChangeVoters(VoterChange),
+    /// Join these other nodes.
+    Join(Map<NodeId, Address>),
     Converge,
     Leave,
 }
@@ -133,6 +135,7 @@ impl Admission<'_> {
             }
             Command::SetCordon { node, cordon } => write(active, self.set_cordon(node, cordon)),
             Command::SetRollout { kind, percent } => write(active, self.set_rollout(kind, percent)),
+            Command::Join { nodes } => admit(active, self.join(nodes), Reply::Join),
             Command::Leave => Order::Leave,
             Command::AwaitMajority => Order::Wait(Wait::Majority),
             Command::Converged => admit(ready, Ok(Order::Converge), Reply::Converged),
@@ -286,6 +289,17 @@ impl Admission<'_> {
             return Err(WriteError::TooMuchMetadata { max: METADATA_ENTRIES_MAX });
         }
         Ok(self.write(shared_key, value, replicas))
+    }
+
+    fn join(&self, nodes: Vec<(NodeId, Address)>) -> Result<Order, JoinError> {
+        let others =
+            Map::from_iter(nodes.into_iter().filter(|(node, _)| *node != self.0.config.id));
+        let added = others.keys().filter(|node| !self.0.is_member(node)).count();
+        let count = self.0.membership.table().members().count().saturating_add(added);
+        if MEMBERS_MAX < count {
+            return Err(JoinError::TooManyMembers { count, max: MEMBERS_MAX });
+        }
+        Ok(if others.is_empty() { Order::Reply(Reply::Join(Ok(()))) } else { Order::Join(others) })
     }
 
     fn set_members(

@@ -234,7 +234,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns whether `member` is known to hold `journal` up to `version`.
-    fn holds(self, member: &MemberId, journal: &MemberId, version: Version) -> bool {
+    pub(super) fn holds(self, member: &MemberId, journal: &MemberId, version: Version) -> bool {
         member == journal || version <= self.replication.acked(journal, member)
     }
 }

@@ -11,7 +11,9 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use crate::api::{Event, ExitReason, Output, Reply, StateLoss, StopReason, ViewChange};
+use crate::api::{
+    Event, ExitReason, Output, Reply, RequestError, StateLoss, StopReason, ViewChange,
+};
 use crate::crdt::{Change, Written};
 use crate::effect::Effect;
 use crate::leases::LeaseOutput;
@@ -1103,6 +1105,7 @@ impl Node {
                 (Wait::Evict { member_id }, Some(me)) if member_id == me => {
                     Answers(&self.cluster()).eviction_reply(me, remaining)
                 }
+                (Wait::Join, _) => Reply::Join(Err(RequestError::Interrupted.into())),
                 (wait, _) => self.late_reply(request_id, wait),
             };
             self.requests.reply(request_id, reply);

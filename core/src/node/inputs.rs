@@ -1,13 +1,15 @@
 //! Passes each input of a node to the parts that need it.
 
 use alloc::boxed::Box;
+use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use crate::api::transport::RejectionKind;
 use crate::api::{
-    ChildError, Command, Event, EvictError, ExitReason, Input, Output, ProcessEvent, Replicas,
-    Reply, RequestError, StartChildError, StateLoss, WaitError, WriteError,
+    ChildError, Command, Event, EvictError, ExitReason, Input, JoinFailure, Output, ProcessEvent,
+    Replicas, Reply, RequestError, StartChildError, StateLoss, WaitError, WriteError,
 };
 use crate::crdt::{CausalToken, Delta, Version};
 use crate::effect::Effect;
@@ -21,13 +23,13 @@ use crate::node::convergence::answer;
 use crate::node::creator::NewLife;
 use crate::node::waits::Wait;
 use crate::replication::shared_entries::JournalView;
-use crate::spec::{ChildSpec, Outcome};
+use crate::spec::{ChildSpec, Outcome, VoterChange};
 use crate::supervisor::Supervisor;
-use crate::types::{ChildId, ChildKey, MemberId, NodeId, ProcessId, Scope};
+use crate::types::{Address, ChildId, ChildKey, Map, MemberId, NodeId, ProcessId, Scope};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{
-    Ack, ChunkId, Digest, DigestRow, Envelope, Forward, Forwarded, Heartbeat, Hello, Message,
-    Operation, Refusal, StateChunk, StateId,
+    Ack, ChunkId, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, Hello,
+    Message, Operation, Refusal, StateChunk, StateId,
 };
 
 /// Inputs and timers.
@@ -39,10 +41,15 @@ impl Node {
             Input::Disconnected { peer } => {
                 self.membership.handle_disconnected(&peer);
                 self.replication.handle_disconnected(&peer);
+                self.joins.handle_disconnected(&peer);
             }
-            Input::Refused { address } => self.membership.handle_refused(&address),
-            Input::Rejected { address, reason } => {
+            Input::Refused { address } => {
+                self.membership.handle_refused(&address);
+                self.joins.fail_address(&address, &JoinFailure::NotListening);
+            }
+            Input::Rejected { address, kind, reason } => {
                 self.membership.handle_rejected(&address, &reason);
+                self.joins.fail_address(&address, &JoinFailure::Rejected { kind, reason });
             }
             Input::Message { from, envelope } => self.handle_envelope(from, envelope),
             Input::Request { request_id, timeout, command } => {
@@ -113,6 +120,7 @@ impl Node {
         for peer in self.readiness.missing_digests(&cluster!(self)) {
             self.replication.send_digest(&peer, true);
         }
+        self.check_joins();
         self.ask_large_cluster();
         let expects_claims = !self.view.is_current() || !self.membership.is_informed(self.now);
         let interval = self.config.heartbeat_interval;
@@ -138,6 +146,7 @@ impl Node {
     fn ask_large_cluster(&mut self) {
         let own = self.me.iter().map(|me| (me, self.replication.head()));
         let awaited = own.chain(self.requests.awaited()).chain(self.adoption.awaited());
+        let awaited = awaited.chain(self.joins.awaited(self.cluster()));
         for (peer, journals) in self.cluster().missing_acks(awaited) {
             self.membership.request_rows(&peer, &journals);
         }
@@ -225,6 +234,9 @@ impl Node {
             (SenderStatus::Member(_), Message::Excluded(excluded)) => {
                 self.membership.handle_excluded(&from, &excluded);
             }
+            (SenderStatus::Unverified, Message::Excluded(Excluded::NotListed)) => {
+                self.handle_unlisted(&from);
+            }
             (SenderStatus::Member(from), message) => {
                 self.replication.handle_peer(self.now, &from);
                 if to.is_none_or(|to| self.me.as_ref().is_some_and(|me| me.key() == to)) {
@@ -251,7 +263,23 @@ impl Node {
         }
     }
 
+    /// Keeps a request from merging with a cluster that would stop this node. The list of a member
+    /// is that of this node's own cluster, so it must take effect.
+    fn handle_unlisted(&mut self, peer: &NodeId) {
+        if !self.joins.is_empty() && !self.cluster().is_member(peer) {
+            let failure = JoinFailure::NotListedThere;
+            self.joins.fail_node(peer, &failure);
+            self.membership.reject(peer, failure.to_string());
+        }
+    }
+
     fn handle_hello(&mut self, from: &NodeId, hello: Hello) {
+        if !self.joins.is_empty()
+            && let Err(reason) = self.membership.check_hello(from, &hello)
+        {
+            let kind = RejectionKind::Incompatible;
+            self.joins.fail_node(from, &JoinFailure::Rejected { kind, reason });
+        }
         let was_open = self.membership.is_open(from);
         self.membership.handle_hello(from, &hello);
         let is_open = self.membership.is_open(from);
@@ -528,13 +556,8 @@ impl Node {
                 self.write_shared_entry(&key, Some(entry.encode()));
                 Err(Wait::Evict { member_id })
             }
-            Order::ChangeVoters(change) => {
-                if let Err(error) = self.leasing.check_change(&self.cluster(), &change) {
-                    return Ok(Reply::ChangeVoters(Err(error)));
-                }
-                self.leasing.proposer_mut().ask(self.now, request_id, change);
-                Err(Wait::VotersChanged)
-            }
+            Order::ChangeVoters(change) => self.change_voters(request_id, change),
+            Order::Join(nodes) => Err(self.begin_join(request_id, nodes)),
             Order::Converge => Err(self.convergence.handle_request(self.now, &self.requests)),
             Order::Leave => {
                 self.supervisor.runs_mut().leave_timer_mut().limit(self.now, timeout);
@@ -542,6 +565,41 @@ impl Node {
                 Err(Wait::Leave)
             }
         }
+    }
+
+    fn change_voters(&mut self, request_id: u64, change: VoterChange) -> Result<Reply, Wait> {
+        if let Err(error) = self.leasing.check_change(&self.cluster(), &change) {
+            return Ok(Reply::ChangeVoters(Err(error)));
+        }
+        self.leasing.proposer_mut().ask(self.now, request_id, change);
+        Err(Wait::VotersChanged)
+    }
+
+    fn begin_join(&mut self, request_id: u64, nodes: Map<NodeId, Address>) -> Wait {
+        self.joins.begin(request_id, nodes);
+        self.outputs.extend(self.joins.dials(&cluster!(self)));
+        Wait::Join
+    }
+
+    fn check_joins(&mut self) {
+        if self.joins.is_empty() {
+            return;
+        }
+        for request_id in self.requests.ids(|wait| *wait == Wait::Join) {
+            if self.joins.is_settled(&self.cluster(), request_id) {
+                let reply = self.end_join(request_id);
+                self.requests.reply(request_id, reply);
+            }
+        }
+        self.outputs.extend(self.joins.dials(&cluster!(self)));
+    }
+
+    fn end_join(&mut self, request_id: u64) -> Reply {
+        let result = self.joins.result(&self.cluster(), request_id);
+        for address in self.joins.end(request_id) {
+            self.membership.hang_up(address);
+        }
+        Reply::Join(result)
     }
 
     /// Creates a child, unless it has a name and exists.
@@ -697,6 +755,7 @@ impl Node {
             Wait::VotersChanged => {
                 Reply::ChangeVoters(Err(self.leasing.cancel_change(self.now, request_id)))
             }
+            Wait::Join => self.end_join(request_id),
             Wait::Converged { .. } => Reply::Converged(Err(self.convergence.error())),
         }
     }

@@ -26,6 +26,7 @@ mod creator;
 mod departure;
 mod effects;
 mod inputs;
+mod joins;
 mod leasing;
 mod readiness;
 mod requests;
@@ -59,6 +60,7 @@ use crate::node::cluster::{Cluster, cluster};
 use crate::node::convergence::{ConvergenceCheck, unconfirmed_members};
 use crate::node::creator::Creator;
 use crate::node::departure::Departure;
+use crate::node::joins::Joins;
 use crate::node::leasing::Leasing;
 use crate::node::readiness::Readiness;
 use crate::node::requests::Requests;
@@ -223,6 +225,7 @@ pub struct Node {
     requests: Requests,
     creator: Creator,
     convergence: ConvergenceCheck,
+    joins: Joins,
     forwards_seen: RecentRequests,
 
     /// The effects of the supervisor that the node has not carried out yet, in order.
@@ -289,6 +292,7 @@ impl Node {
             requests: Requests::default(),
             creator: Creator::default(),
             convergence: ConvergenceCheck::default(),
+            joins: Joins::default(),
             forwards_seen: RecentRequests::default(),
             effects: VecDeque::new(),
             outputs: VecDeque::new(),

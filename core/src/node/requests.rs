@@ -281,9 +281,11 @@ impl Requests {
                 let (up, of) = cluster.quorum();
                 (of < 2 * up).then_some(Reply::AwaitMajority(Ok(())))
             }
-            Wait::Forwarded { .. } | Wait::Leave | Wait::VotersChanged | Wait::Converged { .. } => {
-                None
-            }
+            Wait::Forwarded { .. }
+            | Wait::Leave
+            | Wait::Join
+            | Wait::VotersChanged
+            | Wait::Converged { .. } => None,
         }
     }
 }

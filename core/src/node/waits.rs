@@ -54,6 +54,8 @@ pub(crate) enum Wait {
     /// Waits until the cluster has converged. The convergence check runs in numbered rounds.
     /// `since` is the last round that started before the request.
     Converged { since: u64 },
+    /// Waits until running nodes have joined, or have failed to.
+    Join,
 }
 
 impl Wait {

@@ -185,7 +185,8 @@ pub struct Welcome {
 /// Why the node that receives this message is excluded from the cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Excluded {
-    /// The receiver asked to join, but is not on the list of allowed members.
+    /// The receiver is not on the list of allowed members. The sender says so before its first
+    /// [`Hello`] of a session, and in answer to a request to join.
     NotListed,
     /// An operator evicted the receiver's incarnations up to and including the given one.
     Evicted(Incarnation),

@@ -129,7 +129,7 @@ fn input_of(
             );
             // A slow peer has refused nothing, and a refusal would end a joining node.
             let address = address.filter(|_| kind != RejectionKind::TimedOut);
-            address.map(|address| Input::Rejected { address, reason })
+            address.map(|address| Input::Rejected { address, kind, reason })
         }
         TransportEvent::Frame { peer, .. } if distrusted.contains(&peer) => None,
         TransportEvent::Frame { peer, frame } => match handle_frame(node, &peer, &frame) {

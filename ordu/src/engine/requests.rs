@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use ordu_core::transport::Runtime;
 use ordu_core::{
-    CausalToken, ChangeVotersError, ChildError, Command, EvictError, NodeId, ProcessId, Reply,
-    RequestError, StartChildError, StartedChild, VoterSet, WaitError, WriteError,
+    CausalToken, ChangeVotersError, ChildError, Command, EvictError, JoinError, NodeId, ProcessId,
+    Reply, RequestError, StartChildError, StartedChild, VoterSet, WaitError, WriteError,
 };
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -128,6 +128,7 @@ request_results! {
     Release | Terminate(Result<CausalToken, ChildError>);
     Write(Result<CausalToken, WriteError>);
     CatchUp | Converged | AwaitMajority(Result<(), WaitError>);
+    Join(Result<(), JoinError>);
     Evict(Result<(), EvictError>);
     ChangeVoters(Result<VoterSet, ChangeVotersError>);
     Spawn(Result<ProcessId, RequestError>);

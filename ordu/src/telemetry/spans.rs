@@ -58,6 +58,7 @@ const fn name_of(command: &Command) -> &'static str {
         Command::Converged => "wait_converged",
         Command::WriteMeta { .. } => "write_meta",
         Command::SetMembers { .. } => "set_members",
+        Command::Join { .. } => "join",
         Command::Evict { .. } => "evict",
         Command::SetCordon { .. } => "set_cordon",
         Command::SetRollout { .. } => "set_rollout",

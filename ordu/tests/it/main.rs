@@ -18,6 +18,7 @@ mod health;
 mod in_memory;
 mod inspection;
 mod invalid_config;
+mod joins;
 mod leases;
 mod lifecycle;
 mod logs;

@@ -180,6 +180,7 @@ pub(crate) fn is_answer(command: &Command, reply: &Reply) -> bool {
             Reply::Write(_),
         )
         | (Command::Evict { .. }, Reply::Evict(_))
+        | (Command::Join { .. }, Reply::Join(_))
         | (Command::Leave, Reply::Leave(_))
         | (Command::CatchUp { .. }, Reply::CatchUp(_))
         | (Command::Converged, Reply::Converged(_)) => true,

@@ -1,15 +1,16 @@
-//! What operators do to a cluster: drains, evictions, voters, rollouts and credentials.
+//! What operators do to a cluster: joins, drains, evictions, voters, rollouts and credentials.
 
 mod drain;
 pub(crate) mod tools;
 
 use std::collections::BTreeSet;
 
+pub use ordu_core::transport::RejectionKind;
 use ordu_core::{
     Address, CausalToken, Command, Input, LinkView, Name, NameError, NodeId, Replicas,
     RequestError, VoterChange, WriteError,
 };
-pub use ordu_core::{ChangeVotersError, EvictError, VoterSet};
+pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, VoterSet};
 use ordu_transport_tcp::Credentials;
 
 pub use crate::api::admin::drain::DrainError;
@@ -32,6 +33,33 @@ pub struct Admin {
 }
 
 impl Admin {
+    /// Joins this node and the running `nodes` into one cluster. Default timeout: 30 s.
+    ///
+    /// Each node has its name, and an address at which this node reaches it. The name of this node
+    /// is skipped. `Ok` means that all these nodes are ready, and have each other as members. That
+    /// takes a few heartbeats. The operation can be repeated.
+    ///
+    /// Each node brings its whole cluster along. The clusters merge like the sides of a split, so
+    /// the [conflict rule](crate::NodeBuilder::conflict_rule) resolves duplicates, and
+    /// [`Node::wait_converged`] waits for that. Stores of entities do not merge. The addresses do
+    /// not become [seeds](crate::NodeBuilder::seeds), which a node needs after a restart.
+    ///
+    /// # Errors
+    ///
+    /// [`JoinError::Incomplete`] names each node that has not joined, with the cause. This node
+    /// then stops dialling it, but a connection that is already opening can still merge the two.
+    ///
+    /// A node does not join if its [member list](Self::set_members) omits this node, or the
+    /// reverse. Otherwise the latest list applies to the merged cluster, and **all other members
+    /// that it omits leave**.
+    pub fn join(
+        &self,
+        nodes: impl IntoIterator<Item = (NodeId, Address)>,
+    ) -> Operation<Result<(), JoinError>> {
+        let nodes = nodes.into_iter().collect();
+        Operation::request(&self.node, Command::Join { nodes }, MEMBER_TIMEOUT)
+    }
+
     /// Evicts `node` from the cluster. The node hands over its children and leaves. Default
     /// timeout: 30 s.
     ///
@@ -66,7 +94,8 @@ impl Admin {
     /// # Errors
     ///
     /// Fails with [`WriteError::UnknownMembers`] if a listed node is not a member, because a list
-    /// joins no nodes. Fails with [`WriteError::NoMembers`] if no live member would remain.
+    /// [joins](Self::join) no nodes. Fails with [`WriteError::NoMembers`] if no live member would
+    /// remain.
     pub fn set_members(&self, nodes: impl IntoIterator<Item = NodeId>) -> Write {
         self.replace_member_list(Some(nodes.into_iter().collect()), false)
     }
