@@ -3,6 +3,11 @@
 //! This crate is `no_std`, so that it cannot use a clock, a socket, a thread, or a map with a
 //! random iteration order.
 //!
+//! # A node in your own runtime
+//!
+//! Begin with [`driver`]. A [`Driver`](driver::Driver) is a whole node, and needs only clocks, byte
+//! streams and processes from you. [`Node`] is the state machine inside it.
+//!
 //! # Four parts that stand alone
 //!
 //! A [`Node`] runs these modules, and each of them also works without one.
@@ -31,7 +36,7 @@ mod claims;
 mod codec;
 mod conflicts;
 pub mod crdt;
-mod driver;
+pub mod driver;
 mod effect;
 #[cfg(feature = "flight")]
 pub mod flight;
@@ -56,7 +61,7 @@ pub mod wire;
 pub use crate::api::Tuning;
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
-    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, Event, EvictError,
+    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, Duty, Event, EvictError,
     ExitReason, Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure, Lease,
     LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published,
     Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartReason, StartedChild,
@@ -65,7 +70,6 @@ pub use crate::api::{
 #[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;
 pub use crate::crdt::token::CausalToken;
-pub use crate::driver::{Driver, DriverOutput};
 #[doc(hidden)]
 pub use crate::node::Tables;
 pub use crate::node::{Node, TimerKind};

@@ -51,6 +51,8 @@ compile_error!(
 );
 
 mod base;
+#[cfg(all(feature = "madsim", madsim))]
+pub mod embedding;
 pub mod fuzz;
 pub mod invariants;
 #[cfg(all(feature = "madsim", madsim))]

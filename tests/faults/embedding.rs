@@ -1,4 +1,4 @@
-//! Runs each example of `ordu-core` as three processes, and kills one that runs a child.
+//! Runs each example of `examples/embedding` as three processes, and kills one that runs a child.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
@@ -7,12 +7,14 @@ use ordu_launcher::wait_for;
 
 use crate::common::{NAMES, TIMEOUT, start_examples};
 
-/// Each node starts a child with its own name, on any node, and calls all children.
+/// Each node calls three children, which run on any nodes.
 fn run(example: &str) {
     let (sender, replies) = mpsc::channel();
     let mut processes = start_examples(example, "127.0.0.1:0", move |caller, line| {
         // Other lines are errors, for example of calls to the killed process.
-        if let Some((called, host)) = line.split_once(": hello from ") {
+        if let Some((called, greeting)) = line.split_once(": hello from ")
+            && let Some((host, _)) = greeting.split_once(',')
+        {
             drop(sender.send((caller, called.to_owned(), host.to_owned())));
         }
     });
@@ -38,8 +40,8 @@ fn run(example: &str) {
 }
 
 #[test]
-fn udp_example_survives_a_killed_node() {
-    run("udp");
+fn threads_example_survives_a_killed_node() {
+    run("threads");
 }
 
 #[test]

@@ -14,11 +14,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("transport-mem", &["ordu-core"]),
     ("store-postgres", &["ordu"]),
     ("store-raft", &["ordu", "ordu-store-postgres"]),
+    ("conformance", &["ordu-core"]),
     ("macros", &[]),
     ("launcher", &[]),
     ("ordu", &["ordu-core", "ordu-macros", "ordu-transport-mem", "ordu-transport-tcp"]),
     ("console", &["ordu", "ordu-core"]),
-    ("sim", &["ordu", "ordu-console", "ordu-core", "ordu-transport-mem", "ordu-transport-tcp"]),
+    (
+        "sim",
+        &[
+            "ordu",
+            "ordu-conformance",
+            "ordu-console",
+            "ordu-core",
+            "ordu-transport-mem",
+            "ordu-transport-tcp",
+        ],
+    ),
 ];
 
 /// The files that may read clocks and spawn tasks directly: the runtimes, the time limit of a soak
@@ -118,13 +129,18 @@ fn links_in_documents_lead_to_files() {
     }
 }
 
+/// These pages show code that other tests run.
 #[test]
-fn page_of_six_bugs_quotes_the_tested_code() {
+fn pages_quote_the_tested_code() {
     let words = |text: &str| String::from_iter(text.split_whitespace());
-    let code = words(include_str!("../shell/kit/bugs.rs"));
-    for rest in include_str!("../../docs/src/six-bugs.md").split("```rust,ignore").skip(1) {
-        let quote = rest.split("```").next().unwrap();
-        assert!(code.contains(&words(quote)), "bugs.rs lacks this code: {quote}");
+    let files = ["tests/shell", "examples/embedding"].map(|folder| sources(folder, &["rs"]));
+    let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
+    let pages = sources("docs/src", &["md"]);
+    for page in ["six-bugs.md", "embedding.md", "testing-a-shell.md"] {
+        for rest in pages[page].split("```rust,ignore").skip(1) {
+            let quote = rest.split("```").next().unwrap();
+            assert!(code.contains(&words(quote)), "no test has this code of {page}: {quote}");
+        }
     }
 }
 

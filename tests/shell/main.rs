@@ -6,6 +6,7 @@ mod clusters;
 mod counter;
 mod deploys;
 mod discovery;
+mod embedding;
 mod entities;
 mod errors;
 mod harness;
@@ -14,7 +15,10 @@ mod kept_seeds;
 mod kit;
 mod mail;
 mod moves;
+mod own_shell;
 mod plans;
+#[path = "../../examples/embedding/tests/planted/mod.rs"]
+mod planted;
 mod releases;
 mod replays;
 mod rules;

@@ -35,7 +35,6 @@ mod documents {
         InMemory: "../../docs/src/in-memory.md",
         TransportMem: "../../transport-mem/README.md",
         Simulation: "../../docs/src/simulation.md",
-        Embedding: "../../docs/src/embedding.md",
         FromHorde: "../../docs/src/from-horde.md",
     }
 }

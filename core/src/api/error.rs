@@ -76,6 +76,9 @@ pub enum RequestError {
         /// The limit in bytes.
         max: usize,
     },
+    /// An open request has the same id or tag. That request goes on, and this one has no effect.
+    #[error("an open request has the same id; give each request a new one")]
+    DuplicateId,
 }
 
 impl RequestError {

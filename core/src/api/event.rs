@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::duty::Duty;
 use crate::api::output::Conflict;
 use crate::spec::{Exclusion, VoterSet};
 use crate::types::{Address, ChildId, MemberId, NodeId, ProcessId, Scope, WallTime};
@@ -148,6 +149,13 @@ pub enum Event {
     /// A peer has exceeded a limit, or this node has ignored an invalid message or session from a
     /// peer.
     Refused { peer: NodeId, reason: String },
+    /// The shell of a [`Driver`](crate::driver::Driver) has a bug, or one of its processes hangs.
+    DutyMissed {
+        /// What the shell must do.
+        duty: Duty,
+        /// What the driver has observed.
+        detail: String,
+    },
 }
 
 /// Why a node has discarded the final state of a process.

@@ -1,4 +1,5 @@
 mod config;
+mod duty;
 mod error;
 mod event;
 mod explain;
@@ -10,5 +11,6 @@ mod start;
 pub mod transport;
 
 pub use crate::api::{
-    config::*, error::*, event::*, explain::*, input::*, links::*, output::*, progress::*, start::*,
+    config::*, duty::*, error::*, event::*, explain::*, input::*, links::*, output::*, progress::*,
+    start::*,
 };

@@ -28,8 +28,7 @@ use crate::wire::message::{ClaimKey, Envelope};
 #[must_use]
 #[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Output {
-    /// Send `envelope` to a peer. The transport may lose or duplicate the message, but not alter
-    /// it.
+    /// Send `envelope` to a peer. [`Transport`](crate::transport::Transport) states the contract.
     Send { to: NodeId, envelope: Envelope },
     /// Dial `address` until a session is open, or until [`Output::HangUp`].
     Dial { address: Address },
@@ -177,6 +176,8 @@ pub enum Reply {
     Evict(Result<(), EvictError>),
     /// Answers [`Command::Join`](crate::Command::Join).
     Join(Result<(), JoinError>),
+    /// Answers any command if the node has stopped, or if the id of the request is in use.
+    Refused(RequestError),
 }
 
 /// How many nodes and group members a message was sent to.
@@ -414,5 +415,14 @@ pub enum ExitReason {
         /// A text that names the peer, gives the cause of the refusal, and says how to solve the
         /// problem.
         reason: String,
+    },
+    /// The monotonic clock went back by more than a heartbeat interval, or wrapped around. Leases
+    /// and timeouts cannot rely on such a clock.
+    #[error("its monotonic clock jumped from {from} to {to}; use a clock that never goes back")]
+    BrokenClock {
+        /// The latest valid reading.
+        from: Time,
+        /// The invalid reading.
+        to: Time,
     },
 }

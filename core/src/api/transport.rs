@@ -120,7 +120,8 @@ impl From<&GreetingError> for RejectionKind {
 ///
 /// Within a session, the frames of one [`Lane`] (send queue) arrive in order, unaltered and at most
 /// once. A frame never arrives in a later session. For each session, `next` returns `Connected`,
-/// then any number of `Frame` events, then `Disconnected`.
+/// then any number of `Frame` events, then `Disconnected`. A node drops a message that arrives
+/// twice in a session or after a later one, and reports [`Event::Refused`](crate::Event::Refused).
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Returns the address at which peers reach this transport.

@@ -78,8 +78,6 @@ pub struct Recorder {
     settings: RecorderSettings,
     segments: VecDeque<Segment>,
     bytes: usize,
-    /// The time of the last input.
-    last: Time,
     /// Number of inputs that the recorder discarded to make room, or never stored.
     dropped: u64,
     /// How many more bytes of input to record before the state of the node is recorded again.
@@ -165,7 +163,6 @@ impl Recorder {
             settings: RecorderSettings { bytes_max, ..settings },
             segments: VecDeque::new(),
             bytes: 0,
-            last: created_at,
             dropped: 0,
             until_snapshot: 0,
         };
@@ -176,16 +173,10 @@ impl Recorder {
     /// Records `input`, which `node` is about to handle.
     ///
     /// Each call encodes the input. Some calls also encode the whole state of the node.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `now` is lower than in an earlier call.
     pub fn record(&mut self, now: Time, input: &Input, node: &Node) {
-        assert!(self.last <= now, "time ran backwards from {} to {now}", self.last);
         if self.until_snapshot == 0 {
             self.take_snapshot(node);
         }
-        self.last = now;
         let Some(segment) = self.segments.back_mut() else {
             self.dropped = self.dropped.saturating_add(1);
             self.until_snapshot = self.until_snapshot.saturating_sub(Self::UNRECORDED_INPUT_BYTES);

@@ -27,7 +27,11 @@ const GREETING_INTERVAL: u32 = 20;
 impl Membership {
     pub(crate) fn handle_connected(&mut self, peer: &NodeId) {
         let now = self.now;
-        assert!(*peer != self.settings.id, "the transport connected the node with itself");
+        if *peer == self.settings.id {
+            let reason = "it is this node, or has the same name".into();
+            self.report(Event::Refused { peer: peer.clone(), reason });
+            return self.emit(Output::Disconnect { peer: peer.clone() });
+        }
         if !self.make_room(peer, Duration::ZERO, true) {
             let reason = format!("the cluster already has {MEMBERS_MAX} members, the maximum");
             self.report(Event::Refused { peer: peer.clone(), reason });

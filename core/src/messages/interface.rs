@@ -103,4 +103,10 @@ pub enum RouterOutput<T> {
     Ended { tag: T, reason: EndReason },
     /// A one-way message from a peer was not delivered.
     Dropped { number: u64, failure: CallFailure },
+    /// The router has dropped a frame that arrived twice, or after a later one. The transport has
+    /// broken its [contract](crate::transport::Transport), and a message may be lost.
+    OutOfOrder {
+        /// The sender of the frame.
+        from: NodeId,
+    },
 }

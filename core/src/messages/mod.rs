@@ -9,8 +9,8 @@
 //!   no state, so several threads can use different `Peer` values at the same time.
 //! * [`routing`] decides where a message goes, and how it fails.
 //! * [`Deadlines`] finds the calls that have timed out.
-//! * [`Router`] is the data plane of a whole node. It is intended for simulations, and for programs
-//!   that use this crate with their own I/O.
+//! * [`Router`] is the data plane of a whole node. Simulations use it, and so does the
+//!   [`Driver`](crate::driver::Driver).
 
 mod bundle;
 mod deadlines;
@@ -36,4 +36,5 @@ pub use crate::messages::peer::CallInfo;
 #[doc(hidden)]
 pub use crate::messages::peer::{Arrival, Peer, RemoteCall};
 pub use crate::messages::read_view::ReadView;
+pub(crate) use crate::messages::router::Room;
 pub use crate::messages::router::Router;

@@ -124,7 +124,9 @@ pub enum Arrival<T> {
     Refuse(Blob),
     /// A one-way message to a process of another incarnation. Count it as dropped.
     Misaddressed { number: u64 },
-    /// The frame is late, repeated, of an unknown type, or for a group of another incarnation.
+    /// The frame has arrived twice, or after a later one. Report that the transport is faulty.
+    OutOfOrder,
+    /// The frame is outdated, of an unknown type, or for a group of another incarnation.
     Nothing,
 }
 
@@ -274,7 +276,7 @@ impl<T> Peer<T> {
             return Ok(Arrival::Nothing);
         };
         if sequence <= self.received {
-            return Ok(Arrival::Nothing);
+            return Ok(Arrival::OutOfOrder);
         }
         self.received = sequence;
         Ok(match header {

@@ -16,7 +16,7 @@ pub struct ReadView {
     pub members: BTreeMap<NodeId, MemberView>,
     /// The process that holds each registered name.
     pub names: BTreeMap<(Scope, Name), Holder>,
-    /// For each name, why the previous holder lost the name.
+    /// For each name, why the previous holder lost the name. The view of a driver keeps none.
     pub losses: BTreeMap<(Scope, Name), DeletionReason>,
     /// The children that have not ended.
     pub children: BTreeMap<(Scope, ChildId), ChildView>,

@@ -14,6 +14,9 @@ use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
 use crate::wire::message::CallFailure;
 
+/// Tells whether the queue to a peer has room for a new message.
+pub(crate) type Room<'a> = &'a dyn Fn(&NodeId) -> bool;
+
 /// Routes messages to and from the users and processes of a node.
 ///
 /// A router is used like a [`Node`](crate::Node): pass each input to [`Router::handle`], and then
@@ -129,12 +132,31 @@ impl<T: Clone + Ord> Router<T> {
         self.waits.len()
     }
 
-    /// Handles an input. `now` must not decrease.
-    ///
-    /// # Panics
-    ///
-    /// Panics if two open calls or monitors have the same tag.
+    /// Handles an input. A call or monitor with the tag of an open one gets a
+    /// [`RouterOutput::Reply`] with [`RequestError::DuplicateId`].
     pub fn handle(&mut self, now: Time, input: RouterInput<T>) {
+        self.handle_with_room(now, input, &|_| true);
+    }
+
+    /// Fails all open calls and ends all monitors, because the node has stopped.
+    pub(crate) fn close(&mut self) {
+        while let Some((tag, wait)) = self.waits.pop_first() {
+            self.outputs.push_back(match wait.deadline {
+                Some(_) => {
+                    RouterOutput::Reply { tag, result: Err(RequestError::Interrupted.into()) }
+                }
+                None => RouterOutput::Ended { tag, reason: EndReason::NodeDown },
+            });
+        }
+    }
+
+    /// Like [`Router::handle`], but a message to a peer without room fails as overloaded.
+    pub(crate) fn handle_with_room(
+        &mut self,
+        now: Time,
+        input: RouterInput<T>,
+        has_room: Room<'_>,
+    ) {
         for tag in self.deadlines.pop_expired(now) {
             self.handle_timeout(tag);
         }
@@ -147,20 +169,31 @@ impl<T: Clone + Ord> Router<T> {
                 self.me = Some(member_id);
             }
             RouterInput::View(change) => self.handle_view(change),
+            // Local messages use the session of the own node, which no transport may touch.
+            RouterInput::Connected { peer }
+            | RouterInput::Disconnected { peer }
+            | RouterInput::Frame { from: peer, .. }
+                if self.is_own_node(&peer) => {}
+            RouterInput::Call { tag, .. } | RouterInput::Monitor { tag, .. }
+                if self.waits.contains_key(&tag) =>
+            {
+                let result = Err(RequestError::DuplicateId.into());
+                self.outputs.push_back(RouterOutput::Reply { tag, result });
+            }
             RouterInput::Connected { peer } => self.handle_connected(&peer),
             RouterInput::Disconnected { peer } => self.handle_disconnected(&peer),
             RouterInput::Frame { from, frame } => self.handle_frame(&from, &frame),
             RouterInput::Call { tag, to, info, payload } => {
-                if let Err(error) = self.call(now, &tag, &to, &info, &payload) {
+                if let Err(error) = self.call(now, &tag, &to, &info, &payload, has_room) {
                     self.outputs.push_back(RouterOutput::Reply { tag, result: Err(error) });
                 }
             }
             RouterInput::Send { tag, to, payload } => {
-                let result = self.send(&to, &payload);
+                let result = self.send(&to, &payload, has_room);
                 self.outputs.push_back(RouterOutput::Sent { tag, result });
             }
             RouterInput::Publish { tag, scope, group, payload } => {
-                let result = self.publish(&(scope, group), &payload);
+                let result = self.publish(&(scope, group), &payload, has_room);
                 self.outputs.push_back(RouterOutput::Sent { tag, result });
             }
             RouterInput::Monitor { tag, process } => self.monitor(tag, process),
@@ -190,8 +223,9 @@ impl<T: Clone + Ord> Router<T> {
         to: &Target,
         info: &CallInfo,
         payload: &Blob,
+        has_room: Room<'_>,
     ) -> Result<(), CallError> {
-        let process = self.reachable(to, payload)?;
+        let process = self.reachable(to, payload, has_room)?;
         let peer = connected(&mut self.peers, process.node())?;
         let when = AnswerWhen::Handled;
         let (key, frame) = peer.call(&process, info, when, payload, tag.clone());
@@ -203,21 +237,33 @@ impl<T: Clone + Ord> Router<T> {
         Ok(())
     }
 
-    fn send(&mut self, to: &Target, payload: &Blob) -> Result<Published, CallError> {
-        let process = self.reachable(to, payload)?;
+    fn send(
+        &mut self,
+        to: &Target,
+        payload: &Blob,
+        has_room: Room<'_>,
+    ) -> Result<Published, CallError> {
+        let process = self.reachable(to, payload, has_room)?;
         let frame = connected(&mut self.peers, process.node())?.send(&process, payload);
         self.send_frames(process.node(), [frame]);
         Ok(Published { nodes: 1, members: 1, unreachable: 0 })
     }
 
-    fn publish(&mut self, group: &(Scope, Name), payload: &Blob) -> Result<Published, CallError> {
+    fn publish(
+        &mut self,
+        group: &(Scope, Name),
+        payload: &Blob,
+        has_room: Room<'_>,
+    ) -> Result<Published, CallError> {
         RequestError::check_size("message", payload.len(), PAYLOAD_BYTES_MAX)?;
         if self.me.is_none() {
             return Err(RequestError::NotReady.into());
         }
         let mut published = Published::default();
         for (member_id, members) in self.view.nodes_of_group(group) {
-            if let Ok(peer) = connected(&mut self.peers, member_id.node()) {
+            if has_room(member_id.node())
+                && let Ok(peer) = connected(&mut self.peers, member_id.node())
+            {
                 let frame = peer.publish(member_id.key(), group, payload);
                 self.send_frames(member_id.node(), [frame]);
                 published.nodes += 1;
@@ -245,7 +291,12 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     /// Returns the process that `target` refers to, if it can receive messages now.
-    fn reachable(&self, target: &Target, payload: &Blob) -> Result<ProcessId, CallError> {
+    fn reachable(
+        &self,
+        target: &Target,
+        payload: &Blob,
+        has_room: Room<'_>,
+    ) -> Result<ProcessId, CallError> {
         RequestError::check_size("message", payload.len(), PAYLOAD_BYTES_MAX)?;
         let me = self.me.as_ref().ok_or(RequestError::NotReady)?;
         let process = self.view.process(target).ok_or(CallError::NotFound)?;
@@ -253,6 +304,9 @@ impl<T: Clone + Ord> Router<T> {
         if !routing::is_local(me.node(), me.key(), &process)? {
             let has_session = self.peers.get(node).is_some_and(Peer::is_connected);
             self.view.standing(node).admit(&process, has_session)?;
+            if !has_room(node) {
+                return Err(CallFailure::Overloaded.at(process));
+            }
         } else if !self.is_reachable(process.number) {
             return Err(CallFailure::NoProcess.at(process));
         }
@@ -483,6 +537,10 @@ impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
 
     fn count_dropped(&mut self, number: u64, failure: CallFailure) {
         self.router.outputs.push_back(RouterOutput::Dropped { number, failure });
+    }
+
+    fn report_out_of_order(&mut self) {
+        self.router.outputs.push_back(RouterOutput::OutOfOrder { from: self.from.clone() });
     }
 }
 

@@ -151,6 +151,9 @@ pub trait Mailboxes {
 
     /// Counts a lost message, of which the sender learns nothing.
     fn count_dropped(&mut self, number: u64, failure: CallFailure);
+
+    /// Reports a frame that has arrived twice, or after a later one.
+    fn report_out_of_order(&mut self);
 }
 
 /// Carries out an arrival that is for the processes of a node. Returns the other arrivals, which
@@ -190,6 +193,7 @@ pub fn dispatch<T>(arrival: Arrival<T>, to: &mut impl Mailboxes) -> Option<Arriv
             }
         }
         Arrival::Forget { number, dropped } => to.forget(number, dropped),
+        Arrival::OutOfOrder => to.report_out_of_order(),
         Arrival::Nothing => (),
         Arrival::Reply { .. } | Arrival::Ended { .. } | Arrival::Refuse(_) => return Some(arrival),
     }

@@ -484,6 +484,9 @@ impl Node {
 /// Requests of users.
 impl Node {
     pub(super) fn handle_request(&mut self, request_id: u64, timeout: Duration, command: Command) {
+        if self.requests.wait(request_id).is_some() {
+            return self.requests.refuse(request_id, RequestError::DuplicateId);
+        }
         let order = Admission(&self.cluster()).order(command);
         match self.begin_request(request_id, timeout, order) {
             Ok(reply) => drop(self.requests.reply(request_id, reply)),

@@ -43,8 +43,8 @@ use core::mem;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{
-    BootstrapProgress, ChildError, ChildView, Config, Delay, Explanation, Failing, Holder, Input,
-    LeaveError, LinkView, MemberView, Output, Quarantined, RequestError, Target,
+    BootstrapProgress, ChildError, ChildView, Config, Delay, ExitReason, Explanation, Failing,
+    Holder, Input, LeaveError, LinkView, MemberView, Output, Quarantined, RequestError, Target,
 };
 use crate::conflicts::{Conflicts, LocalState};
 use crate::crdt::{Journal, Version};
@@ -88,6 +88,9 @@ const TIMER_ROUNDS_MAX: usize = 8;
 /// looks at one conflict, or places or moves one child. Any remaining steps are left for the
 /// following inputs.
 const STEPS_MAX: usize = 512;
+
+/// Only a clock that has wrapped around shows a later time. Timers could not be set beyond it.
+const TIME_MAX: Time = Time::from_micros(u64::MAX / 2);
 
 /// The purpose of a timer of a [`Node`].
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -161,7 +164,8 @@ pub struct Tables {
 /// * call [`handle`](Self::handle) again at the time that [`poll_timeout`](Self::poll_timeout)
 ///   returns, or earlier.
 ///
-/// To send messages between processes, wrap the node in a [`Driver`](crate::Driver).
+/// To embed Ordu, use a [`Driver`](crate::driver::Driver). It adds sessions and messages between
+/// processes, and takes over most of these duties.
 ///
 /// The same inputs at the same times give the same outputs and the same
 /// [`state_hash`](Self::state_hash) on every machine.
@@ -169,10 +173,13 @@ pub struct Tables {
 /// # Example
 ///
 /// ```
+/// use std::hash::{BuildHasher, RandomState};
+///
 /// use ordu_core::{Address, Config, Input, Node, NodeId, Time};
 ///
 /// let address = Address::new("127.0.0.1:4000")?;
-/// let mut node = Node::new(Config::new(NodeId::new("a")?, address), 7, Time::ZERO);
+/// let seed = RandomState::new().hash_one(());
+/// let mut node = Node::new(Config::new(NodeId::new("a")?, address), seed, Time::ZERO);
 /// node.handle(Time::ZERO, Input::Flush);
 /// assert!(node.is_ready(), "alone, it joins at once");
 /// while let Some(output) = node.poll_output() {
@@ -235,6 +242,9 @@ pub struct Node {
 
 impl Node {
     /// Creates a node that has not joined a cluster yet. `seed` initializes its random numbers.
+    ///
+    /// Each start of a node needs another seed, because its incarnation follows from it. A
+    /// [`Driver`](crate::driver::Driver) ensures that.
     ///
     /// # Panics
     ///
@@ -305,15 +315,21 @@ impl Node {
     /// The running time depends on the changes that the input causes, not on the number of
     /// registered names.
     ///
-    /// # Panics
-    ///
-    /// Panics if `now` is earlier than in the previous call.
+    /// If `now` is up to one heartbeat interval earlier than before, no time has passed. If it is
+    /// still earlier, the node stops with [`ExitReason::BrokenClock`]. A stopped node ignores all
+    /// inputs.
     pub fn handle(&mut self, now: Time, input: Input) {
-        assert!(self.now <= now, "time ran backwards from {} to {now}", self.now);
-        self.now = now;
         if self.has_stopped {
             return;
         }
+        if self.config.heartbeat_interval < self.now.since(now) || TIME_MAX < now {
+            if let Input::Request { request_id, .. } = input {
+                self.requests.refuse(request_id, RequestError::NotReady);
+            }
+            return self.exit(ExitReason::BrokenClock { from: self.now, to: now });
+        }
+        let now = self.now.max(now);
+        self.now = now;
         self.steps = 0;
         self.membership.advance(now);
         // Expire leases before handling the input. The node may have been paused, and no process
@@ -343,6 +359,13 @@ impl Node {
             assert!(round < TIMER_ROUNDS_MAX, "{next:?} is still due at {now}");
         }
         self.requests.flush(&mut self.outputs);
+    }
+
+    /// Stops the node at once, without a word to its peers.
+    pub(crate) fn stop(&mut self, reason: ExitReason) {
+        if !self.has_stopped {
+            self.exit(reason);
+        }
     }
 
     /// Returns the next output, or `None` if there is none. The caller must carry out outputs in

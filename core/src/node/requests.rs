@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Output, Reply};
+use crate::api::{Output, Reply, RequestError};
 use crate::crdt::Version;
 use crate::node::admission::write_error;
 use crate::node::answers::Answers;
@@ -139,6 +139,11 @@ impl Requests {
     pub(super) fn reply(&mut self, request_id: u64, reply: Reply) -> Option<Pending> {
         self.replies.push_back(Output::Reply { request_id, reply });
         self.close(request_id)
+    }
+
+    /// Answers a new request, and leaves an open one with the same id alone.
+    pub(super) fn refuse(&mut self, request_id: u64, error: RequestError) {
+        self.replies.push_back(Output::Reply { request_id, reply: Reply::Refused(error) });
     }
 
     /// Ends the current input, and appends its replies to `outputs`.

@@ -5,7 +5,7 @@ use core::mem;
 use core::time::Duration;
 
 use crate::api::{Command, Config, Input, Output, ProcessEvent, Reply};
-use crate::driver::{Driver, DriverOutput};
+pub use crate::driver::planes::{Planes, PlanesOutput};
 use crate::messages::{RouterInput, RouterOutput};
 use crate::node::Node;
 use crate::testing::network::{Action, Machine, Network, Signal};
@@ -139,61 +139,69 @@ impl<P: Tap> Network<Host<P>> {
     }
 }
 
-/// A [`Driver`]. Each of its processes answers a call with its payload, unless that is empty. It
-/// reports all outputs but frames.
-pub struct DriverHost {
-    pub driver: Driver<u64>,
+/// Both [`Planes`] of a node. Each of its processes answers a call with its payload, unless that is
+/// empty. It reports all outputs but frames.
+pub struct PlanesHost {
+    pub planes: Planes<u64>,
     /// How often a timer has fired.
     pub ticks: usize,
 }
 
-impl DriverHost {
+impl PlanesHost {
     pub fn new(config: Config, seed: u64) -> Self {
-        let mut driver = Driver::new(config, seed, Time::ZERO);
-        driver.handle(Time::ZERO, BOOT);
-        Self { driver, ticks: 0 }
+        let mut planes = Planes::new(config, seed, Time::ZERO);
+        planes.handle(Time::ZERO, BOOT);
+        Self { planes, ticks: 0 }
+    }
+
+    /// Returns the next output, and flushes when the outputs run out.
+    pub fn poll_output(&mut self) -> Option<PlanesOutput<u64>> {
+        self.planes.poll_output().or_else(|| {
+            self.planes.flush();
+            self.planes.poll_output()
+        })
     }
 }
 
-impl Machine for DriverHost {
+impl Machine for PlanesHost {
     type Frame = Blob;
-    type Report = DriverOutput<u64>;
+    type Report = PlanesOutput<u64>;
 
     fn handle(&mut self, now: Time, signal: Signal<Blob>) {
         self.ticks += usize::from(matches!(signal, Signal::Tick));
         match input_of(signal) {
-            Ok(input) => self.driver.handle(now, input),
-            Err((from, frame)) => self.driver.handle_frame(now, from, frame),
+            Ok(input) => self.planes.handle(now, input),
+            Err((from, frame)) => self.planes.handle_frame(now, from, frame),
         }
     }
 
     fn drain(&mut self, now: Time, actions: &mut Vec<Action<Self>>) {
-        while let Some(output) = self.driver.poll_output() {
+        while let Some(output) = self.poll_output() {
             match &output {
-                DriverOutput::Send { to, frame, .. } => {
+                PlanesOutput::Send { to, frame, .. } => {
                     assert!(frame.len() <= FRAME_BYTES_MAX, "the node sends a huge frame");
                     actions.push(Action::Send(to.clone(), frame.clone()));
                     continue;
                 }
-                DriverOutput::Node(output) => {
+                PlanesOutput::Node(output) => {
                     actions.extend(action_of(output));
                     for input in reports_after(output, None) {
-                        self.driver.handle(now, input);
+                        self.planes.handle(now, input);
                     }
                 }
-                DriverOutput::Router(RouterOutput::Deliver {
+                PlanesOutput::Router(RouterOutput::Deliver {
                     payload, call: Some(call), ..
                 }) if !payload.is_empty() => {
                     let (call, result) = (*call, Ok(Blob::from(&**payload)));
-                    self.driver.route(now, RouterInput::Answer { call, result });
+                    self.planes.route(now, RouterInput::Answer { call, result });
                 }
-                DriverOutput::Router(_) => (),
+                PlanesOutput::Router(_) => (),
             }
             actions.push(Action::Report(output));
         }
     }
 
     fn poll_timeout(&self) -> Option<Time> {
-        self.driver.poll_timeout()
+        self.planes.poll_timeout()
     }
 }

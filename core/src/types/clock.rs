@@ -67,10 +67,14 @@ impl HybridClock {
     /// The limit is one day, which covers the clock error of a peer with a wrong time zone.
     pub const AHEAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
+    /// The latest wall time that the clock follows, in the year 6429. It leaves room for the
+    /// counter.
+    const WALL_MAX: WallTime = WallTime::from_millis(WallTime::MAX.as_millis() / 2);
+
     /// Records a reading of the wall clock. The timestamps of this `HybridClock` keep increasing
     /// even if the wall clock goes backwards.
     pub fn handle_wall(&mut self, wall: WallTime) {
-        self.wall = wall;
+        self.wall = wall.min(Self::WALL_MAX);
     }
 
     /// Advances the clock to a peer's stamp, but no further than the local wall time plus

@@ -414,7 +414,8 @@ pub enum CallFailure {
     /// The process does not run on the node. The message was not delivered.
     #[error("has stopped")]
     NoProcess,
-    /// The mailbox is full. The message was not delivered. Send fewer messages, or try again later.
+    /// The mailbox is full, or the queue to its node. The message was not delivered. Send fewer
+    /// messages, or try again later.
     #[error("has a full mailbox")]
     Overloaded,
     /// Before the reply arrived, the process ended, its node stopped, or the session with that node

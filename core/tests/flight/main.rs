@@ -43,6 +43,18 @@ impl PlacementStrategy for First {
     }
 }
 
+struct Panics;
+
+impl PlacementStrategy for Panics {
+    fn name(&self) -> &str {
+        "panics/1"
+    }
+
+    fn choose<'a>(&self, _: &Choice<'a>) -> Option<&'a Candidate<'a>> {
+        panic!("planned")
+    }
+}
+
 /// A rule that leaves every decision to the default order.
 struct Named(&'static str);
 
@@ -278,22 +290,25 @@ fn changed_input_or_hash_does_not_match() {
 
 #[test]
 fn replay_reproduces_a_panic() {
-    let mut live = Recorded::new(config("a"), 1, LARGE, Payloads::Hashed);
-    // The process never reports that it has started, so the request stays open.
-    let twice = request(Command::Start { scope: scope(), spec: ChildSpec::new("cart", "") });
+    let mut config = config("a");
+    config.strategies.insert(Panics);
+    let mut live = Recorded::new(config.clone(), 1, LARGE, Payloads::Hashed);
     live.handle(Time::ZERO, Input::Flush);
-    live.handle(Time::ZERO, twice.clone());
+    live.handle(Time::ZERO, Input::Tick);
     let early = live.recorder.dump(DumpReason::Panic, None).unwrap();
     assert_eq!(early.replay().err(), Some(ReplayError::PanicNotReproduced));
 
-    // A request id must not be used twice, so the node panics.
-    catch_unwind(AssertUnwindSafe(|| live.handle(Time::ZERO, twice.clone()))).unwrap_err();
-    let dump = reread(&live.recorder.dump(DumpReason::Panic, None).unwrap());
+    let placement = Placement::User("panics/1".into());
+    let spec = ChildSpec { placement, ..ChildSpec::new("cart", "") };
+    let start = request(Command::Start { scope: scope(), spec });
+    catch_unwind(AssertUnwindSafe(|| live.handle(Time::ZERO, start))).unwrap_err();
+    let mut dump = reread(&live.recorder.dump(DumpReason::Panic, None).unwrap());
+    dump.config.strategies = config.strategies;
     assert_eq!((dump.state_hash, dump.count), (None, 3));
     let mut seen = Vec::new();
     let replay = || dump.replay_with(|_, input, _| seen.push(input.clone()));
     catch_unwind(AssertUnwindSafe(replay)).unwrap_err();
-    assert_eq!(seen, [Input::Flush, twice]);
+    assert_eq!(seen, [Input::Flush, Input::Tick]);
 }
 
 /// Returns `bytes` with the correct length and hash in the header, so that changes stay undetected.

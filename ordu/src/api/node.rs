@@ -313,6 +313,16 @@ impl Node {
         }) as BoxFuture<_>)
     }
 
+    /// Passes a command to the state machine, for the conformance suite of shells.
+    #[doc(hidden)]
+    pub async fn execute(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<Reply, RequestError> {
+        self.requests().execute(command, None, timeout).await
+    }
+
     /// Returns the methods for operators.
     pub fn admin(&self) -> Admin {
         Admin { node: self.clone() }

@@ -52,9 +52,7 @@ impl Machine {
     /// Reads the clocks. Reports the wall time to the core once at the start, and after each change
     /// by [`Self::WALL_STEP_MS`] or more.
     fn read_clocks(&mut self) {
-        let now = self.node.runtime().now();
-        assert!(self.now <= now, "time ran backwards from {} to {now}", self.now);
-        self.now = now;
+        self.now = self.node.runtime().now();
         let wall = self.node.runtime().wall();
         let moved = |before: WallTime| before.as_millis().abs_diff(wall.as_millis());
         if self.wall.is_none_or(|before| Self::WALL_STEP_MS <= moved(before)) {

@@ -67,7 +67,11 @@ impl Requests {
             }
             let reply =
                 self.send_mail(|answer| Mail::Request { command, deadline, launch, answer });
-            reply.await.ok_or(RequestError::Interrupted)
+            match reply.await {
+                Some(Reply::Refused(error)) => Err(error),
+                Some(reply) => Ok(reply),
+                None => Err(RequestError::Interrupted),
+            }
         };
         Box::pin(request.instrument(span))
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::messages::routing::{self, Carriage, Mailboxes};
 use ordu_core::messages::{Arrival, CallInfo, EndReason, Payload, RemoteCall};
 use ordu_core::wire::WireError;
-use ordu_core::{Blob, CallFailure, Name, NodeId, Scope, Time};
+use ordu_core::{Blob, CallFailure, Event, Name, NodeId, Scope, Time};
 
 use crate::encoding::message::Message;
 use crate::instance::Instance;
@@ -135,5 +135,11 @@ impl Mailboxes for Inbound<'_> {
 
     fn count_dropped(&mut self, number: u64, failure: CallFailure) {
         self.node.reporter().record_dropped_message(number, failure);
+    }
+
+    fn report_out_of_order(&mut self) {
+        let reason = "a message arrived twice or after a later one; the transport is faulty".into();
+        let event = Event::Refused { peer: self.link.node.clone(), reason };
+        self.node.reporter().record_event(self.node.runtime().now(), event);
     }
 }

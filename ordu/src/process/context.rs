@@ -241,6 +241,13 @@ impl<P> Context<P> {
         self.local.instance().start()?.lease.map(|lease| lease.token)
     }
 
+    /// Returns when the lease of an exclusive child ends unless it is renewed, on the clock of
+    /// [`now`](Self::now). Returns `None` for other processes. Code that blocks can check here
+    /// whether it has enough time left.
+    pub fn lease_expiry(&self) -> Option<Time> {
+        self.local.instance().lease_expiry()
+    }
+
     /// Returns the node that the process runs on, with its registries and supervisors.
     pub fn node(&self) -> &Node {
         self.local.node()

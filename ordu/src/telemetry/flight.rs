@@ -266,12 +266,25 @@ pub enum DumpFlightError {
 
 #[cfg(test)]
 mod tests {
+    use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy};
     use ordu_core::{Address, ChildSpec, Command, Node, Scope};
     use tempfile::tempdir;
 
     use super::*;
     use crate::node::testing::test_runtime;
     use crate::util::panics::catch;
+
+    struct Panics;
+
+    impl PlacementStrategy for Panics {
+        fn name(&self) -> &str {
+            "panics/1"
+        }
+
+        fn choose<'a>(&self, _: &Choice<'a>) -> Option<&'a Candidate<'a>> {
+            panic!("planned")
+        }
+    }
 
     fn dumps_in(directory: impl AsRef<Path>) -> Vec<String> {
         let name = |entry: io::Result<fs::DirEntry>| entry.unwrap().file_name().into_string();
@@ -283,6 +296,7 @@ mod tests {
     fn flight(node: &str, described: FlightRecorder) -> (Flight, Node) {
         let mut config = Config::new(NodeId::new(node).unwrap(), Address::new("a:1").unwrap());
         config.kinds.push("never starts".into());
+        config.strategies.insert(Panics);
         let flight = Flight::new(described, &config, 7, Time::ZERO, test_runtime());
         (flight, Node::new(config, 7, Time::ZERO))
     }
@@ -291,17 +305,19 @@ mod tests {
     async fn machine_panic_is_dumped_and_passed_on() {
         let directory = tempdir().unwrap();
         let (mut flight, mut machine) = flight("a/b", FlightRecorder::new(directory.path()));
-        let spec = ChildSpec::new("never starts", "arguments");
+        let placement = Placement::User("panics/1".into());
+        let spec = ChildSpec { placement, ..ChildSpec::new("never starts", "arguments") };
         let command = Command::Start { scope: Scope::named("default"), spec };
         let request = Input::Request { request_id: 1, timeout: Duration::from_secs(5), command };
         let mut handle = |input| catch(|| flight.handle_input(&mut machine, Time::ZERO, input));
-        assert_eq!((handle(Input::Flush), handle(request.clone())), (Ok(()), Ok(())));
+        assert_eq!((handle(Input::Flush), handle(Input::Tick)), (Ok(()), Ok(())));
         let text = handle(request).unwrap_err();
-        assert!(text.contains("duplicate request id"), "{text}");
+        assert!(text.contains("planned"), "{text}");
 
         assert_eq!(dumps_in(&directory), ["a%2fb.000001.panic.flight"]);
         let bytes = fs::read(directory.path().join("a%2fb.000001.panic.flight")).unwrap();
-        let dump = Dump::decode(&bytes).unwrap();
+        let mut dump = Dump::decode(&bytes).unwrap();
+        dump.config.strategies.insert(Panics);
         assert_eq!((dump.count, dump.state_hash, dump.reason), (3, None, DumpReason::Panic));
         assert_eq!(catch(|| drop(dump.replay())), Err(text));
     }

@@ -86,6 +86,7 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
             counted!(repeats, warn, "refused data of a peer", %peer, ?reason);
         }
         Event::MessageDropped { number, failure } => dropped(repeats, *number, failure, 1),
+        Event::DutyMissed { duty, detail } => warn!(%duty, detail, "the shell has missed a duty"),
         // `Event` is non-exhaustive: later variants are logged in their debug format.
         other => counted!(repeats, info, "event", event = ?other),
     }

@@ -236,7 +236,9 @@ impl Scenario {
             RouterOutput::Sent { tag, .. } => {
                 assert!(node.open.remove(&tag), "message {tag} was answered twice");
             }
-            RouterOutput::Disconnect { .. } | RouterOutput::Dropped { .. } => (),
+            RouterOutput::Disconnect { .. }
+            | RouterOutput::Dropped { .. }
+            | RouterOutput::OutOfOrder { .. } => (),
         }
     }
 

@@ -18,13 +18,27 @@ pub struct Counterexample {
     plan: Plan,
     story: Vec<String>,
     replay: String,
+    /// Whether `--open` shows the run.
+    has_page: bool,
 }
 
 impl Counterexample {
     /// `plan` is what has remained of `drawn`, and `story` what happens in it.
-    pub(super) fn new(drawn: &Plan, plan: Plan, violation: Violation, story: Vec<String>) -> Self {
+    pub(crate) fn new(drawn: &Plan, plan: Plan, violation: Violation, story: Vec<String>) -> Self {
         let (seed, steps_before) = (drawn.seed, drawn.steps.len());
-        Self { seed, steps_before, violation, plan, story, replay: replay_command(seed) }
+        Self {
+            seed,
+            steps_before,
+            violation,
+            plan,
+            story,
+            replay: replay_command(seed),
+            has_page: true,
+        }
+    }
+
+    pub(crate) fn without_page(self) -> Self {
+        Self { has_page: false, ..self }
     }
 
     /// Returns the seed that has failed.
@@ -45,7 +59,7 @@ impl Counterexample {
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, steps_before, violation, plan, story, replay } = self;
+        let Self { seed, steps_before, violation, plan, story, replay, has_page } = self;
         writeln!(f, "{} fails on seed {seed}: {}\n", violation.promise, violation.reason)?;
         let (steps, hosts) =
             (plan.steps.len(), Vec::from_iter(plan.hosts().map(String::from)).join(", "));
@@ -64,8 +78,11 @@ impl fmt::Display for Counterexample {
         for event in &story[story.len().saturating_sub(EVENTS_SHOWN)..] {
             writeln!(f, "{event}")?;
         }
-        writeln!(f, "\nreplay with: {replay}")?;
-        write!(f, "see it in a browser: {replay} -- -- --open")
+        write!(f, "\nreplay with: {replay}")?;
+        if *has_page {
+            write!(f, "\nsee it in a browser: {replay} -- -- --open")?;
+        }
+        Ok(())
     }
 }
 

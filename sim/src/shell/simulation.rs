@@ -30,7 +30,11 @@ impl Log {
     ///
     /// Panics outside a simulation.
     pub fn note(&self, what: impl fmt::Display) {
-        let line = format!("{:>12.6} {what}", TimeHandle::current().elapsed().as_secs_f64());
+        self.note_at(TimeHandle::current().elapsed(), what);
+    }
+
+    pub(crate) fn note_at(&self, time: Duration, what: impl fmt::Display) {
+        let line = format!("{:>12.6} {what}", time.as_secs_f64());
         locked(&self.0).push(line);
     }
 

@@ -495,6 +495,8 @@ impl World {
             RouterOutput::Ended { tag, reason } => {
                 self.handle_result(host, tag, MessageResult::Ended(reason));
             }
+            // This network repeats and reorders frames on purpose.
+            RouterOutput::OutOfOrder { .. } => (),
             RouterOutput::Dropped { number, failure } => {
                 let remark = format!("a message to process {number} was dropped: {failure}");
                 self.state.timeline.remark(host, &remark);

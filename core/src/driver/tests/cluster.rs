@@ -9,10 +9,10 @@ use super::*;
 use crate::api::{Output, Target};
 use crate::codec::{encode, encode_onto};
 use crate::crdt::{DeltaLimits, Journal};
-use crate::driver::DriverOutput;
+use crate::driver::planes::PlanesOutput;
 use crate::messages::{CallInfo, RouterInput, RouterOutput};
 use crate::node::Node;
-use crate::testing::hosts::DriverHost;
+use crate::testing::hosts::PlanesHost;
 use crate::testing::network::{Network, Signal};
 use crate::types::Role;
 use crate::wire::{Plane, decode_frame, plane_of};
@@ -73,7 +73,7 @@ pub(super) struct Seen {
 ///
 /// The attacker answers `Hello` messages, sends heartbeats, and connects again when a session ends.
 pub(super) struct Cluster {
-    network: Network<DriverHost>,
+    network: Network<PlanesHost>,
     replies: BTreeMap<u64, Reply>,
     /// A counter that generates both request ids and sequence numbers of frames.
     serial: u64,
@@ -109,7 +109,7 @@ impl Cluster {
             config.journal_bytes_max = LIMIT;
             config.all_journals_bytes_max = 7 * LIMIT;
             configure(&mut config);
-            network.add(number, id(node), DriverHost::new(config, number as u64 + 1));
+            network.add(number, id(node), PlanesHost::new(config, number as u64 + 1));
         }
         let x = member("x", 5);
         let mut cluster = Self {
@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     pub(super) fn node(&self, node: &str) -> &Node {
-        self.network[number(node)].driver.node()
+        self.network[number(node)].planes.node()
     }
 
     /// Returns the status of `node` as seen by the attacked node `a`.
@@ -309,7 +309,7 @@ impl Cluster {
     pub(super) fn submit(&mut self, node: &str, command: Command) -> u64 {
         self.serial += 1;
         let input = Input::Request { request_id: self.serial, timeout: 3 * SECOND, command };
-        self.network.with(number(node), |host, now| host.driver.handle(now, input));
+        self.network.with(number(node), |host, now| host.planes.handle(now, input));
         self.serial
     }
 
@@ -340,7 +340,7 @@ impl Cluster {
         let info = CallInfo { remaining: timeout, ..CallInfo::default() };
         let (tag, to) = (self.serial, Target::Process(to.clone()));
         let input = RouterInput::Call { tag, to, info, payload };
-        self.network.with(number(node), |host, now| host.driver.route(now, input));
+        self.network.with(number(node), |host, now| host.planes.route(now, input));
         self.settle();
     }
 
@@ -382,9 +382,9 @@ impl Cluster {
             }
             for (_, node, output) in core::mem::take(&mut self.network.log) {
                 match output {
-                    DriverOutput::Send { .. } => unreachable!("a host reports no frames"),
-                    DriverOutput::Router(output) => self.see_routed(node, output),
-                    DriverOutput::Node(output) => self.see(node, output),
+                    PlanesOutput::Send { .. } => unreachable!("a host reports no frames"),
+                    PlanesOutput::Router(output) => self.see_routed(node, output),
+                    PlanesOutput::Node(output) => self.see(node, output),
                 }
             }
             let is_read = self.network.sunk.is_empty() && self.network.log.is_empty();

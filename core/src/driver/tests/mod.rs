@@ -11,6 +11,7 @@ mod journals;
 mod members;
 mod messages;
 mod resources;
+mod shell;
 mod supervisors;
 mod work;
 

@@ -121,9 +121,10 @@ fn hostile_frames_change_nothing() {
     // The peer sends a monitor request with the same key as an open call.
     let frame = pair.a.encode(&Header::Monitor { to: key(1), key: call.key, number: 1 }, &[]);
     assert_eq!(pair.b.handle_frame(key(1), &frame), Err(WireError::Malformed));
-    // After the highest possible sequence number, the receiver silently drops all frames.
+    // After the highest possible sequence number, the receiver drops all frames.
     let last = frame::encode(u64::MAX, &Header::Forget { key: CallKey(9) }, &[]);
-    (0..2).for_each(|_| assert_eq!(pair.ask(key(1), &last), Arrival::Nothing));
+    assert_eq!(pair.ask(key(1), &last), Arrival::Nothing);
+    assert_eq!(pair.ask(key(1), &last), Arrival::OutOfOrder);
     assert_eq!(pair.b.served.len(), 2);
 }
 
@@ -276,7 +277,7 @@ impl Side {
                 assert_eq!(reason, EndReason::Finished);
                 self.close(tag);
             }
-            Arrival::Nothing => (),
+            Arrival::Nothing | Arrival::OutOfOrder => (),
             Arrival::Refuse(_)
             | Arrival::Bundle { .. }
             | Arrival::Group { .. }

@@ -100,9 +100,8 @@ impl Net {
     fn assert_idle(&mut self) {
         for at in 0..2 {
             assert!(self[at].served.is_empty(), "{:?}", self[at]);
-            for peer in [id(0), id(1)] {
-                assert_eq!(self.handle(at, RouterInput::Disconnected { peer }), []);
-            }
+            assert_eq!(self.handle(at, RouterInput::Disconnected { peer: id(1 - at) }), []);
+            assert!(self[at].peers.get_mut(&id(at)).unwrap().handle_disconnected().is_empty());
             let router = &self[at];
             let is_idle = router.waits.is_empty() && router.peers.values().all(Peer::is_idle);
             assert!(is_idle, "{router:?}");
@@ -300,4 +299,39 @@ fn invalid_frame_ends_the_session() {
     let outputs = net.handle(0, frame([99, 0, 1]));
     assert_eq!(outputs, [failed(1, CallFailure::Ended, 1), disconnect]);
     assert_eq!(net.handle(0, frame([99, 0, 1])), [], "the session has ended");
+}
+
+#[test]
+fn overtaken_frames_are_reported() {
+    let mut net = Net::start();
+    let outputs = net.after(|net, _, _| {
+        for tag in 0..100 {
+            let to = Target::Process(process(1));
+            let send = RouterInput::Send { tag, to, payload: Blob::from("?") };
+            net.with(0, |router, now| router.handle(now, send));
+        }
+        net.deliver(99);
+    });
+    let report = (1, RouterOutput::OutOfOrder { from: id(0) });
+    assert_eq!(outputs.iter().filter(|output| **output == report).count(), 99);
+}
+
+#[test]
+fn request_with_the_tag_of_an_open_one_is_refused() {
+    let mut net = Net::start();
+    net.handle(0, call(1, 1));
+    for input in [call(1, 1), monitor(1, 1)] {
+        let result = Err(RequestError::DuplicateId.into());
+        assert_eq!(net.handle(0, input), [(0, RouterOutput::Reply { tag: 1, result })]);
+    }
+    assert_eq!(net[0].open(), 1);
+}
+
+#[test]
+fn session_with_itself_does_not_disturb_local_calls() {
+    let mut net = Net::start();
+    net.handle(0, call(1, 0));
+    assert_eq!(net.handle(0, RouterInput::Connected { peer: id(0) }), []);
+    assert_eq!(net.handle(0, RouterInput::Disconnected { peer: id(0) }), []);
+    assert!(matches!(net.handle(0, call(2, 0))[..], [(0, RouterOutput::Deliver { .. })]));
 }

@@ -1,5 +1,6 @@
 //! What the tests of a node and of its parts share.
 
+mod bad_inputs;
 mod versions;
 
 use alloc::vec::Vec;

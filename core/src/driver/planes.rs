@@ -1,9 +1,11 @@
-//! Combines a [`Node`] and a [`Router`] behind one interface.
+//! Connects the control plane, a [`Node`], with the data plane, a [`Router`].
+
+#![cfg_attr(not(feature = "network"), allow(unreachable_pub, reason = "tests export it"))]
 
 use core::mem;
 
-use crate::api::{Config, Event, Input, Output, Reply};
-use crate::messages::{Router, RouterInput, RouterOutput};
+use crate::api::{Config, Event, ExitReason, Input, Output, Reply, ViewChange};
+use crate::messages::{Room, Router, RouterInput, RouterOutput};
 use crate::node::Node;
 use crate::types::{Blob, NodeId, Time};
 use crate::wire::message::Lane;
@@ -11,17 +13,8 @@ use crate::wire::{Plane, decode_frame, encode_frame, plane_of};
 
 /// Runs both state machines of a node: the [`Node`] for members, names and children, and the
 /// [`Router`] for messages to processes.
-///
-/// A driver is the simplest way to run Ordu in your own event loop. The caller owns the clocks, the
-/// sessions and the processes. The caller must
-/// * pass every `Input` to [`handle`](Self::handle), every received frame to
-///   [`handle_frame`](Self::handle_frame), and every message to [`route`](Self::route);
-/// * when no further input is ready, carry out the outputs that [`poll_output`](Self::poll_output)
-///   returns, in order;
-/// * pass [`Input::Tick`] at the time that [`poll_timeout`](Self::poll_timeout) returns, or
-///   earlier.
 #[derive(Debug)]
-pub struct Driver<T> {
+pub struct Planes<T> {
     node: Node,
     router: Router<T>,
     now: Time,
@@ -29,12 +22,12 @@ pub struct Driver<T> {
     is_unflushed: bool,
 }
 
-/// An output of a [`Driver`]. The caller must carry out all outputs, in order.
+/// An output of [`Planes`]. The caller must carry out all outputs, in order.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[allow(clippy::large_enum_variant, reason = "a driver does not store outputs")]
+#[allow(clippy::large_enum_variant, reason = "no queue stores these outputs")]
 #[must_use]
-pub enum DriverOutput<T> {
-    /// Send a frame to a peer. The transport may lose or duplicate the frame, but not alter it.
+pub enum PlanesOutput<T> {
+    /// Send a frame to a peer.
     Send {
         /// The peer.
         to: NodeId,
@@ -49,7 +42,7 @@ pub enum DriverOutput<T> {
     Router(RouterOutput<T>),
 }
 
-impl<T: Clone + Ord> Driver<T> {
+impl<T: Clone + Ord> Planes<T> {
     /// Creates a node that has not joined a cluster yet. `seed` initializes its random numbers.
     ///
     /// # Panics
@@ -72,10 +65,6 @@ impl<T: Clone + Ord> Driver<T> {
 
     /// Passes `input` to the node. Also tells the router when a session or a process starts or
     /// ends.
-    ///
-    /// # Panics
-    ///
-    /// Panics if `now` is earlier than in a previous call.
     pub fn handle(&mut self, now: Time, input: Input) {
         let routed = match &input {
             Input::Connected { peer } => RouterInput::Connected { peer: peer.clone() },
@@ -102,14 +91,17 @@ impl<T: Clone + Ord> Driver<T> {
     }
 
     /// Handles an input of the router: a message from a user, or an answer from a process.
-    ///
-    /// # Panics
-    ///
-    /// Panics if two pending calls or active monitors have the same tag (the caller's identifier of
-    /// type `T`).
     pub fn route(&mut self, now: Time, input: RouterInput<T>) {
-        self.now = now;
-        self.router.handle(now, input);
+        self.route_with_room(now, input, &|_| true);
+    }
+
+    pub(super) fn route_with_room(&mut self, now: Time, input: RouterInput<T>, has_room: Room<'_>) {
+        self.now = self.now.max(now);
+        self.router.handle_with_room(self.now, input, has_room);
+    }
+
+    pub(super) fn stop(&mut self, reason: ExitReason) {
+        self.node.stop(reason);
     }
 
     /// Handles a frame from a peer. The transport must have authenticated the peer. If the frame is
@@ -126,19 +118,19 @@ impl<T: Clone + Ord> Driver<T> {
         }
     }
 
-    /// Returns the next output, or `None` if there is none. When the outputs run out, the driver
-    /// passes [`Input::Flush`] to the node if needed. The node then sends the messages that it has
-    /// batched.
-    pub fn poll_output(&mut self) -> Option<DriverOutput<T>> {
+    /// Returns the next output, or `None` if there is none.
+    pub fn poll_output(&mut self) -> Option<PlanesOutput<T>> {
         if let Some(output) = self.router.poll_output() {
             return Some(output_of_router(output));
         }
-        let mut output = self.node.poll_output();
-        if output.is_none() && mem::take(&mut self.is_unflushed) && self.node.wants_flush() {
+        self.node.poll_output().map(|output| self.output_of_node(output))
+    }
+
+    /// Lets the node send the messages that it has batched.
+    pub fn flush(&mut self) {
+        if mem::take(&mut self.is_unflushed) && self.node.wants_flush() {
             self.node.handle(self.now, Input::Flush);
-            output = self.node.poll_output();
         }
-        output.map(|output| self.output_of_node(output))
     }
 
     /// Returns the time by which the caller must pass the next input, or `None` if no timer is set.
@@ -147,51 +139,57 @@ impl<T: Clone + Ord> Driver<T> {
         node.into_iter().chain(self.router.poll_timeout()).min()
     }
 
-    /// Converts a node's `Output` to a `DriverOutput`. Also tells the router about changed members,
+    /// Converts a node's `Output` to a `PlanesOutput`. Also tells the router about changed members,
     /// names and processes.
-    fn output_of_node(&mut self, output: Output) -> DriverOutput<T> {
+    fn output_of_node(&mut self, output: Output) -> PlanesOutput<T> {
         let routed = match &output {
             Output::Send { to, envelope } => {
                 let (to, lane) = (to.clone(), envelope.message.lane());
-                return DriverOutput::Send { to, lane, frame: Blob::from(encode_frame(envelope)) };
+                return PlanesOutput::Send { to, lane, frame: Blob::from(encode_frame(envelope)) };
             }
-            Output::View(change) => RouterInput::View(change.clone()),
+            Output::View(change) => {
+                let mut change = change.clone();
+                // The view would keep the loss of each name for ever.
+                if let ViewChange::Name { loss, .. } = &mut change {
+                    *loss = None;
+                }
+                RouterInput::View(change)
+            }
             Output::Event(Event::Joined { member_id }) => RouterInput::Joined(member_id.clone()),
             Output::Reply { reply: Reply::Spawn(Ok(process)), .. } => {
                 RouterInput::Started { number: process.number }
             }
-            Output::Stop { number, reason, .. } if reason.rejects_messages() => {
-                RouterInput::Stopping { number: *number }
+            // A message behind the stop would never be read. Its sender now learns that.
+            Output::Stop { number, .. } => RouterInput::Stopping { number: *number },
+            Output::Exit(_) => {
+                self.router.close();
+                RouterInput::Tick
             }
             Output::Dial { .. }
             | Output::HangUp { .. }
             | Output::Disconnect { .. }
             | Output::Start(_)
-            | Output::Stop { .. }
             | Output::Renew { .. }
             | Output::Persist { .. }
             | Output::Merge { .. }
             | Output::Keep { .. }
             | Output::Reply { .. }
-            | Output::Event(_)
-            | Output::Exit(_) => RouterInput::Tick,
+            | Output::Event(_) => RouterInput::Tick,
         };
         self.router.handle(self.now, routed);
-        DriverOutput::Node(output)
+        PlanesOutput::Node(output)
     }
 }
 
-fn output_of_router<T>(output: RouterOutput<T>) -> DriverOutput<T> {
+fn output_of_router<T>(output: RouterOutput<T>) -> PlanesOutput<T> {
     match output {
-        RouterOutput::Send { to, frame } => DriverOutput::Send { to, lane: Lane::Bulk, frame },
-        RouterOutput::Disconnect { peer } => DriverOutput::Node(Output::Disconnect { peer }),
+        RouterOutput::Send { to, frame } => PlanesOutput::Send { to, lane: Lane::Bulk, frame },
+        RouterOutput::Disconnect { peer } => PlanesOutput::Node(Output::Disconnect { peer }),
         RouterOutput::Deliver { .. }
         | RouterOutput::Reply { .. }
         | RouterOutput::Sent { .. }
         | RouterOutput::Ended { .. }
-        | RouterOutput::Dropped { .. } => DriverOutput::Router(output),
+        | RouterOutput::OutOfOrder { .. }
+        | RouterOutput::Dropped { .. } => PlanesOutput::Router(output),
     }
 }
-
-#[cfg(test)]
-mod tests;

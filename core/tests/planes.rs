@@ -1,16 +1,17 @@
-//! Tests of the `Driver`, through the API of an embedder. The simulator tests faults.
+//! Tests of a `Node` together with its `Router`. The simulator tests faults.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::time::Duration;
 
-use ordu_core::hosts::DriverHost;
+use ordu_core::driver::Driver;
+use ordu_core::hosts::{PlanesHost, PlanesOutput};
 use ordu_core::messages::{CallInfo, Payload, RouterInput, RouterOutput};
 use ordu_core::network::{Network, Signal, address, id};
 use ordu_core::resolution::Precedence;
 use ordu_core::{
-    Blob, CallError, ChildSpec, Command, Config, Driver, DriverOutput, Input, Name, Output,
-    ProcessEvent, Replicas, Reply, Scope, Target,
+    Blob, CallError, ChildSpec, Command, Config, Input, Name, Output, ProcessEvent, Replicas,
+    Reply, Scope, Target,
 };
 
 const DELAY: Duration = Duration::from_millis(1);
@@ -22,7 +23,7 @@ const _: () = {
     check::<Driver<u64>>();
 };
 
-type Cluster = Network<DriverHost>;
+type Cluster = Network<PlanesHost>;
 
 /// Starts a cluster, and waits until all members have joined.
 fn start(members: usize) -> Cluster {
@@ -32,14 +33,14 @@ fn start(members: usize) -> Cluster {
         let mut config = Config::new(id(number), address(number));
         config.kinds = vec!["cart".into()];
         config.seeds = (0..number).map(address).collect();
-        cluster.add(number, id(number), DriverHost::new(config, number as u64));
+        cluster.add(number, id(number), PlanesHost::new(config, number as u64));
     }
     cluster.run_for(Duration::from_secs(3));
     cluster
 }
 
 /// Runs the cluster until `pick` accepts an output, which must happen once.
-fn wait<T>(cluster: &mut Cluster, pick: impl Fn(DriverOutput<u64>) -> Option<T>) -> T {
+fn wait<T>(cluster: &mut Cluster, pick: impl Fn(PlanesOutput<u64>) -> Option<T>) -> T {
     let end = cluster.now + TIMEOUT;
     loop {
         let mut picked = cluster.log.drain(..).filter_map(|(.., output)| pick(output));
@@ -54,9 +55,9 @@ fn wait<T>(cluster: &mut Cluster, pick: impl Fn(DriverOutput<u64>) -> Option<T>)
 
 fn request(cluster: &mut Cluster, node: usize, command: Command) -> Reply {
     let input = Input::Request { request_id: cluster.random.draw(), timeout: TIMEOUT, command };
-    cluster.with(node, |host, now| host.driver.handle(now, input));
+    cluster.with(node, |host, now| host.planes.handle(now, input));
     wait(cluster, |output| {
-        let DriverOutput::Node(Output::Reply { reply, .. }) = output else { return None };
+        let PlanesOutput::Node(Output::Reply { reply, .. }) = output else { return None };
         Some(reply)
     })
 }
@@ -65,9 +66,9 @@ fn request(cluster: &mut Cluster, node: usize, command: Command) -> Reply {
 fn call(cluster: &mut Cluster, node: usize, to: Target) -> Result<Payload, CallError> {
     let info = CallInfo { remaining: TIMEOUT, ..CallInfo::default() };
     let input = RouterInput::Call { tag: 1, to, info, payload: Blob::from("2") };
-    cluster.with(node, |host, now| host.driver.route(now, input));
+    cluster.with(node, |host, now| host.planes.route(now, input));
     wait(cluster, |output| {
-        let DriverOutput::Router(RouterOutput::Reply { result, .. }) = output else { return None };
+        let PlanesOutput::Router(RouterOutput::Reply { result, .. }) = output else { return None };
         Some(result)
     })
 }
@@ -118,9 +119,9 @@ fn write_needs_a_flush_only_if_there_is_a_peer() {
         let (scope, key) = (Scope::named("default"), Name::new("key").unwrap());
         let (value, replicas) = (Some(Blob::from("value")), Replicas::default());
         let command = Command::WriteMeta { scope, key, value, replicas };
-        let (now, driver) = (cluster.now, &mut cluster[0].driver);
-        driver.handle(now, Input::Request { request_id: 1, timeout: TIMEOUT, command });
-        assert_eq!(driver.node().wants_flush(), needs_flush, "{members} members");
+        let (now, planes) = (cluster.now, &mut cluster[0].planes);
+        planes.handle(now, Input::Request { request_id: 1, timeout: TIMEOUT, command });
+        assert_eq!(planes.node().wants_flush(), needs_flush, "{members} members");
     }
 }
 
@@ -138,7 +139,7 @@ fn spawned_process_is_callable_until_it_ends() {
     assert_eq!(request(&mut cluster, 1, Command::Converged), Reply::Converged(Ok(())));
 
     let event = ProcessEvent::Exited { failure: None };
-    cluster.with(0, |host, now| host.driver.handle(now, Input::Process { number, event }));
+    cluster.with(0, |host, now| host.planes.handle(now, Input::Process { number, event }));
     let called = call(&mut cluster, 1, target);
     assert!(matches!(called, Err(CallError::Failed { .. })), "{called:?}");
 }
@@ -182,12 +183,13 @@ fn frames_of_a_newer_version_are_skipped_or_end_the_session() {
         let is_heard = survives && frame[0] < 48;
 
         cluster.signal(0, Signal::Tick);
-        let (now, driver) = (cluster.now, &mut cluster[0].driver);
-        let before = driver.node().state_hash();
-        driver.handle_frame(now, id(1), Blob::from(frame));
-        let outputs: Vec<_> = std::iter::from_fn(|| driver.poll_output()).collect();
-        let disconnect = DriverOutput::Node(Output::Disconnect { peer: id(1) });
+        let (now, planes) = (cluster.now, &mut cluster[0].planes);
+        let before = planes.node().state_hash();
+        planes.handle_frame(now, id(1), Blob::from(frame));
+        planes.flush();
+        let outputs: Vec<_> = std::iter::from_fn(|| planes.poll_output()).collect();
+        let disconnect = PlanesOutput::Node(Output::Disconnect { peer: id(1) });
         assert_eq!(outputs, Vec::from_iter((!survives).then_some(disconnect)), "{row}");
-        assert!(is_heard || driver.node().state_hash() == before, "{row} changes the state");
+        assert!(is_heard || planes.node().state_hash() == before, "{row} changes the state");
     }
 }

@@ -1,0 +1,235 @@
+//! The checks. Each relies only on the duties that earlier ones have tested, so that a failure
+//! names the right duty.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use ordu_core::placement::Cordon;
+use ordu_core::{Command, Duty, Event, Reply, StartChildError, VoterChange};
+
+use crate::app::BROKEN;
+use crate::cluster::{Checked, Cluster, FAILURE_TIMEOUT, LEASE, MissedDuty, STEP_TIMEOUT, id};
+use crate::harness::Harness;
+use crate::history::{Fact, History, Message, State, key};
+
+const CART: &str = "cart";
+const LEASED: &str = "exclusive/ledger";
+
+/// Runs all checks on the nodes of `harness`. They take about 15 s, and a failure up to 20 s more.
+///
+/// # Errors
+///
+/// Returns the first duty that the shell misses.
+pub async fn check(harness: &mut impl Harness) -> Result<(), MissedDuty> {
+    processes_start_fail_and_stop(Cluster::new(harness)).await?;
+    wall_time_advances(Cluster::new(harness)).await?;
+    messages_arrive_and_a_child_fails_over(Cluster::new(harness)).await?;
+    dials_repeat(Cluster::new(harness)).await?;
+    state_moves(Cluster::new(harness)).await?;
+    duplicates_merge(Cluster::new(harness)).await?;
+    leases_are_renewed_and_expire(Cluster::new(harness)).await?;
+    votes_are_stored(Cluster::new(harness)).await
+}
+
+fn ensure(holds: bool, duty: Duty, otherwise: impl Into<String>) -> Checked {
+    if holds { Ok(()) } else { Err(MissedDuty::new(duty, otherwise)) }
+}
+
+/// Returns whether one process runs the cart, and has all of `numbers`.
+fn cart_has(history: &History, numbers: &[u64]) -> bool {
+    let [run] = &history.runs(CART)[..] else { return false };
+    history.state(run) == State::from_iter(numbers.iter().copied())
+}
+
+fn runs_on(history: &History, child: &str, node: &str) -> bool {
+    history.runs(child).iter().any(|run| run.node.as_str() == node)
+}
+
+async fn processes_start_fail_and_stop(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let history = cluster.history().clone();
+    cluster.join("a").await?;
+    cluster.start("a", CART).await?;
+    cluster.call("a", CART, &Message::Add(1)).await?;
+
+    let reply = cluster.try_start("a", BROKEN).await?;
+    let has_failed = matches!(reply, Reply::Start(Err(StartChildError::Failed { .. })));
+    ensure(has_failed, Duty::Start, format!("a start that has failed got {reply:?}"))?;
+
+    let (scope, child) = key(CART);
+    cluster.send("a", CART, &Message::Fail);
+    let is_handled = || history.has(|fact| matches!(fact, Fact::Handled(_, Message::Fail, _)));
+    let otherwise = "a message without a call did not reach its process";
+    cluster.until(Duty::Deliver, otherwise, |_| is_handled()).await?;
+    let is_failure = |event: &Event| {
+        matches!(event, Event::ChildFailed { child: failed, reason, .. }
+            if *failed == child && reason.contains("on purpose"))
+    };
+    let has_ended = || history.has_event("a", is_failure) && !cart_has(&history, &[1]);
+    let otherwise = "a process has failed, but it still exists or the node lacks its error";
+    cluster.until(Duty::Exited, otherwise, |_| has_ended()).await?;
+    let otherwise = "a failed child did not start again on a node without other inputs";
+    cluster.until(Duty::Tick, otherwise, |_| cart_has(&history, &[])).await?;
+
+    let reply = cluster.command("a", Command::Terminate { scope, child }).await;
+    let has_stopped = history.has(|fact| matches!(fact, Fact::Stopped(..)));
+    ensure(has_stopped, Duty::Stop, "the process of a terminated child was not stopped")?;
+    let is_reported = matches!(reply, Ok(Reply::Terminate(Ok(_))));
+    ensure(is_reported, Duty::Stopped, "a process has stopped, but its node did not learn that")
+}
+
+async fn wall_time_advances(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    const TOLERANCE: Duration = Duration::from_millis(250);
+    let wall_time = || UNIX_EPOCH.elapsed().unwrap_or_default();
+    cluster.join("a").await?;
+    cluster.sleep(2 * TOLERANCE).await?;
+
+    let before = wall_time();
+    let created = cluster.start("a", CART).await?.life.stamp().wall();
+    let right = before.saturating_sub(TOLERANCE)..wall_time() + TOLERANCE;
+    let is_right = right.contains(&Duration::from_millis(created.as_millis()));
+    let otherwise = format!("at {before:.3?} after 1970, the clock of the node showed {created}");
+    ensure(is_right, Duty::WallTime, otherwise)
+}
+
+async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let history = cluster.history().clone();
+    cluster.join("a").await?;
+    cluster.start("a", CART).await?;
+    cluster.join("b").await?;
+
+    cluster.call("b", CART, &Message::Echo("first".into())).await?;
+    let long = Message::Echo(Vec::from_iter((0..=250).cycle().take(600_000)).into());
+    let otherwise = "a short message arrives, but one that needs many reads and writes does not";
+    ensure(cluster.call("b", CART, &long).await.is_ok(), Duty::Send, otherwise)?;
+    (0..100).for_each(|number| cluster.send("b", CART, &Message::Add(number)));
+    cluster.call("b", CART, &Message::Echo("last".into())).await?;
+    let added = Vec::from_iter(history.facts().iter().filter_map(|fact| {
+        let Fact::Handled(_, Message::Add(number), _) = fact else { return None };
+        Some(*number)
+    }));
+    let otherwise = format!("the messages 0 to 99 reached their process as {added:?}");
+    ensure(added.into_iter().eq(0..100), Duty::Deliver, otherwise)?;
+
+    cluster.kill("a");
+    let otherwise = "a child did not fail over: the killed node still runs, or its peer hangs";
+    cluster.until(Duty::Disconnect, otherwise, |_| runs_on(&history, CART, "b")).await
+}
+
+async fn dials_repeat(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    cluster.join("a").await?;
+    cluster.harness().cut();
+    cluster.boot("b");
+    cluster.sleep(FAILURE_TIMEOUT / 2).await?;
+
+    cluster.harness().heal();
+    cluster.ready("b", Duty::Dial, "a node did not join after its first dial had failed").await
+}
+
+async fn state_moves(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let history = cluster.history().clone();
+    cluster.join("a").await?;
+    cluster.start("a", CART).await?;
+    cluster.join("b").await?;
+    cluster.command("a", Command::Converged).await?;
+
+    // The stop must not overtake the second message, which waits for the first one.
+    cluster.send("a", CART, &Message::Block(FAILURE_TIMEOUT / 10));
+    cluster.send("a", CART, &Message::Add(1));
+    cluster.command("a", Command::Leave).await?;
+    let is_moved = |event: &Event| matches!(event, Event::StateMoved { .. });
+    let otherwise = "a process has stopped for a move, but its node has handed over no state";
+    cluster.until(Duty::Stopped, otherwise, |_| history.has_event("a", is_moved)).await?;
+    let is_handled = || history.has(|fact| matches!(fact, Fact::Handled(_, Message::Add(1), _)));
+    let otherwise = "a stop has overtaken an earlier message, which is lost";
+    cluster.until(Duty::Deliver, otherwise, |_| is_handled()).await?;
+    let otherwise = "a state has moved, but the next process did not start from it";
+    cluster.until(Duty::StartState, otherwise, |_| cart_has(&history, &[1])).await
+}
+
+async fn duplicates_merge(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let history = cluster.history().clone();
+    cluster.join("a").await?;
+    cluster.start("a", CART).await?;
+    cluster.join("b").await?;
+
+    cluster.harness().cut();
+    let otherwise = "a child did not start on the other side of a split; does the cut work?";
+    cluster.until(Duty::Tick, otherwise, |_| history.runs(CART).len() == 2).await?;
+    cluster.call("a", CART, &Message::Add(1)).await?;
+    cluster.call("b", CART, &Message::Add(2)).await?;
+    // Within this time, a driver reports a `Disconnect` without an answer.
+    cluster.sleep(FAILURE_TIMEOUT * 3 / 2).await?;
+    let otherwise = "a silent connection is still open";
+    let is_closed =
+        |cluster: &mut Cluster<'_, _>| !Harness::has_silent_connections(cluster.harness());
+    cluster.until(Duty::Disconnect, otherwise, is_closed).await?;
+
+    cluster.harness().heal();
+    let otherwise = "the nodes did not meet again after a split";
+    cluster.until(Duty::Dial, otherwise, |_| history.runs(CART).len() == 1).await?;
+    let otherwise = "the winner of a conflict did not get the state of the loser";
+    cluster.until(Duty::Merge, otherwise, |_| cart_has(&history, &[1, 2])).await?;
+    // The same for a `Merge`.
+    cluster.sleep(FAILURE_TIMEOUT * 3 / 2).await
+}
+
+async fn leases_are_renewed_and_expire(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let history = cluster.history().clone();
+    let ran_with = |lease_left| {
+        history.has(|fact| matches!(fact, Fact::Handled(_, _, left) if *left == lease_left))
+    };
+    cluster.join("a").await?;
+    cluster.join("b").await?;
+    let cordon = Some(Cordon::Closed);
+    cluster.command("a", Command::SetCordon { node: id("a"), cordon }).await?;
+    cluster.start("a", LEASED).await?;
+
+    // On a stalled machine, a lease expires also in a right shell. So any process may be the one.
+    let deadline = cluster.waited() + STEP_TIMEOUT;
+    loop {
+        let before = history.runs(LEASED);
+        cluster.sleep(LEASE * 3 / 2).await?;
+        cluster.call("b", LEASED, &Message::Add(0)).await?;
+        ensure(!ran_with(None), Duty::Lease, "an exclusive child ran without its lease")?;
+        let is_renewed = !ran_with(Some(Duration::ZERO));
+        ensure(is_renewed, Duty::Renew, "a process still had its first lease, which had expired")?;
+        if history.runs(LEASED) == before {
+            break;
+        }
+        ensure(cluster.waited() < deadline, Duty::Renew, "no process outlived its first lease")?;
+    }
+
+    // The lease expires while the second message waits for the first one.
+    cluster.harness().cut();
+    cluster.send("b", LEASED, &Message::Block(LEASE * 11 / 10));
+    cluster.send("b", LEASED, &Message::Add(1));
+    let otherwise = "a process still exists after its lease has expired";
+    cluster.until(Duty::Lease, otherwise, |_| !runs_on(&history, LEASED, "b")).await?;
+    let ran_late = history.has(|fact| {
+        matches!(fact, Fact::Handled(run, Message::Add(1), _) | Fact::Stopped(run, _)
+            if run.node == id("b"))
+    });
+    let otherwise = "the shell called `handle` or `stop` after the lease had expired; drop the \
+                     process instead";
+    ensure(!ran_late, Duty::Lease, otherwise)
+}
+
+async fn votes_are_stored(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let history = cluster.history().clone();
+    let voter = cluster.join("a").await?;
+    cluster.join("b").await?;
+    cluster.command("a", Command::Converged).await?;
+    let add_voter = Command::ChangeVoters { change: VoterChange::Add(id("b")) };
+
+    voter.set_disk_full(true);
+    let reply = cluster.command_within("a", add_voter.clone(), 3 * LEASE).await?;
+    let otherwise = "the voters have changed, although no vote was stored";
+    ensure(!matches!(reply, Reply::ChangeVoters(Ok(_))), Duty::Persist, otherwise)?;
+
+    voter.set_disk_full(false);
+    let reply = cluster.command("a", add_voter).await?;
+    let Reply::ChangeVoters(Ok(voters)) = reply else {
+        return Err(MissedDuty::new(Duty::Persist, format!("a change of voters got {reply:?}")));
+    };
+    let is_stored = |fact: &Fact| matches!(fact, Fact::Persisted(node, record) if *node == id("a") && record.voter_set == voters);
+    cluster.until(Duty::Persist, "the new voters were not stored", |_| history.has(is_stored)).await
+}

@@ -1,0 +1,27 @@
+//! Checks that a shell, the code around a [`Driver`](ordu_core::driver::Driver), does each
+//! [`Duty`](ordu_core::Duty).
+//!
+//! The suite gives each node of the shell a configuration and a [`TestApp`]. It then sends
+//! requests, cuts links and stops nodes. It judges by what the processes and the callers observe,
+//! and by the reports of the driver.
+//!
+//! * [`check_tcp`] tests a shell that uses TCP, and cuts the links itself.
+//! * [`check`] tests a shell on any other network, with a [`Harness`] of yours.
+//! * `ordu_sim::embedding` runs the suite on virtual time, and adds random faults.
+//!
+//! The page "Embedding" of the guide shows all three. The suite does not test authentication, the
+//! durability of your disk, or a process that never returns.
+
+mod app;
+mod checks;
+mod cluster;
+mod harness;
+#[doc(hidden)]
+pub mod history;
+mod tcp;
+
+pub use crate::app::{TestApp, TestProcess};
+pub use crate::checks::check;
+pub use crate::cluster::MissedDuty;
+pub use crate::harness::{Harness, RunningNode};
+pub use crate::tcp::check_tcp;

@@ -1,0 +1,532 @@
+//! Runs a node in your own event loop.
+//!
+//! A [`Driver`] is a whole node without I/O. The code around it, the *shell*, provides clocks, byte
+//! streams and processes. It passes each [`Input`] to the driver, and carries out each [`Output`].
+//! The page "Embedding" of the guide has a complete shell, and the crate `ordu-conformance` tests
+//! yours.
+//!
+//! # Example
+//!
+//! A node without peers starts a child:
+//!
+//! ```
+//! use std::hash::{BuildHasher, RandomState};
+//! use std::time::{Duration, Instant, UNIX_EPOCH};
+//!
+//! use ordu_core::driver::{Driver, Input, Now, Output, Request, Response};
+//! use ordu_core::{Address, ChildSpec, Command, Config, NodeId, ProcessEvent, Reply, Scope};
+//!
+//! let origin = Instant::now();
+//! let now = || Now::new(origin.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
+//! let mut config = Config::new(NodeId::new("a")?, Address::new("127.0.0.1:4000")?);
+//! config.kinds = vec!["cart".into()];
+//! let mut driver = Driver::new(config, RandomState::new().hash_one(()), now())?;
+//!
+//! let command = Command::Start { scope: Scope::named("shop"), spec: ChildSpec::new("cart", "") };
+//! let request = Request::Command { command, timeout: Duration::from_secs(60) };
+//! driver.handle(now(), Input::Request { tag: (), request });
+//!
+//! let mut responses = Vec::new();
+//! while let Some(output) = driver.poll_output() {
+//!     match output {
+//!         Output::Start(start) => {
+//!             let event = ProcessEvent::Started;
+//!             driver.handle(now(), Input::Process { number: start.number, event });
+//!         }
+//!         Output::Response { response, .. } => responses.push(response),
+//!         other => println!("{other:?}"),
+//!     }
+//! }
+//! assert!(matches!(responses[..], [Response::Command(Reply::Start(Ok(_)))]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod dials;
+mod interface;
+pub(crate) mod planes;
+mod processes;
+mod sessions;
+mod stream;
+mod unanswered;
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::ToString as _;
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use crate::api::{
+    Config, ConfigError, Duty, Event, ExitReason, Input as NodeInput, Output as NodeOutput,
+    ProcessEvent, Reply, RequestError, StopReason,
+};
+use crate::codec::encode;
+use crate::driver::planes::{Planes, PlanesOutput};
+use crate::driver::processes::Processes;
+use crate::driver::sessions::{SessionOutput, Sessions};
+use crate::driver::unanswered::{Awaited, Unanswered};
+use crate::messages::{CallInfo, EndReason, ReadView, RouterInput, RouterOutput};
+use crate::node::Node;
+use crate::types::{Blob, Map, NodeId, Random, Time, WallTime, hash64};
+use crate::wire::message::Lane;
+
+pub use crate::driver::interface::{Input, Now, Output, Request, Response};
+
+/// With so many bytes in the queue to a peer, new messages to its processes fail as overloaded.
+const CONGESTED_BYTES: usize = 4 << 20;
+/// Replies and frames of the node cannot fail like that. With so many bytes, the session ends.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// The least change of the wall clock that the node learns, in milliseconds.
+const WALL_STEP_MS: u64 = 50;
+/// How long a process may take to stop when its node has stopped.
+const EXIT_GRACE: Duration = Duration::from_secs(1);
+
+/// A whole node as a state machine. `T` is the [tag](Input::Request) of a request.
+///
+/// The shell repeats three steps:
+///
+/// 1. Carry out the outputs of [`poll_output`](Self::poll_output), until there is none.
+/// 2. Wait for an input, at most until [`poll_timeout`](Self::poll_timeout).
+/// 3. Pass that input, or else [`Input::Tick`], to [`handle`](Self::handle).
+///
+/// The driver repeats dials, greets peers, chooses one connection for each, splits the bytes into
+/// frames, and limits the bytes on their way. It connects only with other drivers. If an output
+/// gets no answer, the driver reports [`Event::DutyMissed`].
+///
+/// The same configuration, seed, times and inputs always give the same outputs.
+#[derive(Debug)]
+pub struct Driver<T> {
+    planes: Planes<u64>,
+    sessions: Sessions,
+    processes: Processes,
+    unanswered: Unanswered,
+    /// The tags of the open requests, by the ids that the node and the router know.
+    tags: Map<u64, T>,
+    last_request_id: u64,
+    now: Time,
+    /// The wall time that the node knows.
+    wall: WallTime,
+    /// How long a dial may take, and by how much the answer to an output may be late.
+    failure_timeout: Duration,
+    /// Whether an input has come after the last flush.
+    is_unflushed: bool,
+    has_stopped: bool,
+    outputs: VecDeque<Output<T>>,
+}
+
+impl<T> Driver<T> {
+    /// Creates a node, which begins to join its cluster.
+    ///
+    /// `seed` should be random. The identity of this start of the node follows from the seed and
+    /// the wall time. If both repeat, the first peer that knows the earlier start makes the node
+    /// stop with [`ExitReason::Refused`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the first invalid setting of `config`.
+    pub fn new(config: Config, seed: u64, now: Now) -> Result<Self, ConfigError> {
+        config.check()?;
+        let mut random = Random::new(hash64(&encode(&(seed, now.wall(), &config.id))));
+        let mut driver = Self {
+            sessions: Sessions::new(&config, Random::new(random.draw())),
+            processes: Processes::default(),
+            unanswered: Unanswered::new(now.time(), config.heartbeat_interval),
+            tags: Map::new(),
+            last_request_id: 0,
+            now: now.time(),
+            wall: now.wall(),
+            failure_timeout: config.failure_timeout,
+            is_unflushed: true,
+            has_stopped: false,
+            outputs: VecDeque::new(),
+            planes: Planes::new(config, random.draw(), now.time()),
+        };
+        driver.tell_node(NodeInput::WallTime(now.wall()));
+        driver.settle();
+        Ok(driver)
+    }
+
+    /// Handles the timers that have expired, and one input. Never blocks, and never panics.
+    ///
+    /// Read the clocks just before the call. If the monotonic one goes back by more than a
+    /// heartbeat interval, the node stops with [`ExitReason::BrokenClock`].
+    pub fn handle(&mut self, now: Now, input: Input<T>) {
+        self.advance(now);
+        if self.has_stopped {
+            return self.refuse(input);
+        }
+        self.is_unflushed = true;
+        self.handle_input(input);
+        self.settle();
+        if !self.has_stopped && self.unanswered.next_sweep() <= self.now {
+            self.sweep();
+            self.settle();
+        }
+    }
+
+    /// Returns the next output. The bytes of all inputs since the last `None` leave together, so a
+    /// busy shell can save writes by passing several inputs in a row.
+    pub fn poll_output(&mut self) -> Option<Output<T>> {
+        if self.outputs.is_empty() && mem::take(&mut self.is_unflushed) {
+            self.planes.flush();
+            self.settle();
+            if !self.has_stopped {
+                self.sessions.flush(self.now);
+                self.settle();
+            }
+        }
+        self.outputs.pop_front()
+    }
+
+    /// Returns the monotonic time by which the driver needs its next input, or `None` once the node
+    /// has stopped. The time can already have passed.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let sweep = Some(self.unanswered.next_sweep());
+        let timers = [self.planes.poll_timeout(), self.sessions.poll_timeout(), sweep];
+        timers.into_iter().flatten().min().filter(|_| !self.has_stopped)
+    }
+
+    /// Drops the open requests for which `is_abandoned` holds. They get no response, but may still
+    /// take effect. Takes O(n) time for n open requests.
+    pub fn cancel(&mut self, is_abandoned: impl Fn(&T) -> bool) {
+        let abandoned = self.tags.iter().filter(|(_, tag)| is_abandoned(tag));
+        for id in Vec::from_iter(abandoned.map(|(id, _)| *id)) {
+            self.tags.remove(&id);
+            self.planes.route(self.now, RouterInput::Cancel { tag: id });
+        }
+        self.is_unflushed = true;
+    }
+
+    /// Returns the members, names, children and groups that this node sees.
+    pub const fn view(&self) -> &ReadView {
+        self.planes.router().view()
+    }
+
+    /// Returns the inner state machine, which explains its decisions.
+    pub const fn node(&self) -> &Node {
+        self.planes.node()
+    }
+}
+
+/// Inputs.
+impl<T> Driver<T> {
+    fn advance(&mut self, now: Now) {
+        let is_due = self.planes.poll_timeout().is_some_and(|at| at <= now.time());
+        let went_back = now.time() < self.now;
+        self.now = self.now.max(now.time());
+        // An expired lease must stop its process before the next message reaches it.
+        if is_due
+            || went_back
+            || WALL_STEP_MS <= self.wall.as_millis().abs_diff(now.wall().as_millis())
+        {
+            self.wall = now.wall();
+            self.planes.handle(now.time(), NodeInput::WallTime(now.wall()));
+            self.settle();
+        }
+    }
+
+    fn handle_input(&mut self, input: Input<T>) {
+        match input {
+            Input::Tick => (),
+            Input::Connected { connection, dialled } => {
+                if let Some(address) = &dialled {
+                    self.unanswered.handle_answer(&Awaited::Dial(address.clone()));
+                }
+                self.sessions.handle_connected(self.now, connection, dialled);
+            }
+            Input::DialFailed { address, is_refused } => {
+                self.unanswered.handle_answer(&Awaited::Dial(address.clone()));
+                self.sessions.handle_dial_failed(self.now, address, is_refused);
+            }
+            Input::Received { connection, bytes } => {
+                self.sessions.receive(connection, &bytes);
+                while self.sessions.read(self.now, connection) {
+                    self.settle();
+                }
+            }
+            Input::Disconnected { connection } => {
+                self.unanswered.handle_answer(&Awaited::Disconnect(connection));
+                self.sessions.handle_disconnected(self.now, connection);
+            }
+            Input::Process { number, event } => self.handle_process(number, event),
+            Input::Answer { call, result } => {
+                self.planes.route(self.now, RouterInput::Answer { call, result });
+            }
+            Input::Merged { number, is_merged } => {
+                self.end_merge(number, is_merged);
+            }
+            Input::Persisted { number, is_stored } => {
+                self.unanswered.handle_answer(&Awaited::Persist(number));
+                self.tell_node(NodeInput::Persisted { number, is_stored });
+            }
+            Input::Request { tag, request } => self.handle_request(tag, request),
+            Input::Seeds(addresses) => self.tell_node(NodeInput::Seeds(addresses)),
+            Input::Address(address) => self.tell_node(NodeInput::Address(address)),
+        }
+    }
+
+    fn handle_request(&mut self, tag: T, request: Request) {
+        self.last_request_id = self.last_request_id.wrapping_add(1);
+        let id = self.last_request_id;
+        self.tags.insert(id, tag);
+        let routed = match request {
+            Request::Command { command, timeout } => {
+                return self.tell_node(NodeInput::Request { request_id: id, timeout, command });
+            }
+            Request::Call { to, payload, timeout } => {
+                let info = CallInfo { remaining: timeout, ..CallInfo::default() };
+                RouterInput::Call { tag: id, to, info, payload }
+            }
+            Request::Send { to, payload } => RouterInput::Send { tag: id, to, payload },
+            Request::Publish { scope, group, payload } => {
+                RouterInput::Publish { tag: id, scope, group, payload }
+            }
+            Request::Monitor(process) => RouterInput::Monitor { tag: id, process },
+        };
+        let has_room = |peer: &NodeId| self.sessions.queued_bytes(peer) < CONGESTED_BYTES;
+        self.planes.route_with_room(self.now, routed, &has_room);
+    }
+
+    /// Handles an input of a node that has stopped.
+    fn refuse(&mut self, input: Input<T>) {
+        if let Input::Connected { connection, .. } = input {
+            self.outputs.push_back(Output::Disconnect { connection });
+        } else if let Input::Request { tag, request } = input {
+            let error = RequestError::NotReady;
+            let response = match request {
+                Request::Command { .. } => Response::Command(Reply::Refused(error)),
+                Request::Call { .. } => Response::Call(Err(error.into())),
+                Request::Send { .. } | Request::Publish { .. } => Response::Sent(Err(error.into())),
+                Request::Monitor(_) => Response::Ended(EndReason::NodeDown),
+            };
+            self.outputs.push_back(Output::Response { tag, response });
+        }
+    }
+
+    fn handle_process(&mut self, number: u64, event: ProcessEvent) {
+        self.unanswered.handle_answer(&Awaited::Start(number));
+        if event != ProcessEvent::Started {
+            self.unanswered.handle_answer(&Awaited::Stop(number));
+            while self.end_merge(number, false) {}
+        }
+        if let Some(event) = self.processes.handle(number, event) {
+            self.tell_node(NodeInput::Process { number, event });
+        }
+    }
+
+    /// Ends the oldest merge of a process, and returns whether it had one.
+    fn end_merge(&mut self, number: u64, is_merged: bool) -> bool {
+        let Some(remaining) = self.processes.end_merge(number) else { return false };
+        self.unanswered.handle_answer(&Awaited::Merge(number));
+        if 0 < remaining {
+            self.expect(Awaited::Merge(number), Duration::ZERO);
+        }
+        if !is_merged {
+            self.report(self.processes.unmerged_state(number));
+        }
+        true
+    }
+
+    fn sweep(&mut self) {
+        self.sessions.close_expired(self.now);
+        for overdue in self.unanswered.sweep(self.now) {
+            self.report(overdue.report());
+            match overdue {
+                Awaited::Dial(address) => {
+                    self.sessions.handle_dial_failed(self.now, address, false);
+                }
+                Awaited::Start(number) => {
+                    self.processes.time_out(number);
+                    self.stop_process(number, StopReason::Restarting, Duration::ZERO);
+                }
+                // The work may still be in progress, so no guess of its result is safe.
+                Awaited::Disconnect(_)
+                | Awaited::Merge(_)
+                | Awaited::Stop(_)
+                | Awaited::Persist(_) => (),
+            }
+        }
+    }
+
+    fn tell_node(&mut self, input: NodeInput) {
+        self.planes.handle(self.now, input);
+    }
+}
+
+/// Outputs of the parts.
+impl<T> Driver<T> {
+    /// Carries out the outputs of the parts, until none remains.
+    ///
+    /// Those of the node come first. A frame for an old session thus never enters the next one.
+    fn settle(&mut self) {
+        loop {
+            match self.planes.poll_output() {
+                Some(PlanesOutput::Send { to, lane, frame }) => self.send(to, lane, frame),
+                Some(PlanesOutput::Node(output)) => self.carry_out_node(output),
+                Some(PlanesOutput::Router(output)) => self.carry_out_router(output),
+                None => match self.sessions.poll_output() {
+                    Some(output) => self.carry_out_session(output),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    fn send(&mut self, peer: NodeId, lane: Lane, frame: Blob) {
+        if self.sessions.queued_bytes(&peer) < QUEUED_BYTES_MAX {
+            return self.sessions.send(&peer, lane, frame);
+        }
+        self.sessions.disconnect(self.now, &peer);
+        let reason = format!("it reads so slowly that {QUEUED_BYTES_MAX} bytes wait for it");
+        self.report(Event::Refused { peer, reason });
+    }
+
+    fn carry_out_node(&mut self, output: NodeOutput) {
+        match output {
+            NodeOutput::Send { .. } => unreachable!("the planes encode each envelope"),
+            NodeOutput::Dial { address } => self.sessions.dial(self.now, address),
+            NodeOutput::HangUp { address } => self.sessions.hang_up(&address),
+            NodeOutput::Disconnect { peer } => self.sessions.disconnect(self.now, &peer),
+            NodeOutput::Start(start) => {
+                self.processes.start(&start);
+                self.unanswered.expect(Awaited::Start(start.number), start.timeout);
+                self.outputs.push_back(Output::Start(start));
+            }
+            NodeOutput::Stop { number, reason, grace } => self.stop_process(number, reason, grace),
+            NodeOutput::Renew { until, except } => {
+                for number in self.processes.renew(self.now, until, except) {
+                    self.outputs.push_back(Output::Renew { number, until });
+                }
+            }
+            NodeOutput::Persist { number, record } => {
+                self.expect(Awaited::Persist(number), Duration::ZERO);
+                self.outputs.push_back(Output::Persist { number, record });
+            }
+            NodeOutput::Merge { number, state } => {
+                if self.processes.begin_merge(number) {
+                    self.expect(Awaited::Merge(number), Duration::ZERO);
+                    self.outputs.push_back(Output::Merge { number, state });
+                } else {
+                    self.report(self.processes.unmerged_state(number));
+                }
+            }
+            NodeOutput::Reply { request_id, reply } => {
+                if let Reply::Spawn(Ok(process)) = &reply {
+                    self.processes.spawn(process.number);
+                }
+                self.respond(request_id, Response::Command(reply));
+            }
+            NodeOutput::View(change) => self.outputs.push_back(Output::View(change)),
+            NodeOutput::Event(event) => self.report(event),
+            NodeOutput::Exit(reason) => self.exit(reason),
+            NodeOutput::Keep { .. } => (),
+        }
+    }
+
+    fn carry_out_router(&mut self, output: RouterOutput<u64>) {
+        match output {
+            RouterOutput::Send { .. } | RouterOutput::Disconnect { .. } => {
+                unreachable!("the planes convert these outputs")
+            }
+            RouterOutput::Deliver { number, payload, call } => {
+                self.outputs.push_back(Output::Deliver { number, payload, call });
+            }
+            RouterOutput::Reply { tag, result } => self.respond(tag, Response::Call(result)),
+            RouterOutput::Sent { tag, result } => self.respond(tag, Response::Sent(result)),
+            RouterOutput::Ended { tag, reason } => self.respond(tag, Response::Ended(reason)),
+            RouterOutput::Dropped { number, failure } => {
+                self.report(Event::MessageDropped { number, failure });
+            }
+            // The stream was intact, so the peer itself is faulty.
+            RouterOutput::OutOfOrder { from } => {
+                self.sessions.disconnect(self.now, &from);
+                let reason = "it sent a message out of order".into();
+                self.report(Event::Refused { peer: from, reason });
+            }
+        }
+    }
+
+    fn carry_out_session(&mut self, output: SessionOutput) {
+        match output {
+            SessionOutput::Dial(address) => {
+                let timeout = self.failure_timeout;
+                self.expect(Awaited::Dial(address.clone()), timeout);
+                self.outputs.push_back(Output::Dial { address, timeout });
+            }
+            SessionOutput::Write(connection, bytes) => {
+                self.outputs.push_back(Output::Send { connection, bytes });
+            }
+            SessionOutput::Close(connection) => {
+                self.expect(Awaited::Disconnect(connection), Duration::ZERO);
+                self.outputs.push_back(Output::Disconnect { connection });
+            }
+            SessionOutput::Opened(peer) => self.tell_node(NodeInput::Connected { peer }),
+            SessionOutput::Frame(peer, frame) => self.planes.handle_frame(self.now, peer, frame),
+            SessionOutput::Ended(peer) => self.tell_node(NodeInput::Disconnected { peer }),
+            SessionOutput::Refused(address) => self.tell_node(NodeInput::Refused { address }),
+            SessionOutput::Rejected { peer, dialled, error } => {
+                let reason = error.to_string();
+                self.report(Event::Incompatible { peer, reason: reason.clone() });
+                if let Some(address) = dialled {
+                    self.tell_node(NodeInput::Rejected { address, kind: (&error).into(), reason });
+                }
+            }
+            SessionOutput::Damaged { connection, peer } => {
+                let sender = peer.map_or("a driver".into(), |peer| peer.to_string());
+                let detail = format!(
+                    "the bytes of connection {connection} are not those that {sender} has sent: \
+                     some are missing, repeated, reordered or altered"
+                );
+                self.report(Event::DutyMissed { duty: Duty::Send, detail });
+            }
+            SessionOutput::RepeatedRun(peer) => {
+                let reason = format!(
+                    "node {peer} knows an earlier start of this node with the same seed and wall \
+                     time; pass a random seed to `Driver::new`"
+                );
+                self.planes.stop(ExitReason::Refused { reason });
+            }
+        }
+    }
+
+    fn stop_process(&mut self, number: u64, reason: StopReason, grace: Duration) {
+        if self.processes.stop(number) {
+            self.unanswered.handle_answer(&Awaited::Start(number));
+            self.expect(Awaited::Stop(number), grace);
+            self.outputs.push_back(Output::Stop { number, reason, grace });
+        }
+    }
+
+    fn exit(&mut self, reason: ExitReason) {
+        self.has_stopped = true;
+        for number in self.processes.numbers() {
+            self.stop_process(number, StopReason::NodeDown, EXIT_GRACE);
+        }
+        self.sessions.close_all(self.now);
+        self.settle();
+        // The router has answered all its requests, so only a command can remain.
+        while let Some((_, tag)) = self.tags.pop_first() {
+            let response = Response::Command(Reply::Refused(RequestError::Interrupted));
+            self.outputs.push_back(Output::Response { tag, response });
+        }
+        self.outputs.push_back(Output::Exit(reason));
+    }
+
+    /// Expects the answer to an output that may take `duration`.
+    fn expect(&mut self, output: Awaited, duration: Duration) {
+        self.unanswered.expect(output, duration.saturating_add(self.failure_timeout));
+    }
+
+    fn respond(&mut self, request_id: u64, response: Response) {
+        if let Some(tag) = self.tags.remove(&request_id) {
+            self.outputs.push_back(Output::Response { tag, response });
+        }
+    }
+
+    fn report(&mut self, event: Event) {
+        self.outputs.push_back(Output::Event(event));
+    }
+}
+
+#[cfg(test)]
+mod tests;

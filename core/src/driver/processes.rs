@@ -1,0 +1,127 @@
+//! Follows the processes of a shell, and gives each of its reports a meaning that loses nothing
+//! silently.
+
+use alloc::vec::Vec;
+
+use crate::api::{Event, ProcessEvent, Start, StateLoss};
+use crate::types::{ChildId, Map, Set, Time};
+
+/// The processes from their start until the shell reports their end.
+#[derive(Debug, Default)]
+pub(super) struct Processes {
+    processes: Map<u64, Process>,
+    /// The end of each lease.
+    leases: Map<u64, Time>,
+}
+
+#[derive(Debug)]
+struct Process {
+    /// `None` for an unsupervised process.
+    child: Option<ChildId>,
+    phase: Phase,
+    /// The number of merges without an answer.
+    merges: usize,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Phase {
+    Starting,
+    /// The driver has told the process to stop, because its start took too long.
+    TimedOut,
+    Running,
+    Stopping,
+}
+
+impl Processes {
+    pub(super) fn start(&mut self, start: &Start) {
+        let process = Process { child: Some(start.child), phase: Phase::Starting, merges: 0 };
+        self.processes.insert(start.number, process);
+        self.leases.set(start.number, start.lease.map(|lease| lease.until));
+    }
+
+    pub(super) fn spawn(&mut self, number: u64) {
+        self.processes.insert(number, Process { child: None, phase: Phase::Running, merges: 0 });
+    }
+
+    pub(super) fn numbers(&self) -> Vec<u64> {
+        self.processes.keys().copied().collect()
+    }
+
+    /// Records that a process must stop. Returns `false` if it has already ended.
+    pub(super) fn stop(&mut self, number: u64) -> bool {
+        let Some(process) = self.processes.get_mut(&number) else { return false };
+        if process.phase != Phase::TimedOut {
+            process.phase = Phase::Stopping;
+        }
+        true
+    }
+
+    pub(super) fn time_out(&mut self, number: u64) {
+        if let Some(process) = self.processes.get_mut(&number) {
+            process.phase = Phase::TimedOut;
+        }
+    }
+
+    /// Extends the leases that have not expired, and returns their processes.
+    pub(super) fn renew(&mut self, now: Time, until: Time, except: Vec<u64>) -> Vec<u64> {
+        let except = Set::from_iter(except);
+        let mut renewed = Vec::new();
+        for (number, end) in self.leases.iter_mut() {
+            if now < *end && *end < until && !except.contains(number) {
+                *end = until;
+                renewed.push(*number);
+            }
+        }
+        renewed
+    }
+
+    /// Records a merge. Returns `false` if the process can no longer take it.
+    pub(super) fn begin_merge(&mut self, number: u64) -> bool {
+        let Some(process) = self.processes.get_mut(&number) else { return false };
+        let is_active = matches!(process.phase, Phase::Starting | Phase::Running);
+        process.merges += usize::from(is_active);
+        is_active
+    }
+
+    /// Ends the oldest merge of a process. Returns how many remain, or `None` if there was none.
+    pub(super) fn end_merge(&mut self, number: u64) -> Option<usize> {
+        let process = self.processes.get_mut(&number)?;
+        process.merges = process.merges.checked_sub(1)?;
+        Some(process.merges)
+    }
+
+    /// Returns the report that a process has not merged a state.
+    pub(super) fn unmerged_state(&self, number: u64) -> Event {
+        let child = self.processes.get(&number).and_then(|process| process.child);
+        Event::StateLost { child, number, reason: StateLoss::NotMerged }
+    }
+
+    /// Handles a report of the shell. Returns what the node must learn, if anything.
+    pub(super) fn handle(&mut self, number: u64, event: ProcessEvent) -> Option<ProcessEvent> {
+        let process = self.processes.get_mut(&number)?;
+        let phase = process.phase;
+        if event == ProcessEvent::Started {
+            if phase != Phase::Starting {
+                return None;
+            }
+            process.phase = Phase::Running;
+            return Some(event);
+        }
+        self.processes.remove(&number);
+        self.leases.remove(&number);
+        Some(match (phase, event) {
+            (Phase::TimedOut, _) => {
+                ProcessEvent::StartFailed { reason: "the start has timed out".into() }
+            }
+            // Another process may wait for the state, and an exit brings none.
+            (Phase::Stopping, ProcessEvent::Exited { .. }) => {
+                ProcessEvent::Stopped { state: None, is_state_lost: true }
+            }
+            // The node would ignore this report, and the child would never run again.
+            (Phase::Starting | Phase::Running, ProcessEvent::Stopped { .. }) => {
+                ProcessEvent::Exited { failure: Some("it stopped without a request".into()) }
+            }
+            (Phase::Starting | Phase::Running | Phase::Stopping, event) => event,
+        })
+    }
+}

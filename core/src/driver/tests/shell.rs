@@ -1,0 +1,466 @@
+//! Tests of the [`Driver`], in which the test is the shell and makes mistakes.
+
+use alloc::collections::{BTreeSet, VecDeque};
+use core::mem;
+use core::time::Duration;
+use std::vec;
+use std::vec::Vec;
+
+use proptest::collection::vec as list;
+use proptest::prelude::*;
+
+use crate::api::{
+    CallError, Command, Config, Duty, Event, ExitReason, ProcessEvent, Reply, RequestError,
+    StartChildError, StateLoss, Target,
+};
+use crate::driver::{Driver, Input, Now, Output, Request, Response};
+use crate::messages::EndReason;
+use crate::resolution::Rule;
+use crate::spec::ChildSpec;
+use crate::testing::network::{address, id};
+use crate::types::limits::PAYLOAD_BYTES_MAX;
+use crate::types::{Address, Blob, ChildId, Name, Scope};
+use crate::wire::message::CallFailure;
+
+const TICK: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const SEED: u64 = 7;
+
+/// Two drivers with the same seed. Node 1 dials node 0, and only node 0 runs children.
+struct Pair {
+    drivers: [Driver<()>; 2],
+    elapsed: Duration,
+    /// The open connections. Both sides know each by the same number.
+    connections: BTreeSet<u64>,
+    last_connection: u64,
+    /// The inputs on their way, each with its node.
+    inputs: VecDeque<(usize, Input<()>)>,
+    /// The outputs that this shell ignores.
+    ignores: fn(&Output<()>) -> bool,
+    /// All outputs but the written bytes.
+    log: Vec<Output<()>>,
+}
+
+fn now(elapsed: Duration) -> Now {
+    Now::new(elapsed, elapsed + Duration::from_secs(1_000_000))
+}
+
+fn config(node: usize) -> Config {
+    let mut config = Config::new(id(node), address(node));
+    config.kinds.extend((node == 0).then(|| "cart".into()));
+    config.seeds.extend((node == 1).then(|| address(0)));
+    config
+}
+
+fn cart() -> Target {
+    Target::Child(Scope::named("default"), ChildId::of_name(&Name::new("cart").unwrap()))
+}
+
+fn start(name: &str) -> Request {
+    let spec = ChildSpec { name: Name::new(name).ok(), ..ChildSpec::new("cart", "") };
+    command(Command::Start { scope: Scope::named("default"), spec })
+}
+
+fn command(command: Command) -> Request {
+    Request::Command { command, timeout: TIMEOUT }
+}
+
+fn call() -> Request {
+    Request::Call { to: cart(), payload: "?".into(), timeout: TIMEOUT }
+}
+
+impl Pair {
+    fn new(configs: [Config; 2]) -> Self {
+        Self {
+            drivers: configs.map(|config| Driver::new(config, SEED, now(Duration::ZERO)).unwrap()),
+            elapsed: Duration::ZERO,
+            connections: BTreeSet::new(),
+            last_connection: 0,
+            inputs: VecDeque::new(),
+            ignores: |_| false,
+            log: Vec::new(),
+        }
+    }
+
+    /// Returns a cluster that runs the child `cart`, as its process 1.
+    fn with_cart() -> Self {
+        let mut pair = Self::new([0, 1].map(config));
+        pair.run(2);
+        pair.request(0, start("cart"));
+        pair.run(1);
+        assert!(matches!(pair.responses()[..], [Response::Command(Reply::Start(Ok(_)))]));
+        pair.log.clear();
+        pair
+    }
+
+    fn handle(&mut self, node: usize, input: Input<()>) {
+        self.drivers[node].handle(now(self.elapsed), input);
+        while let Some(output) = self.drivers[node].poll_output() {
+            if !matches!(output, Output::Send { .. }) {
+                self.log.push(output.clone());
+            }
+            if !(self.ignores)(&output) {
+                self.carry_out(node, output);
+            }
+        }
+    }
+
+    fn carry_out(&mut self, node: usize, output: Output<()>) {
+        if let Output::Dial { address, .. } = output {
+            self.connect(node, address);
+        } else if let Output::Send { connection, bytes } = output {
+            self.inputs.push_back((1 - node, Input::Received { connection, bytes }));
+        } else if let Output::Disconnect { connection } = output {
+            self.close(connection);
+        } else if let Output::Start(start) = output {
+            let event = ProcessEvent::Started;
+            self.inputs.push_back((node, Input::Process { number: start.number, event }));
+        } else if let Output::Stop { number, .. } = output {
+            let event = ProcessEvent::Stopped { state: None, is_state_lost: false };
+            self.inputs.push_back((node, Input::Process { number, event }));
+        }
+    }
+
+    /// Each address leads to the other node.
+    fn connect(&mut self, node: usize, address: Address) {
+        self.last_connection += 1;
+        let connection = self.last_connection;
+        self.connections.insert(connection);
+        self.inputs.push_back((node, Input::Connected { connection, dialled: Some(address) }));
+        self.inputs.push_back((1 - node, Input::Connected { connection, dialled: None }));
+    }
+
+    fn close(&mut self, connection: u64) {
+        if self.connections.remove(&connection) {
+            // A close discards the bytes that are on their way.
+            self.inputs.retain(|(_, input)| {
+                !matches!(input, Input::Received { connection: other, .. } if *other == connection)
+            });
+            self.inputs.extend([0, 1].map(|node| (node, Input::Disconnected { connection })));
+        }
+    }
+
+    fn close_all(&mut self) {
+        self.connections.clone().into_iter().for_each(|connection| self.close(connection));
+    }
+
+    fn request(&mut self, node: usize, request: Request) {
+        self.handle(node, Input::Request { tag: (), request });
+    }
+
+    fn deliver_all(&mut self) {
+        while let Some((node, input)) = self.inputs.pop_front() {
+            self.handle(node, input);
+        }
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let end = self.elapsed + Duration::from_secs(seconds);
+        while self.elapsed < end {
+            self.inputs.extend([(0, Input::Tick), (1, Input::Tick)]);
+            self.deliver_all();
+            self.elapsed += TICK;
+        }
+    }
+
+    fn count(&self, counts: impl Fn(&Output<()>) -> bool) -> usize {
+        self.log.iter().filter(|output| counts(output)).count()
+    }
+
+    fn deliveries(&self) -> usize {
+        self.count(|output| matches!(output, Output::Deliver { .. }))
+    }
+
+    fn responses(&self) -> Vec<Response> {
+        let responses = self.log.iter().filter_map(|output| {
+            let Output::Response { response, .. } = output else { return None };
+            Some(response.clone())
+        });
+        responses.collect()
+    }
+
+    fn missed(&self) -> Vec<Duty> {
+        let missed = self.log.iter().filter_map(|output| {
+            let Output::Event(Event::DutyMissed { duty, .. }) = output else { return None };
+            Some(*duty)
+        });
+        missed.collect()
+    }
+
+    fn assert_converges(&mut self) {
+        self.run(10);
+        self.log.clear();
+        self.request(1, command(Command::Converged));
+        self.run(5);
+        assert_eq!(self.responses(), [Response::Command(Reply::Converged(Ok(())))]);
+        assert!(self.drivers[1].view().up(&id(0)).is_some());
+        assert_eq!(self.connections.len(), 1);
+    }
+}
+
+#[test]
+fn writes_that_are_reordered_repeated_or_lost_end_the_session_with_a_report() {
+    type Damage = fn(&mut VecDeque<(usize, Input<()>)>);
+    let damages: [(Damage, usize); 3] = [
+        (|writes| writes.rotate_right(1), 0),
+        (|writes| writes.insert(10, writes[9].clone()), 10),
+        (|writes| drop(writes.remove(50)), 50),
+    ];
+    for (damage, intact) in damages {
+        let mut pair = Pair::with_cart();
+        pair.handle(1, Input::Tick);
+        pair.deliver_all();
+        (0..100).for_each(|_| pair.request(1, call()));
+        damage(&mut pair.inputs);
+        pair.deliver_all();
+        assert_eq!(pair.missed(), [Duty::Send]);
+        assert_eq!(pair.deliveries(), intact);
+        assert_eq!(pair.responses().len(), 100, "all calls fail at once");
+        pair.assert_converges();
+    }
+}
+
+#[test]
+fn call_that_is_repeated_in_the_next_session_is_not_delivered_again() {
+    let mut pair = Pair::with_cart();
+    pair.request(1, call());
+    let Some((_, Input::Received { bytes, .. })) = pair.inputs.back().cloned() else { panic!() };
+    pair.deliver_all();
+    pair.close_all();
+    pair.run(5);
+
+    let connection = *pair.connections.first().unwrap();
+    pair.handle(0, Input::Received { connection, bytes });
+    assert_eq!(pair.deliveries(), 1);
+    assert_eq!(pair.missed(), [Duty::Send]);
+}
+
+/// Restarts node 0 with the same seed, and lets it start a child before it meets node 1.
+fn restart_with_wall_time_of(elapsed: Duration) -> Pair {
+    let mut pair = Pair::with_cart();
+    pair.close_all();
+    pair.drivers[0] = Driver::new(config(0), SEED, now(elapsed)).unwrap();
+    pair.request(0, start("second"));
+    pair.run(10);
+    pair
+}
+
+#[test]
+fn repeated_seed_does_no_harm() {
+    for later_ms in 1..=4 {
+        let mut pair = restart_with_wall_time_of(Duration::from_millis(later_ms));
+        pair.assert_converges();
+        for driver in &pair.drivers {
+            let running = driver.view().children.values().filter(|child| child.process.is_some());
+            assert_eq!(running.count(), 2);
+        }
+    }
+}
+
+#[test]
+fn repeated_seed_is_refused_if_the_wall_time_repeats_too() {
+    let pair = restart_with_wall_time_of(Duration::ZERO);
+    let exits = pair.count(|output| {
+        matches!(output, Output::Exit(ExitReason::Refused { reason }) if reason.contains("seed"))
+    });
+    assert_eq!(exits, 1);
+    assert_eq!(pair.drivers[1].view().children.len(), 1);
+}
+
+#[test]
+fn node_that_dials_itself_stops_dialling() {
+    let alias = Address::new("localhost").unwrap();
+    let config = Config { seeds: vec![alias.clone()], ..config(0) };
+    let mut driver = Driver::<()>::new(config, SEED, now(Duration::ZERO)).unwrap();
+    let mut dials = 0;
+    for now in (0..1_000).map(|tick| now(TICK * tick)) {
+        driver.handle(now, Input::Tick);
+        while let Some(output) = driver.poll_output() {
+            if let Output::Dial { address, .. } = output {
+                dials += 1;
+                driver.handle(now, Input::Connected { connection: 0, dialled: Some(address) });
+                driver.handle(now, Input::Connected { connection: 1, dialled: None });
+            } else if let Output::Send { connection, bytes } = output {
+                driver.handle(now, Input::Received { connection: 1 - connection, bytes });
+            }
+        }
+    }
+    assert_eq!(dials, 1);
+    assert!(driver.node().is_ready());
+}
+
+#[test]
+fn node_with_the_name_of_its_seed_is_refused() {
+    let mut pair = Pair::new([0, 1].map(config));
+    let twin = Config { id: id(0), ..config(1) };
+    pair.drivers[1] = Driver::new(twin, SEED + 1, now(Duration::ZERO)).unwrap();
+    pair.run(5);
+    assert_eq!(pair.count(|output| matches!(output, Output::Exit(ExitReason::Refused { .. }))), 1);
+    assert!(pair.drivers[0].poll_timeout().is_some());
+}
+
+#[test]
+fn joining_node_learns_why_it_is_refused() {
+    for joiner in 0..2 {
+        let mut configs = [0, 1].map(|node| Config::new(id(node), address(node)));
+        configs[joiner].seeds.push(address(1 - joiner));
+        configs[joiner].rule = Rule::newest();
+        let mut pair = Pair::new(configs);
+        pair.run(2);
+        let exits = pair.count(|output| {
+            matches!(output, Output::Exit(ExitReason::Refused { reason }) if reason.contains("rule"))
+        });
+        assert_eq!(exits, 1, "node {joiner} joins");
+    }
+}
+
+#[test]
+fn messages_to_a_slow_peer_are_refused_and_the_accepted_ones_arrive() {
+    let mut pair = Pair::with_cart();
+    let payload = Blob::from(vec![0; PAYLOAD_BYTES_MAX]);
+    for _ in 0..10 {
+        pair.request(1, Request::Send { to: cart(), payload: payload.clone() });
+    }
+    pair.deliver_all();
+    assert_eq!(pair.deliveries(), 5, "the fifth fills the queue");
+    for response in &pair.responses()[5..] {
+        let Response::Sent(Err(CallError::Failed { failure, .. })) = response else { panic!() };
+        assert_eq!(*failure, CallFailure::Overloaded);
+    }
+}
+
+#[test]
+fn replies_beyond_the_limit_of_the_queue_fail_their_calls() {
+    let mut pair = Pair::with_cart();
+    (0..70).for_each(|_| pair.request(1, call()));
+    pair.deliver_all();
+    let reply = Blob::from(vec![0; PAYLOAD_BYTES_MAX]);
+    for output in mem::take(&mut pair.log) {
+        if let Output::Deliver { call: Some(call), .. } = output {
+            pair.handle(0, Input::Answer { call, result: Ok(reply.clone()) });
+        }
+    }
+    pair.deliver_all();
+    assert_eq!(pair.count(|output| matches!(output, Output::Event(Event::Refused { .. }))), 1);
+    assert_eq!(pair.responses().len(), 70);
+}
+
+#[test]
+fn start_without_an_answer_is_reported_and_fails() {
+    let mut pair = Pair::with_cart();
+    pair.ignores = |output| matches!(output, Output::Start(_));
+    pair.request(0, start("second"));
+    pair.run(12);
+    assert_eq!(pair.missed(), [Duty::Start]);
+    let [Response::Command(Reply::Start(Err(error)))] = &pair.responses()[..] else { panic!() };
+    assert!(matches!(error, StartChildError::Failed { .. }), "{error}");
+}
+
+#[test]
+fn stop_without_an_answer_is_reported_and_a_pause_does_not_count() {
+    let mut pair = Pair::with_cart();
+    pair.ignores = |output| matches!(output, Output::Stop { .. });
+    let Target::Child(scope, child) = cart() else { unreachable!() };
+    pair.request(0, command(Command::Terminate { scope, child }));
+    pair.elapsed += Duration::from_secs(600);
+    pair.run(7);
+    assert_eq!(pair.missed(), []);
+    pair.run(2);
+    assert_eq!(pair.missed(), [Duty::Stop]);
+}
+
+#[test]
+fn stopping_process_gets_no_message_and_its_exit_counts_as_a_lost_state() {
+    let mut pair = Pair::with_cart();
+    pair.ignores = |output| matches!(output, Output::Stop { .. });
+    pair.request(0, command(Command::Leave));
+    pair.run(1);
+    pair.request(1, call());
+    pair.deliver_all();
+    let [Response::Call(Err(error))] = &pair.responses()[..] else { panic!() };
+    assert!(error.is_safe_to_retry());
+
+    pair.handle(0, Input::Process { number: 1, event: ProcessEvent::Exited { failure: None } });
+    let losses = pair.count(|output| {
+        matches!(output, Output::Event(Event::StateLost { reason: StateLoss::Failed, .. }))
+    });
+    assert_eq!(losses, 1);
+}
+
+#[test]
+fn process_that_stops_without_a_request_starts_again() {
+    let mut pair = Pair::with_cart();
+    let event = ProcessEvent::Stopped { state: None, is_state_lost: false };
+    pair.handle(0, Input::Process { number: 1, event });
+    pair.run(1);
+    assert_eq!(pair.count(|output| matches!(output, Output::Start(_))), 1);
+}
+
+#[test]
+fn node_that_stops_ends_all_that_is_open() {
+    let mut pair = Pair::with_cart();
+    let process = pair.drivers[0].view().process(&cart()).unwrap();
+    pair.request(0, call());
+    pair.request(0, Request::Monitor(process));
+
+    pair.elapsed = Duration::ZERO;
+    pair.request(0, call());
+    let expected = [
+        Response::Call(Err(RequestError::Interrupted.into())),
+        Response::Ended(EndReason::NodeDown),
+        Response::Call(Err(RequestError::NotReady.into())),
+    ];
+    assert_eq!(pair.responses(), expected);
+    assert_eq!(pair.count(|output| matches!(output, Output::Stop { .. })), 1);
+    assert_eq!(pair.count(|output| matches!(output, Output::Exit(_))), 1);
+    assert!(pair.connections.is_empty() && pair.drivers[0].poll_timeout().is_none());
+}
+
+#[test]
+fn cancelled_request_gets_no_response() {
+    let mut pair = Pair::with_cart();
+    pair.request(1, call());
+    pair.drivers[1].cancel(|()| true);
+    pair.close_all();
+    pair.deliver_all();
+    assert_eq!(pair.responses(), []);
+}
+
+fn connection_of(input: &Input<()>) -> Option<u64> {
+    let (Input::Connected { connection, .. }
+    | Input::Received { connection, .. }
+    | Input::Disconnected { connection }) = input
+    else {
+        return None;
+    };
+    Some(*connection)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// Both nodes dial each other at two addresses. Connections overtake each other, and break.
+    #[test]
+    fn nodes_agree_on_one_connection(steps in list((0..12_u8, any::<usize>()), 0..150)) {
+        let mut pair = Pair::new([0, 1].map(|node| {
+            Config { seeds: vec![address(1 - node), address(9)], ..config(node) }
+        }));
+        for (step, choice) in steps {
+            if step == 0 {
+                pair.close(pair.last_connection.saturating_sub(choice as u64 % 4));
+            } else if step == 1 || pair.inputs.is_empty() {
+                pair.elapsed += 3 * TICK;
+                pair.handle(choice % 2, Input::Tick);
+            } else {
+                let queue = |(node, input): &(usize, Input<()>)| (*node, connection_of(input));
+                let chosen = queue(&pair.inputs[choice % pair.inputs.len()]);
+                let first = pair.inputs.iter().position(|input| queue(input) == chosen).unwrap();
+                let (node, input) = pair.inputs.remove(first).unwrap();
+                pair.handle(node, input);
+            }
+        }
+        pair.run(1);
+        prop_assert_eq!(pair.missed(), []);
+        pair.assert_converges();
+    }
+}

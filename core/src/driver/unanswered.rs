@@ -1,0 +1,80 @@
+//! Finds the outputs that a shell does not answer.
+
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::api::{Duty, Event};
+use crate::types::{Address, Map, Time};
+
+/// An output that needs an answer. A number is that of its connection, process or record.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Awaited {
+    Dial(Address),
+    Disconnect(u64),
+    Start(u64),
+    Merge(u64),
+    Stop(u64),
+    Persist(u64),
+}
+
+impl Awaited {
+    pub(super) fn report(&self) -> Event {
+        let (duty, subject) = match self {
+            Self::Dial(address) => (Duty::Dial, format!("address {address}")),
+            Self::Disconnect(number) => (Duty::Disconnect, format!("connection {number}")),
+            Self::Start(number) => (Duty::Start, format!("process {number}")),
+            Self::Merge(number) => (Duty::Merge, format!("process {number}")),
+            Self::Stop(number) => (Duty::Stop, format!("process {number}")),
+            Self::Persist(number) => (Duty::Persist, format!("record {number}")),
+        };
+        let detail = format!("the output `{duty:?}` for {subject} got no answer in time");
+        Event::DutyMissed { duty, detail }
+    }
+}
+
+/// The outputs that wait for an answer.
+///
+/// Their time runs only by one interval in each sweep. So a pause of the whole machine, in which
+/// the shell cannot answer, does not count.
+#[derive(Debug)]
+pub(super) struct Unanswered {
+    time_left: Map<Awaited, Duration>,
+    interval: Duration,
+    next_sweep: Time,
+}
+
+impl Unanswered {
+    pub(super) fn new(now: Time, interval: Duration) -> Self {
+        Self { time_left: Map::new(), interval, next_sweep: now + interval }
+    }
+
+    /// Expects an answer `within` this time. An earlier output of the same name keeps its time.
+    pub(super) fn expect(&mut self, output: Awaited, within: Duration) {
+        self.time_left.get_or_insert_with(output, || within);
+    }
+
+    pub(super) fn handle_answer(&mut self, output: &Awaited) {
+        self.time_left.remove(output);
+    }
+
+    pub(super) const fn next_sweep(&self) -> Time {
+        self.next_sweep
+    }
+
+    /// Removes and returns the outputs that have run out of time. Takes O(n) time for n outputs.
+    pub(super) fn sweep(&mut self, now: Time) -> Vec<Awaited> {
+        assert!(self.next_sweep <= now, "a sweep stands for a whole interval");
+        self.next_sweep = now + self.interval;
+        let mut overdue = Vec::new();
+        self.time_left.retain(|output, time_left| {
+            if time_left.is_zero() {
+                overdue.push(output.clone());
+                return false;
+            }
+            *time_left = time_left.saturating_sub(self.interval);
+            true
+        });
+        overdue
+    }
+}

@@ -1,0 +1,17 @@
+//! A cluster over TCP, on smol. Start three nodes, in three terminals:
+//!
+//! ```text
+//! $ cargo run -p embedding --example smol -- a 127.0.0.1:4001
+//! $ cargo run -p embedding --example smol -- b 127.0.0.1:4002 127.0.0.1:4001
+//! $ cargo run -p embedding --example smol -- c 127.0.0.1:4003 127.0.0.1:4001
+//! ```
+//!
+//! The arguments are the name of the node, its address, and the addresses of other members.
+
+mod greeter;
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let (shell, listener) = greeter::from_arguments()?;
+    let node = embedding::on_smol::Node::spawn(shell, listener.try_into()?);
+    greeter::call_all(|request, caller| node.request(request, caller))
+}

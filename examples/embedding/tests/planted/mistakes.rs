@@ -1,0 +1,169 @@
+//! What authors of shells get wrong.
+
+#![allow(clippy::wildcard_enum_match_arm, reason = "a mistake concerns one variant")]
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ordu_core::driver::{self, Input, Now, Output};
+use ordu_core::{Address, Blob, Config, ConfigError, Duty, ProcessEvent, Time};
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Mistake {
+    NoWallTime,
+    ReadsWallTimeOnce,
+    NoTicks,
+    SingleDial,
+    CutsLongWrites,
+    IgnoresDisconnect,
+    IgnoresStart,
+    IgnoresStateInStart,
+    IgnoresDeliver,
+    DeliversTwice,
+    DoesNotReportExit,
+    IgnoresStop,
+    DoesNotReportStop,
+    ReportsStopAsExit,
+    IgnoresMerge,
+    MergesNothing,
+    IgnoresLease,
+    OutlivesLease,
+    IgnoresRenew,
+    IgnoresPersist,
+    IgnoresFailedPersist,
+    IgnoresResponse,
+    IgnoresEvent,
+}
+
+/// Each mistake, and the duty that the suite must name for it.
+pub(crate) const MISTAKES: [(Mistake, Duty); 23] = [
+    (Mistake::NoWallTime, Duty::WallTime),
+    (Mistake::ReadsWallTimeOnce, Duty::WallTime),
+    (Mistake::NoTicks, Duty::Tick),
+    (Mistake::SingleDial, Duty::Dial),
+    (Mistake::CutsLongWrites, Duty::Send),
+    (Mistake::IgnoresDisconnect, Duty::Disconnect),
+    (Mistake::IgnoresStart, Duty::Start),
+    (Mistake::IgnoresStateInStart, Duty::StartState),
+    (Mistake::IgnoresDeliver, Duty::Deliver),
+    (Mistake::DeliversTwice, Duty::Deliver),
+    (Mistake::DoesNotReportExit, Duty::Exited),
+    (Mistake::IgnoresStop, Duty::Stop),
+    (Mistake::DoesNotReportStop, Duty::Stopped),
+    (Mistake::ReportsStopAsExit, Duty::Stopped),
+    (Mistake::IgnoresMerge, Duty::Merge),
+    (Mistake::MergesNothing, Duty::Merge),
+    (Mistake::IgnoresLease, Duty::Lease),
+    (Mistake::OutlivesLease, Duty::Lease),
+    (Mistake::IgnoresRenew, Duty::Renew),
+    (Mistake::IgnoresPersist, Duty::Persist),
+    (Mistake::IgnoresFailedPersist, Duty::Persist),
+    (Mistake::IgnoresResponse, Duty::Response),
+    (Mistake::IgnoresEvent, Duty::Event),
+];
+
+const LABEL: &str = "mistake";
+const HOUR: Duration = Duration::from_secs(60 * 60);
+
+impl Mistake {
+    /// Adds a label to `config`, from which the driver learns of this mistake.
+    pub(crate) fn plant(self, mut config: Config) -> Config {
+        config.labels.insert(LABEL, format!("{self:?}")).expect("the label is valid");
+        config
+    }
+
+    fn planted_in(config: &Config) -> Self {
+        let is_planted =
+            |mistake: &Self| config.labels.value(LABEL) == Some(&format!("{mistake:?}"));
+        MISTAKES.into_iter().map(|(mistake, _)| mistake).find(is_planted).expect("it has a mistake")
+    }
+
+    fn clocks(self, first: Now, now: Now) -> Now {
+        let wall_ms = match self {
+            Self::NoWallTime => 0,
+            Self::ReadsWallTimeOnce => first.wall().as_millis(),
+            _ => return now,
+        };
+        Now::new(now.time().since(Time::ZERO), Duration::from_millis(wall_ms))
+    }
+}
+
+/// Makes a right shell act like one with a mistake.
+pub struct Driver<T> {
+    inner: driver::Driver<T>,
+    mistake: Mistake,
+    created: Now,
+    dialled: BTreeSet<Address>,
+    repeated: Option<Output<T>>,
+}
+
+impl<T: Clone> Driver<T> {
+    pub fn new(config: Config, seed: u64, now: Now) -> Result<Self, ConfigError> {
+        let mistake = Mistake::planted_in(&config);
+        let inner = driver::Driver::new(config, seed, mistake.clocks(now, now))?;
+        Ok(Self { inner, mistake, created: now, dialled: BTreeSet::new(), repeated: None })
+    }
+
+    pub fn handle(&mut self, now: Now, mut input: Input<T>) {
+        match (self.mistake, &mut input) {
+            (Mistake::IgnoresFailedPersist, Input::Persisted { is_stored, .. }) => {
+                *is_stored = true
+            }
+            (mistake, Input::Process { event, .. }) => match (mistake, &event) {
+                (Mistake::DoesNotReportExit, ProcessEvent::Exited { .. })
+                | (Mistake::DoesNotReportStop, ProcessEvent::Stopped { .. }) => return,
+                (Mistake::ReportsStopAsExit, ProcessEvent::Stopped { .. }) => {
+                    *event = ProcessEvent::Exited { failure: None };
+                }
+                _ => (),
+            },
+            _ => (),
+        }
+        self.inner.handle(self.mistake.clocks(self.created, now), input);
+    }
+
+    pub fn poll_output(&mut self) -> Option<Output<T>> {
+        if let Some(output) = self.repeated.take() {
+            return Some(output);
+        }
+        let mut output = self.inner.poll_output()?;
+        while self.ignores(&output) {
+            output = self.inner.poll_output()?;
+        }
+        match (self.mistake, &mut output) {
+            (Mistake::CutsLongWrites, Output::Send { bytes, .. }) => bytes.truncate(64 << 10),
+            (Mistake::IgnoresStateInStart, Output::Start(start)) => start.state = None,
+            (Mistake::IgnoresLease, Output::Start(start)) => start.lease = None,
+            (Mistake::OutlivesLease, Output::Renew { until, .. }) => *until = *until + HOUR,
+            (Mistake::MergesNothing, Output::Merge { state, .. }) => *state = Blob::default(),
+            (Mistake::DeliversTwice, Output::Deliver { .. }) => {
+                self.repeated = Some(output.clone())
+            }
+            _ => (),
+        }
+        Some(output)
+    }
+
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let delay = if self.mistake == Mistake::NoTicks { HOUR } else { Duration::ZERO };
+        Some(self.inner.poll_timeout()? + delay)
+    }
+
+    fn ignores(&mut self, output: &Output<T>) -> bool {
+        match (self.mistake, output) {
+            (Mistake::SingleDial, Output::Dial { address, .. }) => {
+                !self.dialled.insert(address.clone())
+            }
+            (Mistake::IgnoresDisconnect, Output::Disconnect { .. })
+            | (Mistake::IgnoresStart, Output::Start(_))
+            | (Mistake::IgnoresDeliver, Output::Deliver { .. })
+            | (Mistake::IgnoresStop, Output::Stop { .. })
+            | (Mistake::IgnoresMerge, Output::Merge { .. })
+            | (Mistake::IgnoresRenew | Mistake::IgnoresLease, Output::Renew { .. })
+            | (Mistake::IgnoresPersist, Output::Persist { .. })
+            | (Mistake::IgnoresResponse, Output::Response { .. })
+            | (Mistake::IgnoresEvent, Output::Event(_)) => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Runs the conformance suite over real TCP. `tests/shell/embedding.rs` runs it on virtual time.
+
+mod planted;
+
+use std::thread;
+
+use embedding::shell::Shell;
+use embedding::{on_smol, on_threads};
+use ordu_conformance::{MissedDuty, check_tcp};
+
+use crate::planted::mistakes::{MISTAKES, Mistake};
+use crate::planted::suite_app::SuiteApp;
+
+#[test]
+fn shell_on_threads_does_its_duties() -> Result<(), MissedDuty> {
+    check_tcp(|config, listener, app| {
+        let shell = Shell::new(config, SuiteApp(app)).expect("the configuration is valid");
+        let node = on_threads::Node::spawn(shell, listener);
+        move |request, caller| node.request(request, caller)
+    })
+}
+
+#[test]
+fn shell_on_smol_does_its_duties() -> Result<(), MissedDuty> {
+    check_tcp(|config, listener, app| {
+        let shell = Shell::new(config, SuiteApp(app)).expect("the configuration is valid");
+        let node = on_smol::Node::spawn(shell, listener.try_into().unwrap());
+        move |request, caller| node.request(request, caller)
+    })
+}
+
+#[test]
+fn each_mistake_on_threads_fails_with_its_duty() {
+    let check = |mistake: Mistake| {
+        check_tcp(|config, listener, app| {
+            let shell = planted::shell::Shell::new(mistake.plant(config), SuiteApp(app)).unwrap();
+            let node = planted::on_threads::Node::spawn(shell, listener);
+            move |request, caller| node.request(request, caller)
+        })
+    };
+    // The suite mostly waits, so all mistakes can run at once.
+    thread::scope(|scope| {
+        for (mistake, duty) in MISTAKES {
+            scope.spawn(move || {
+                let missed = check(mistake).expect_err(&format!("{mistake:?} must fail"));
+                eprintln!("{mistake:?}: {missed}");
+                assert_eq!(missed.duty(), duty, "{mistake:?}");
+            });
+        }
+    });
+}

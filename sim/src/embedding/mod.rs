@@ -1,0 +1,125 @@
+//! Runs your own shell of a [`Driver`](ordu_core::driver::Driver) under madsim.
+//!
+//! A [`ShellSimulation`] calls your function once for each start of a node, on a simulated
+//! [`Machine`]. `Instant`, `SystemTime` and `RandomState` follow the simulation there. Threads and
+//! real sockets do not work: use the connections of the machine, or the tasks and sockets of
+//! madsim. The page "Embedding" of the guide has an example.
+
+mod checker;
+mod machine;
+mod machines;
+mod run;
+
+use std::sync::Arc;
+
+use ordu_conformance::{MissedDuty, TestApp};
+use ordu_core::{Config, Time, hash64};
+
+use crate::base::seeds::seeds;
+use crate::base::verdict::{Class, Verdict, Violation};
+use crate::embedding::machines::{Machines, ShellFn};
+use crate::kit::Counterexample;
+use crate::plan::Plan;
+use crate::run::Report;
+use crate::search::failure::Failure;
+use crate::search::shrink::shrink_with;
+use crate::shell::simulation::{Log, first_difference, simulate, simulate_quietly};
+
+pub use crate::embedding::machine::Machine;
+
+const SHRINK_RUNS: usize = 30;
+
+/// Tests a shell on virtual time.
+pub struct ShellSimulation {
+    shell: Arc<ShellFn>,
+}
+
+impl ShellSimulation {
+    /// Takes the function that runs one node until it stops.
+    pub fn new<F: Future<Output = ()> + 'static>(
+        shell: impl Fn(Config, TestApp, Machine) -> F + Send + Sync + 'static,
+    ) -> Self {
+        Self { shell: Arc::new(move |config, app, machine| Box::pin(shell(config, app, machine))) }
+    }
+
+    /// Runs the suite of [`ordu_conformance`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the first duty that the shell misses.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the shell does.
+    pub fn check_duties(&self) -> Result<(), MissedDuty> {
+        simulate(seeds(1).start, async |_| {
+            ordu_conformance::check(&mut Machines::new(Arc::clone(&self.shell))).await
+        })
+    }
+
+    /// Runs one cluster with random faults for each of [`seeds(count)`](seeds).
+    ///
+    /// Three nodes run six children, half of them under leases, and call them 20 times a second.
+    /// For a minute, the network splits, and nodes freeze, crash and leave. Node `n1` never stops,
+    /// so that the cluster keeps its children. Then all faults end. Each run checks these
+    /// [promises](crate::invariants::promises), by what processes and callers observe:
+    ///
+    /// | promise | what must hold |
+    /// |---|---|
+    /// | S17 | No node runs two processes of one child. |
+    /// | S18, S19 | An exclusive child runs only under its lease, and never twice. |
+    /// | S45 | A process gets the messages of a node in order, each at most once. |
+    /// | S46 | Each call ends by its deadline, unless its node freezes or stops. |
+    /// | S48 | A final state reaches a process, unless its node reports the loss, or crashes. |
+    /// | S53 | No process handles a call that has failed as safe to retry. |
+    /// | L6, L10 | In the end, each child runs once and answers, and all nodes converge. |
+    /// | S29, S31 | Nothing panics, and the first run and a failed one repeat from their seeds. |
+    /// | duty | No driver reports a missed duty. |
+    ///
+    /// # Errors
+    ///
+    /// Returns the first failure, with its seed and with as few faults as could be found.
+    pub fn random_faults(&self, count: u64) -> Result<(), Box<Counterexample>> {
+        for seed in seeds(count) {
+            let plan = run::draw(seed);
+            let mut report = self.report(&plan);
+            if report.verdict != Verdict::Passed || seed == seeds(count).start {
+                report = self.repeat(&plan, report);
+            }
+            let Some(mut failure) = Failure::of(&plan, &report, "") else { continue };
+            if failure.violation.class != Class::NonDeterminism {
+                failure = shrink_with(&failure, SHRINK_RUNS, &|plan| self.report(plan));
+            }
+            let found = Counterexample::new(&plan, failure.plan, failure.violation, failure.tail);
+            return Err(Box::new(found.without_page()));
+        }
+        Ok(())
+    }
+
+    /// Returns `first`, with another verdict if a second run differs from it.
+    fn repeat(&self, plan: &Plan, mut first: Report) -> Report {
+        let lines = |report: &Report| Vec::from_iter(report.tail.lines().map(String::from));
+        if let Some((a, b)) = first_difference(&lines(&first), &lines(&self.report(plan))) {
+            let reason = format!("two runs of one seed differ:\n{a}\n{b}");
+            let violation = Violation::new(Class::NonDeterminism, "S31", reason, Time::ZERO);
+            first.verdict = Verdict::Failed(violation);
+        }
+        first
+    }
+
+    fn report(&self, plan: &Plan) -> Report {
+        let log = Log::default();
+        let body = async || run::run(plan, Machines::new(Arc::clone(&self.shell)), &log).await;
+        let verdict = match simulate_quietly(plan.seed, &log, body) {
+            Ok(Ok(())) => Verdict::Passed,
+            Ok(Err(violation)) => Verdict::Failed(violation),
+            Err(panic) => {
+                let end = Time::from_millis(plan.ends_ms);
+                Verdict::Failed(Violation::new(Class::Panic, "S29", panic, end))
+            }
+        };
+        let tail = log.written().join("\n");
+        let trace_hash = hash64(tail.as_bytes());
+        Report { verdict, trace_hash, marks: <_>::default(), tally: <_>::default(), tail }
+    }
+}
