@@ -383,6 +383,12 @@ impl Membership {
         self.policy.permits(node)
     }
 
+    /// Returns whether an eviction or the member list removes the current incarnation of `node`.
+    pub(crate) fn is_excluded(&self, node: &NodeId) -> bool {
+        let current = self.members.current(node);
+        current.is_some_and(|member| self.policy.exclusion(node, member.incarnation()).is_some())
+    }
+
     pub(crate) fn listed(&self) -> Option<&BTreeSet<NodeId>> {
         self.policy.listed()
     }

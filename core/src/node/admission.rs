@@ -292,8 +292,13 @@ impl Admission<'_> {
     }
 
     fn join(&self, nodes: Vec<(NodeId, Address)>) -> Result<Order, JoinError> {
-        let others =
-            Map::from_iter(nodes.into_iter().filter(|(node, _)| *node != self.0.config.id));
+        let mut others = Map::new();
+        for (node, address) in nodes {
+            if others.insert(node.clone(), address.clone()).is_some_and(|other| other != address) {
+                return Err(JoinError::TwoAddresses { node });
+            }
+        }
+        others.remove(&self.0.config.id);
         let added = others.keys().filter(|node| !self.0.is_member(node)).count();
         let count = self.0.membership.table().members().count().saturating_add(added);
         if MEMBERS_MAX < count {
@@ -325,8 +330,10 @@ impl Admission<'_> {
         Ok(self.write(SharedKey::Members, Some(listed.encode()), replicas))
     }
 
+    /// Iterates over the live members that no earlier request has removed.
     fn live(&self) -> impl Iterator<Item = &NodeId> {
-        self.0.membership.live().map(|(node, _)| node)
+        let live = self.0.membership.live().map(|(node, _)| node);
+        live.filter(|node| !self.0.membership.is_excluded(node))
     }
 
     fn evict(&self, node: NodeId, at_once: bool) -> Result<Order, EvictError> {

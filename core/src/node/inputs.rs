@@ -274,6 +274,13 @@ impl Node {
     }
 
     fn handle_hello(&mut self, from: &NodeId, hello: Hello) {
+        // A wrong address in a request must not merge with a cluster that the list would stop.
+        if !self.joins.is_empty()
+            && !self.membership.permits(from)
+            && !self.cluster().is_member(from)
+        {
+            return self.membership.reject(from, JoinFailure::NotListed.to_string());
+        }
         if !self.joins.is_empty()
             && let Err(reason) = self.membership.check_hello(from, &hello)
         {

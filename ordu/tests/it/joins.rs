@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::admin::{JoinError, JoinFailure, RejectionKind};
+use ordu::admin::{EvictError, JoinError, JoinFailure, RejectionKind};
 use ordu::config::{Role, Rule};
 use ordu::inspect::MemberStatus;
 use ordu::{Address, Node, NodeId, RequestError};
@@ -146,4 +146,32 @@ async fn join_over_tcp_needs_the_same_secret() {
     assert_eq!(b.members().len(), 2);
     a.abort().await;
     b.abort().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_address_stops_no_unlisted_node() {
+    let network = Network::new();
+    let a = started(network.node("a").members(["a", "b"])).await;
+    let c = started(network.node("c")).await;
+    let result = a.admin().join([(node_id("b"), c.local_addr())]).await;
+    assert_eq!(result, failed("b", JoinFailure::Unreachable));
+    pass(10).await;
+    c.wait_converged().await.unwrap();
+    assert_eq!(alive(&c), ["c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_with_two_addresses_is_refused() {
+    let a = started(Network::new().node("a")).await;
+    let result = a.admin().join([target("b"), (node_id("b"), target("c").1)]).await;
+    assert_eq!(result, Err(JoinError::TwoAddresses { node: node_id("b") }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_evictions_at_once_spare_the_last_member() {
+    let [a, _b] = Network::new().nodes(|_, node| node).await;
+    let evict = |name| a.admin().evict(&node_id(name)).into_future();
+    let (first, second) = tokio::join!(biased; evict("b"), evict("a"));
+    assert_eq!(first, Ok(()));
+    assert_eq!(second, Err(EvictError::Last { node: node_id("a") }));
 }

@@ -20,6 +20,12 @@ pub enum JoinError {
         /// Each node that has not joined with the cause, ordered by name.
         failures: Vec<(NodeId, JoinFailure)>,
     },
+    /// The request gives one name two addresses. Nothing was changed.
+    #[error("node {node} has two addresses; give each node its own name, and one address")]
+    TwoAddresses {
+        /// The repeated name.
+        node: NodeId,
+    },
     /// The members and the named nodes are too many for one cluster. Nothing was changed.
     #[error("the cluster would have {count} members; the maximum is {max}")]
     TooManyMembers {
