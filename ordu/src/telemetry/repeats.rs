@@ -1,7 +1,8 @@
 //! Counts the log lines that can repeat for each child, message or connection.
 //!
 //! The first lines with one text are written in full. The rest of a period becomes one line, with
-//! the same text and level, and with their number in the field `omitted`.
+//! the same text and level, and with their number in the field `omitted`. The omitted lines
+//! themselves sink to the level `DEBUG`.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,6 +23,7 @@ macro_rules! counted {
             $text,
             $times,
             &|| tracing::$level!($($fields)+, $text),
+            &|| tracing::debug!($($fields)+, $text),
             |omitted| tracing::$level!(omitted, $text),
         )
     };
@@ -73,6 +75,7 @@ impl Repeats {
         text: &'static str,
         times: u64,
         write: &dyn Fn(),
+        write_omitted: &dyn Fn(),
         write_count: fn(u64),
     ) {
         if times == 0 {
@@ -93,6 +96,8 @@ impl Repeats {
             write();
         } else {
             period.omitted += times;
+            drop(periods);
+            write_omitted();
         }
     }
 
