@@ -103,6 +103,7 @@ impl Second {
 
 /// Opens the connection once it is needed. Without `addresses`, asks the peer to dial. The attempts
 /// last as long as the session, because heartbeats and leases must not depend on their success.
+/// Only if the two sides disagree on whether an attempt has succeeded does the session end.
 pub(crate) async fn open<N: Net>(
     shared: Arc<Shared<N>>,
     session: Arc<Session>,

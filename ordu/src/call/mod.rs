@@ -106,7 +106,7 @@ impl<R: Data> Call<R> {
 
     /// Sends the message, and does not wait for the method. Unread messages move with a child, in
     /// their order. While the mailbox is full, the sender waits. At the timeout, it gets
-    /// [`Overloaded`](crate::CallFailure::Overloaded), or `TimedOut` if no connection has opened.
+    /// [`Overloaded`](crate::CallFailure::Overloaded), or `TimedOut` if the session has no room.
     ///
     /// For a process on this node, `Ok` means that the message is in its mailbox. For another node,
     /// it means that the session has the message. That message is lost if the session or the
