@@ -416,8 +416,8 @@ pub enum ExitReason {
         /// problem.
         reason: String,
     },
-    /// The monotonic clock went back by more than a heartbeat interval, or wrapped around. Leases
-    /// and timeouts cannot rely on such a clock.
+    /// The monotonic clock wrapped around, or went back by more than a heartbeat interval. With
+    /// voters, the limit is 1 ms. Leases and timeouts cannot rely on such a clock.
     #[error("its monotonic clock jumped from {from} to {to}; use a clock that never goes back")]
     BrokenClock {
         /// The latest valid reading.

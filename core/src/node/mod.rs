@@ -39,6 +39,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::mem;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -91,6 +92,9 @@ const STEPS_MAX: usize = 512;
 
 /// Only a clock that has wrapped around shows a later time. Timers could not be set beyond it.
 const TIME_MAX: Time = Time::from_micros(u64::MAX / 2);
+
+/// How far the clock of a node with voters may go back. Each such step prolongs its leases.
+const LEASE_STEP_MAX: Duration = Duration::from_millis(1);
 
 /// The purpose of a timer of a [`Node`].
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -315,14 +319,15 @@ impl Node {
     /// The running time depends on the changes that the input causes, not on the number of
     /// registered names.
     ///
-    /// If `now` is up to one heartbeat interval earlier than before, no time has passed. If it is
-    /// still earlier, the node stops with [`ExitReason::BrokenClock`]. A stopped node ignores all
-    /// inputs.
+    /// If `now` is slightly earlier than before, no time has passed. If it is much earlier, the
+    /// node stops with [`ExitReason::BrokenClock`]. A stopped node ignores all inputs.
     pub fn handle(&mut self, now: Time, input: Input) {
         if self.has_stopped {
             return;
         }
-        if self.config.heartbeat_interval < self.now.since(now) || TIME_MAX < now {
+        let has_leases = self.config.voters.is_some();
+        let step_max = if has_leases { LEASE_STEP_MAX } else { self.config.heartbeat_interval };
+        if step_max < self.now.since(now) || TIME_MAX < now {
             if let Input::Request { request_id, .. } = input {
                 self.requests.refuse(request_id, RequestError::NotReady);
             }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::{ExitReason, Reply, RequestError};
+use crate::spec::Voters;
 use crate::types::WallTime;
 
 fn exit_of(node: &mut Node) -> Option<ExitReason> {
@@ -12,17 +13,18 @@ fn exit_of(node: &mut Node) -> Option<ExitReason> {
 }
 
 #[test]
-fn clock_may_go_back_by_one_heartbeat_interval_and_no_more() {
-    let mut node = founder();
-    let from = Time::from_millis(10_000);
-    node.handle(from, Input::Tick);
+fn clock_may_go_back_a_little_and_less_with_leases() {
+    for (voters, step_max_ms) in [(None, 500), (Some(Voters::new([id(0)])), 1)] {
+        let from = Time::from_millis(10_000);
+        let mut node = Node::new(Config { voters, ..Config::new(id(0), address(0)) }, 7, from);
 
-    node.handle(Time::from_millis(9_500), Input::Tick);
-    assert_eq!(exit_of(&mut node), None);
+        node.handle(Time::from_millis(10_000 - step_max_ms), Input::Tick);
+        assert_eq!(exit_of(&mut node), None);
 
-    let to = Time::from_millis(9_499);
-    node.handle(to, Input::Tick);
-    assert_eq!(exit_of(&mut node), Some(ExitReason::BrokenClock { from, to }));
+        let to = Time::from_millis(9_999 - step_max_ms);
+        node.handle(to, Input::Tick);
+        assert_eq!(exit_of(&mut node), Some(ExitReason::BrokenClock { from, to }));
+    }
 }
 
 #[test]
