@@ -75,6 +75,8 @@ pub enum Input<T> {
         connection: u64,
     },
     /// A process has started or ended. Answers [`Output::Start`] and [`Output::Stop`].
+    ///
+    /// A driver accepts any end in any phase, and ignores all reports after the first end.
     Process {
         /// The local id of the process.
         number: u64,
@@ -176,6 +178,8 @@ pub enum Output<T> {
     /// Stop a process, after the messages and merges that it already has. No further ones follow.
     /// Answer with [`ProcessEvent::Stopped`] and the final state. If its lease has expired, the
     /// process ends at once instead, and its state is lost.
+    ///
+    /// A second `Stop` can follow before the answer. It can only shorten the grace.
     Stop {
         /// The local id of the process.
         number: u64,
@@ -200,14 +204,13 @@ pub enum Output<T> {
         /// The result.
         response: Response,
     },
-    /// Log an event, or pass it to the application. Events report each lost state, and each missed
-    /// duty.
+    /// Log an event, or pass it to the application. Events report lost states and missed duties.
     Event(Event),
     /// [`Driver::view`](super::Driver::view) has changed. Needs no action, unless other threads
     /// keep a [copy](crate::messages::ReadView::handle) of it.
     View(ViewChange),
-    /// The node has stopped. Earlier outputs have stopped its processes, closed its connections,
-    /// and answered its requests.
+    /// The node has stopped, and has answered its requests. Earlier outputs have closed its
+    /// connections, and told its processes to stop. Give them their grace before the program ends.
     Exit(ExitReason),
 }
 

@@ -53,7 +53,6 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
-use core::mem;
 use core::time::Duration;
 
 use crate::api::{
@@ -74,7 +73,9 @@ pub use crate::driver::interface::{Input, Now, Output, Request, Response};
 
 /// With so many bytes in the queue to a peer, new messages to its processes fail as overloaded.
 const CONGESTED_BYTES: usize = 4 << 20;
-/// Replies and frames of the node cannot fail like that. With so many bytes, the session ends.
+/// With so many bytes, an error takes the place of each further reply.
+const REPLY_BYTES_MAX: usize = 32 << 20;
+/// Other frames cannot fail like that. With so many bytes, the session ends.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The least change of the wall clock that the node learns, in milliseconds.
 const WALL_STEP_MS: u64 = 50;
@@ -110,8 +111,22 @@ pub struct Driver<T> {
     failure_timeout: Duration,
     /// Whether an input has come after the last flush.
     is_unflushed: bool,
-    has_stopped: bool,
+    phase: Phase,
+    /// The outputs for the network. They overtake the others, so that heartbeats leave while the
+    /// shell works through many messages.
+    network_outputs: VecDeque<Output<T>>,
     outputs: VecDeque<Output<T>>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Phase {
+    Running,
+    /// The node has handed over its children, and refuses new messages. Until this time, it waits
+    /// for its open calls and for its queues.
+    Draining(Time),
+    /// The node announces that it has left.
+    Drained,
+    Stopped,
 }
 
 impl<T> Driver<T> {
@@ -137,53 +152,53 @@ impl<T> Driver<T> {
             wall: now.wall(),
             failure_timeout: config.failure_timeout,
             is_unflushed: true,
-            has_stopped: false,
+            phase: Phase::Running,
+            network_outputs: VecDeque::new(),
             outputs: VecDeque::new(),
             planes: Planes::new(config, random.draw(), now.time()),
         };
         driver.tell_node(NodeInput::WallTime(now.wall()));
+        driver.tell_node(NodeInput::HoldLeave(true));
         driver.settle();
         Ok(driver)
     }
 
-    /// Handles the timers that have expired, and one input. Never blocks, and never panics.
+    /// Handles the timers that have expired, and one input. Never blocks, and panics only if a
+    /// conflict rule or a placement strategy does.
     ///
-    /// Read the clocks just before the call. If the monotonic one goes back by more than a
-    /// heartbeat interval, the node stops with [`ExitReason::BrokenClock`].
+    /// Read the clocks just before the call. A monotonic one that goes back stops the node with
+    /// [`ExitReason::BrokenClock`].
     pub fn handle(&mut self, now: Now, input: Input<T>) {
         self.advance(now);
-        if self.has_stopped {
+        if self.phase == Phase::Stopped {
             return self.refuse(input);
         }
         self.is_unflushed = true;
         self.handle_input(input);
         self.settle();
-        if !self.has_stopped && self.unanswered.next_sweep() <= self.now {
+        self.drain();
+        if self.phase != Phase::Stopped && self.unanswered.next_sweep() <= self.now {
             self.sweep();
-            self.settle();
+            self.flush();
         }
     }
 
     /// Returns the next output. The bytes of all inputs since the last `None` leave together, so a
     /// busy shell can save writes by passing several inputs in a row.
     pub fn poll_output(&mut self) -> Option<Output<T>> {
-        if self.outputs.is_empty() && mem::take(&mut self.is_unflushed) {
-            self.planes.flush();
-            self.settle();
-            if !self.has_stopped {
-                self.sessions.flush(self.now);
-                self.settle();
-            }
+        if self.outputs.is_empty() && self.is_unflushed {
+            self.flush();
         }
-        self.outputs.pop_front()
+        self.network_outputs.pop_front().or_else(|| self.outputs.pop_front())
     }
 
     /// Returns the monotonic time by which the driver needs its next input, or `None` once the node
     /// has stopped. The time can already have passed.
     pub fn poll_timeout(&self) -> Option<Time> {
         let sweep = Some(self.unanswered.next_sweep());
-        let timers = [self.planes.poll_timeout(), self.sessions.poll_timeout(), sweep];
-        timers.into_iter().flatten().min().filter(|_| !self.has_stopped)
+        let drain = if let Phase::Draining(until) = self.phase { Some(until) } else { None };
+        let timers = [self.planes.poll_timeout(), self.sessions.poll_timeout(), sweep, drain];
+        timers.into_iter().flatten().min().filter(|_| self.phase != Phase::Stopped)
     }
 
     /// Drops the open requests for which `is_abandoned` holds. They get no response, but may still
@@ -250,7 +265,7 @@ impl<T> Driver<T> {
             }
             Input::Process { number, event } => self.handle_process(number, event),
             Input::Answer { call, result } => {
-                self.planes.route(self.now, RouterInput::Answer { call, result });
+                self.route(RouterInput::Answer { call, result }, REPLY_BYTES_MAX);
             }
             Input::Merged { number, is_merged } => {
                 self.end_merge(number, is_merged);
@@ -266,6 +281,10 @@ impl<T> Driver<T> {
     }
 
     fn handle_request(&mut self, tag: T, request: Request) {
+        let is_message = !matches!(request, Request::Command { .. } | Request::Monitor(_));
+        if is_message && self.phase != Phase::Running {
+            return self.refuse(Input::Request { tag, request });
+        }
         self.last_request_id = self.last_request_id.wrapping_add(1);
         let id = self.last_request_id;
         self.tags.insert(id, tag);
@@ -283,14 +302,35 @@ impl<T> Driver<T> {
             }
             Request::Monitor(process) => RouterInput::Monitor { tag: id, process },
         };
-        let has_room = |peer: &NodeId| self.sessions.queued_bytes(peer) < CONGESTED_BYTES;
-        self.planes.route_with_room(self.now, routed, &has_room);
+        self.route(routed, CONGESTED_BYTES);
     }
 
-    /// Handles an input of a node that has stopped.
+    /// Passes `input` to the router. A peer has room while less than `bytes_max` wait for it.
+    fn route(&mut self, input: RouterInput<u64>, bytes_max: usize) {
+        let has_room = |peer: &NodeId| self.sessions.queued_bytes(peer) < bytes_max;
+        self.planes.route_with_room(self.now, input, &has_room);
+    }
+
+    /// Lets a leaving node announce its departure, once that cuts off no message.
+    fn drain(&mut self) {
+        if self.phase == Phase::Running
+            && let Some(until) = self.planes.node().held_leave()
+        {
+            self.phase = Phase::Draining(until);
+        }
+        let Phase::Draining(until) = self.phase else { return };
+        let is_busy = self.planes.router().has_open_calls() || self.sessions.has_queued_frames();
+        if !is_busy || until <= self.now {
+            self.phase = Phase::Drained;
+            self.tell_node(NodeInput::HoldLeave(false));
+            self.settle();
+        }
+    }
+
+    /// Handles an input that comes too late for this node.
     fn refuse(&mut self, input: Input<T>) {
         if let Input::Connected { connection, .. } = input {
-            self.outputs.push_back(Output::Disconnect { connection });
+            self.network_outputs.push_back(Output::Disconnect { connection });
         } else if let Input::Request { tag, request } = input {
             let error = RequestError::NotReady;
             let response = match request {
@@ -343,7 +383,8 @@ impl<T> Driver<T> {
                 Awaited::Disconnect(_)
                 | Awaited::Merge(_)
                 | Awaited::Stop(_)
-                | Awaited::Persist(_) => (),
+                | Awaited::Persist(_)
+                | Awaited::Tick => (),
             }
         }
     }
@@ -369,6 +410,16 @@ impl<T> Driver<T> {
                     None => return,
                 },
             }
+        }
+    }
+
+    fn flush(&mut self) {
+        self.is_unflushed = false;
+        self.planes.flush();
+        self.settle();
+        if self.phase != Phase::Stopped {
+            self.sessions.flush(self.now);
+            self.settle();
         }
     }
 
@@ -451,14 +502,14 @@ impl<T> Driver<T> {
             SessionOutput::Dial(address) => {
                 let timeout = self.failure_timeout;
                 self.expect(Awaited::Dial(address.clone()), timeout);
-                self.outputs.push_back(Output::Dial { address, timeout });
+                self.network_outputs.push_back(Output::Dial { address, timeout });
             }
             SessionOutput::Write(connection, bytes) => {
-                self.outputs.push_back(Output::Send { connection, bytes });
+                self.network_outputs.push_back(Output::Send { connection, bytes });
             }
             SessionOutput::Close(connection) => {
                 self.expect(Awaited::Disconnect(connection), Duration::ZERO);
-                self.outputs.push_back(Output::Disconnect { connection });
+                self.network_outputs.push_back(Output::Disconnect { connection });
             }
             SessionOutput::Opened(peer) => self.tell_node(NodeInput::Connected { peer }),
             SessionOutput::Frame(peer, frame) => self.planes.handle_frame(self.now, peer, frame),
@@ -472,12 +523,19 @@ impl<T> Driver<T> {
                 }
             }
             SessionOutput::Damaged { connection, peer } => {
-                let sender = peer.map_or("a driver".into(), |peer| peer.to_string());
                 let detail = format!(
-                    "the bytes of connection {connection} are not those that {sender} has sent: \
+                    "the bytes of connection {connection} are not those that {peer} has sent: \
                      some are missing, repeated, reordered or altered"
                 );
                 self.report(Event::DutyMissed { duty: Duty::Send, detail });
+            }
+            SessionOutput::NoGreeting(address) => {
+                let detail = format!("no driver listens at {address}, or its bytes arrive damaged");
+                self.report(Event::DutyMissed { duty: Duty::Send, detail });
+            }
+            SessionOutput::Reused(connection) => {
+                let detail = format!("a new connection has the number {connection} of an open one");
+                self.report(Event::DutyMissed { duty: Duty::Disconnect, detail });
             }
             SessionOutput::RepeatedRun(peer) => {
                 let reason = format!(
@@ -498,8 +556,9 @@ impl<T> Driver<T> {
     }
 
     fn exit(&mut self, reason: ExitReason) {
-        self.has_stopped = true;
+        self.phase = Phase::Stopped;
         for number in self.processes.numbers() {
+            while self.end_merge(number, false) {}
             self.stop_process(number, StopReason::NodeDown, EXIT_GRACE);
         }
         self.sessions.close_all(self.now);

@@ -57,8 +57,12 @@ pub(super) enum SessionOutput {
     /// A connection has lost, repeated, reordered or altered bytes.
     Damaged {
         connection: u64,
-        peer: Option<NodeId>,
+        peer: NodeId,
     },
+    /// A dialled address has sent something else than a greeting.
+    NoGreeting(Address),
+    /// The shell has given a new connection the number of an open one, which counts as ended.
+    Reused(u64),
     /// The peer knows an earlier start of this node with the same random numbers.
     RepeatedRun(NodeId),
 }
@@ -161,6 +165,10 @@ impl Sessions {
         self.sessions.get(peer).map_or(0, |id| self.connections[id].stream.queued_bytes())
     }
 
+    pub(super) fn has_queued_frames(&self) -> bool {
+        self.sessions.keys().any(|peer| 0 < self.queued_bytes(peer))
+    }
+
     /// Ends the session with `peer`. Its last frames may tell the peer why, and a close could
     /// discard them. So a connection with such frames stays open for a moment.
     pub(super) fn disconnect(&mut self, now: Time, peer: &NodeId) {
@@ -195,8 +203,10 @@ impl Sessions {
     }
 
     pub(super) fn handle_connected(&mut self, now: Time, id: u64, dialled: Option<Address>) {
-        // If the shell reuses a number, the earlier connection has ended.
-        self.handle_disconnected(now, id);
+        if self.connections.contains_key(&id) {
+            self.outputs.push_back(SessionOutput::Reused(id));
+            self.handle_disconnected(now, id);
+        }
         let nonce = self.random.draw();
         let connection = Connection {
             stream: Stream::default(),
@@ -234,14 +244,16 @@ impl Sessions {
         let Some(record) = connection.stream.next_record().transpose() else { return false };
         if record.and_then(|record| self.handle_record(now, id, record)).is_err() {
             let connection = self.connection(id);
-            let peer = match &connection.phase {
-                Phase::AwaitingOpen { peer, .. } | Phase::Open { peer, .. } => Some(peer.clone()),
-                Phase::AwaitingGreeting { .. } | Phase::Unused => None,
+            let report = match &connection.phase {
+                Phase::AwaitingOpen { peer, .. } | Phase::Open { peer, .. } => {
+                    Some(SessionOutput::Damaged { connection: id, peer: peer.clone() })
+                }
+                // An accepted connection may come from a port scanner, which needs no report.
+                Phase::AwaitingGreeting { .. } | Phase::Unused => {
+                    connection.dialled.clone().map(SessionOutput::NoGreeting)
+                }
             };
-            // A port scanner also sends something else than a greeting.
-            if peer.is_some() || connection.dialled.is_some() {
-                self.outputs.push_back(SessionOutput::Damaged { connection: id, peer });
-            }
+            self.outputs.extend(report);
             self.close(now, id);
         }
         true

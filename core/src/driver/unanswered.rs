@@ -7,6 +7,9 @@ use core::time::Duration;
 use crate::api::{Duty, Event};
 use crate::types::{Address, Map, Time};
 
+/// So many late sweeps in a row are no longer a pause of the machine.
+const LATE_SWEEPS_MAX: usize = 4;
+
 /// An output that needs an answer. A number is that of its connection, process or record.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Awaited {
@@ -16,6 +19,8 @@ pub(super) enum Awaited {
     Merge(u64),
     Stop(u64),
     Persist(u64),
+    /// The timeouts of the driver, which an input answers.
+    Tick,
 }
 
 impl Awaited {
@@ -27,6 +32,11 @@ impl Awaited {
             Self::Merge(number) => (Duty::Merge, format!("process {number}")),
             Self::Stop(number) => (Duty::Stop, format!("process {number}")),
             Self::Persist(number) => (Duty::Persist, format!("record {number}")),
+            Self::Tick => {
+                let detail = "inputs keep coming more than a heartbeat interval late, so the node \
+                              detects failures slowly; the loop is blocked, or waits too long";
+                return Event::DutyMissed { duty: Duty::Tick, detail: detail.into() };
+            }
         };
         let detail = format!("the output `{duty:?}` for {subject} got no answer in time");
         Event::DutyMissed { duty, detail }
@@ -42,11 +52,13 @@ pub(super) struct Unanswered {
     time_left: Map<Awaited, Duration>,
     interval: Duration,
     next_sweep: Time,
+    /// How many sweeps in a row were more than an interval late.
+    late_sweeps: usize,
 }
 
 impl Unanswered {
     pub(super) fn new(now: Time, interval: Duration) -> Self {
-        Self { time_left: Map::new(), interval, next_sweep: now + interval }
+        Self { time_left: Map::new(), interval, next_sweep: now + interval, late_sweeps: 0 }
     }
 
     /// Expects an answer `within` this time. An earlier output of the same name keeps its time.
@@ -65,8 +77,13 @@ impl Unanswered {
     /// Removes and returns the outputs that have run out of time. Takes O(n) time for n outputs.
     pub(super) fn sweep(&mut self, now: Time) -> Vec<Awaited> {
         assert!(self.next_sweep <= now, "a sweep stands for a whole interval");
+        let is_late = self.interval < now.since(self.next_sweep);
+        self.late_sweeps = if is_late { self.late_sweeps + 1 } else { 0 };
         self.next_sweep = now + self.interval;
         let mut overdue = Vec::new();
+        if self.late_sweeps == LATE_SWEEPS_MAX {
+            overdue.push(Awaited::Tick);
+        }
         self.time_left.retain(|output, time_left| {
             if time_left.is_zero() {
                 overdue.push(output.clone());

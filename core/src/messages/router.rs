@@ -138,6 +138,10 @@ impl<T: Clone + Ord> Router<T> {
         self.handle_with_room(now, input, &|_| true);
     }
 
+    pub(crate) fn has_open_calls(&self) -> bool {
+        self.waits.values().any(|wait| wait.deadline.is_some())
+    }
+
     /// Fails all open calls and ends all monitors, because the node has stopped.
     pub(crate) fn close(&mut self) {
         while let Some((tag, wait)) = self.waits.pop_first() {
@@ -150,7 +154,7 @@ impl<T: Clone + Ord> Router<T> {
         }
     }
 
-    /// Like [`Router::handle`], but a message to a peer without room fails as overloaded.
+    /// Like [`Router::handle`], but a message or a reply to a peer without room fails.
     pub(crate) fn handle_with_room(
         &mut self,
         now: Time,
@@ -207,8 +211,12 @@ impl<T: Clone + Ord> Router<T> {
                 }
             }
             RouterInput::Ended { number, reason } => self.handle_ended(number, &reason),
-            RouterInput::Answer { call, result } => {
+            RouterInput::Answer { call, mut result } => {
                 if let Some(served) = self.served.remove(&call) {
+                    if result.is_ok() && !has_room(&served.by) {
+                        let reason = "the queue to the caller is full; make fewer calls".into();
+                        result = Err(CallFailure::UnencodableReply { reason });
+                    }
                     self.answer(&served.by, served.call, result.as_deref().map_err(Clone::clone));
                 }
             }

@@ -438,7 +438,8 @@ pub enum CallFailure {
         /// The name of the method; empty for a message to a group.
         method: String,
     },
-    /// The process has handled the message, but `Serialize` has failed for the reply.
+    /// The process has handled the message, but `Serialize` has failed for the reply, or a driver
+    /// has no room for it.
     #[error("cannot encode its reply: {reason}")]
     UnencodableReply {
         /// The type and its error.

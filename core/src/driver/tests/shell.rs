@@ -8,9 +8,10 @@ use std::vec::Vec;
 
 use proptest::collection::vec as list;
 use proptest::prelude::*;
+use proptest::sample::select;
 
 use crate::api::{
-    CallError, Command, Config, Duty, Event, ExitReason, ProcessEvent, Reply, RequestError,
+    CallError, CallId, Command, Config, Duty, Event, ExitReason, ProcessEvent, Reply, RequestError,
     StartChildError, StateLoss, Target,
 };
 use crate::driver::{Driver, Input, Now, Output, Request, Response};
@@ -20,7 +21,7 @@ use crate::spec::ChildSpec;
 use crate::testing::network::{address, id};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Address, Blob, ChildId, Name, Scope};
-use crate::wire::message::CallFailure;
+use crate::wire::message::{CallFailure, Lane};
 
 const TICK: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -146,6 +147,16 @@ impl Pair {
 
     fn request(&mut self, node: usize, request: Request) {
         self.handle(node, Input::Request { tag: (), request });
+    }
+
+    /// Answers the calls in the log, and clears it.
+    fn answer_all(&mut self, reply: &Blob) {
+        for output in mem::take(&mut self.log) {
+            if let Output::Deliver { call: Some(call), .. } = output {
+                self.handle(0, Input::Answer { call, result: Ok(reply.clone()) });
+            }
+        }
+        self.deliver_all();
     }
 
     fn deliver_all(&mut self) {
@@ -330,19 +341,63 @@ fn messages_to_a_slow_peer_are_refused_and_the_accepted_ones_arrive() {
 }
 
 #[test]
-fn replies_beyond_the_limit_of_the_queue_fail_their_calls() {
+fn replies_beyond_the_limit_of_the_queue_fail_only_their_calls() {
     let mut pair = Pair::with_cart();
-    (0..70).for_each(|_| pair.request(1, call()));
+    (0..40).for_each(|_| pair.request(1, call()));
     pair.deliver_all();
-    let reply = Blob::from(vec![0; PAYLOAD_BYTES_MAX]);
-    for output in mem::take(&mut pair.log) {
-        if let Output::Deliver { call: Some(call), .. } = output {
-            pair.handle(0, Input::Answer { call, result: Ok(reply.clone()) });
-        }
+    pair.answer_all(&vec![0; PAYLOAD_BYTES_MAX].into());
+    let responses = pair.responses();
+    assert_eq!(responses.len(), 40);
+    assert!(responses[..33].iter().all(|response| matches!(response, Response::Call(Ok(_)))));
+    for response in &responses[33..] {
+        assert!(matches!(response, Response::Call(Err(error)) if !error.is_safe_to_retry()));
     }
-    pair.deliver_all();
-    assert_eq!(pair.count(|output| matches!(output, Output::Event(Event::Refused { .. }))), 1);
-    assert_eq!(pair.responses().len(), 70);
+}
+
+#[test]
+fn other_frames_beyond_the_limit_of_the_queue_end_the_session() {
+    let mut pair = Pair::with_cart();
+    let frame = Blob::from(vec![0; 1 << 20]);
+    for (frames, refusals) in [(64, 0), (1, 1)] {
+        (0..frames).for_each(|_| pair.drivers[0].send(id(1), Lane::Bulk, frame.clone()));
+        let is_refusal = |output: &&_| matches!(output, Output::Event(Event::Refused { .. }));
+        assert_eq!(pair.drivers[0].outputs.iter().filter(is_refusal).count(), refusals);
+    }
+    assert_eq!(pair.drivers[0].sessions.queued_bytes(&id(1)), 0);
+}
+
+#[test]
+fn leave_waits_for_open_calls_and_refuses_new_ones() {
+    let mut pair = Pair::with_cart();
+    pair.request(1, call());
+    pair.request(1, command(Command::Leave));
+    pair.run(2);
+    pair.request(1, Request::Send { to: cart(), payload: "late".into() });
+    assert_eq!(pair.responses(), [Response::Sent(Err(RequestError::NotReady.into()))]);
+
+    pair.answer_all(&"!".into());
+    pair.run(1);
+    let reply = Response::Call(Ok(Blob::from("!").into()));
+    assert_eq!(pair.responses(), [reply, Response::Command(Reply::Leave(Ok(())))]);
+}
+
+#[test]
+fn leave_interrupts_a_call_after_half_of_its_timeout() {
+    let mut pair = Pair::with_cart();
+    pair.request(1, call());
+    pair.request(1, command(Command::Leave));
+    pair.run(11);
+    assert!(pair.responses().contains(&Response::Command(Reply::Leave(Ok(())))));
+    assert!(pair.responses().contains(&Response::Call(Err(RequestError::Interrupted.into()))));
+}
+
+#[test]
+fn heartbeats_overtake_the_messages_that_the_shell_has_not_delivered() {
+    let mut pair = Pair::with_cart();
+    let driver = &mut pair.drivers[0];
+    driver.handle(now(pair.elapsed), Input::Request { tag: (), request: call() });
+    driver.handle(now(pair.elapsed + Duration::from_millis(500)), Input::Tick);
+    assert!(matches!(driver.poll_output(), Some(Output::Send { .. })));
 }
 
 #[test]
@@ -417,6 +472,26 @@ fn node_that_stops_ends_all_that_is_open() {
 }
 
 #[test]
+fn ticks_that_keep_coming_late_are_reported_once() {
+    let mut pair = Pair::with_cart();
+    for (ticks, missed) in [(3, &[][..]), (10, &[Duty::Tick])] {
+        for _ in 0..ticks {
+            pair.elapsed += Duration::from_millis(1_001);
+            pair.handle(0, Input::Tick);
+        }
+        assert_eq!(pair.missed(), missed);
+    }
+}
+
+#[test]
+fn reused_number_of_a_connection_is_reported() {
+    let mut pair = Pair::with_cart();
+    let connection = *pair.connections.first().unwrap();
+    pair.handle(0, Input::Connected { connection, dialled: None });
+    assert_eq!(pair.missed(), [Duty::Disconnect]);
+}
+
+#[test]
 fn cancelled_request_gets_no_response() {
     let mut pair = Pair::with_cart();
     pair.request(1, call());
@@ -436,8 +511,52 @@ fn connection_of(input: &Input<()>) -> Option<u64> {
     Some(*connection)
 }
 
+/// Generates inputs that need not fit the state of the driver.
+fn any_input() -> impl Strategy<Value = Input<()>> {
+    let events = vec![
+        ProcessEvent::Started,
+        ProcessEvent::Ignored,
+        ProcessEvent::StartFailed { reason: "?".into() },
+        ProcessEvent::Exited { failure: None },
+        ProcessEvent::Stopped { state: Some("?".into()), is_state_lost: true },
+    ];
+    let requests = vec![call(), call(), start("cart"), start("second"), command(Command::Leave)];
+    (0..4_u64, select(events), select(requests)).prop_flat_map(|(number, event, request)| {
+        select(vec![
+            Input::Connected { connection: number, dialled: Some(address(0)) },
+            Input::DialFailed { address: address(0), is_refused: true },
+            Input::Received { connection: number, bytes: vec![0; 7] },
+            Input::Disconnected { connection: number },
+            Input::Process { number, event },
+            Input::Answer { call: CallId(1, number), result: Ok("!".into()) },
+            Input::Merged { number, is_merged: false },
+            Input::Persisted { number, is_stored: true },
+            Input::Request { tag: (), request },
+            Input::Seeds(vec![address(0), address(1)]),
+        ])
+    })
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn no_input_panics_and_each_request_gets_one_response(
+        steps in list((0..2_usize, any_input(), 0..2_000_u64, any::<bool>()), 0..60),
+    ) {
+        let mut pair = Pair::with_cart();
+        let mut requests = 0;
+        for (node, input, pause_ms, delivers) in steps {
+            requests += usize::from(matches!(input, Input::Request { .. }));
+            pair.elapsed += Duration::from_millis(pause_ms);
+            pair.handle(node, input);
+            if delivers {
+                pair.deliver_all();
+            }
+        }
+        pair.run(2 * TIMEOUT.as_secs());
+        prop_assert_eq!(pair.responses().len(), requests);
+    }
 
     /// Both nodes dial each other at two addresses. Connections overtake each other, and break.
     #[test]
