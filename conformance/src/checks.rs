@@ -12,9 +12,10 @@ use crate::harness::Harness;
 use crate::history::{Fact, History, Message, State, key};
 
 const CART: &str = "cart";
+const IDLE: &str = "exclusive/idle";
 const LEASED: &str = "exclusive/ledger";
 
-/// Runs all checks on the nodes of `harness`. They take about 15 s, and a failure up to 20 s more.
+/// Runs all checks on the nodes of `harness`. They take about 20 s, and a failure up to 15 s more.
 ///
 /// # Errors
 ///
@@ -38,6 +39,11 @@ fn ensure(holds: bool, duty: Duty, otherwise: impl Into<String>) -> Checked {
 fn cart_has(history: &History, numbers: &[u64]) -> bool {
     let [run] = &history.runs(CART)[..] else { return false };
     history.state(run) == State::from_iter(numbers.iter().copied())
+}
+
+/// Returns a message that exceeds the window of a connection.
+fn long_message() -> Message {
+    Message::Echo(Vec::from_iter((0..=250).cycle().take(600_000)).into())
 }
 
 fn runs_on(history: &History, child: &str, node: &str) -> bool {
@@ -97,9 +103,8 @@ async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Ha
     cluster.join("b").await?;
 
     cluster.call("b", CART, &Message::Echo("first".into())).await?;
-    let long = Message::Echo(Vec::from_iter((0..=250).cycle().take(600_000)).into());
     let otherwise = "a short message arrives, but one that needs many reads and writes does not";
-    ensure(cluster.call("b", CART, &long).await.is_ok(), Duty::Send, otherwise)?;
+    ensure(cluster.call("b", CART, &long_message()).await.is_ok(), Duty::Send, otherwise)?;
     (0..100).for_each(|number| cluster.send("b", CART, &Message::Add(number)));
     cluster.call("b", CART, &Message::Echo("last".into())).await?;
     let added = Vec::from_iter(history.facts().iter().filter_map(|fact| {
@@ -116,12 +121,19 @@ async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Ha
 
 async fn dials_repeat(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     cluster.join("a").await?;
+    cluster.join("c").await?;
+    cluster.command("c", Command::Leave).await?;
+    cluster.kill("c");
     cluster.harness().cut();
+    cluster.add_dead_seed();
     cluster.boot("b");
     cluster.sleep(FAILURE_TIMEOUT / 2).await?;
 
     cluster.harness().heal();
-    cluster.ready("b", Duty::Dial, "a node did not join after its first dial had failed").await
+    let otherwise = "a node did not join after a failed dial, or its seed accepts only once";
+    cluster.ready("b", Duty::Dial, otherwise).await?;
+    // Within this time, a driver reports a `Dial` without an answer.
+    cluster.sleep(FAILURE_TIMEOUT * 2).await
 }
 
 async fn state_moves(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -138,6 +150,8 @@ async fn state_moves(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     let is_moved = |event: &Event| matches!(event, Event::StateMoved { .. });
     let otherwise = "a process has stopped for a move, but its node has handed over no state";
     cluster.until(Duty::Stopped, otherwise, |_| history.has_event("a", is_moved)).await?;
+    let is_lost = history.has_event("a", |event| matches!(event, Event::StateLost { .. }));
+    ensure(!is_lost, Duty::Stopped, "the shell has reported a complete state as lost")?;
     let is_handled = || history.has(|fact| matches!(fact, Fact::Handled(_, Message::Add(1), _)));
     let otherwise = "a stop has overtaken an earlier message, which is lost";
     cluster.until(Duty::Deliver, otherwise, |_| is_handled()).await?;
@@ -169,7 +183,10 @@ async fn duplicates_merge(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     let otherwise = "the winner of a conflict did not get the state of the loser";
     cluster.until(Duty::Merge, otherwise, |_| cart_has(&history, &[1, 2])).await?;
     // The same for a `Merge`.
-    cluster.sleep(FAILURE_TIMEOUT * 3 / 2).await
+    cluster.sleep(FAILURE_TIMEOUT * 3 / 2).await?;
+    let is_merge = |fact: &&Fact| matches!(fact, Fact::Merged(_, state) if !state.is_empty());
+    let merges = history.facts().iter().filter(is_merge).count();
+    ensure(merges == 1, Duty::Merge, format!("one state was merged {merges} times"))
 }
 
 async fn leases_are_renewed_and_expire(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -181,7 +198,10 @@ async fn leases_are_renewed_and_expire(mut cluster: Cluster<'_, impl Harness>) -
     cluster.join("b").await?;
     let cordon = Some(Cordon::Closed);
     cluster.command("a", Command::SetCordon { node: id("a"), cordon }).await?;
-    cluster.start("a", LEASED).await?;
+    for child in [CART, IDLE, LEASED] {
+        cluster.start("a", child).await?;
+    }
+    cluster.call("b", LEASED, &Message::Add(0)).await?;
 
     // On a stalled machine, a lease expires also in a right shell. So any process may be the one.
     let deadline = cluster.waited() + STEP_TIMEOUT;
@@ -198,19 +218,30 @@ async fn leases_are_renewed_and_expire(mut cluster: Cluster<'_, impl Harness>) -
         ensure(cluster.waited() < deadline, Duty::Renew, "no process outlived its first lease")?;
     }
 
-    // The lease expires while the second message waits for the first one.
+    cluster.call("b", CART, &Message::Add(0)).await?;
+    ensure(ran_with(None), Duty::Renew, "a process without a lease got that of another one")?;
+
+    // The lease expires while the last message waits for the one before. Both wait for the long
+    // one to leave, and so arrive together.
+    let block = Message::Block(LEASE * 13 / 10);
+    for message in [&long_message(), &block, &Message::Add(1)] {
+        cluster.send("a", LEASED, message);
+    }
+    let blocks = |fact: &Fact| matches!(fact, Fact::Handled(_, Message::Block(_), _));
+    cluster.until(Duty::Deliver, "a message did not arrive", |_| history.has(blocks)).await?;
     cluster.harness().cut();
-    cluster.send("b", LEASED, &Message::Block(LEASE * 11 / 10));
-    cluster.send("b", LEASED, &Message::Add(1));
     let otherwise = "a process still exists after its lease has expired";
-    cluster.until(Duty::Lease, otherwise, |_| !runs_on(&history, LEASED, "b")).await?;
+    let any_runs = || [IDLE, LEASED].iter().any(|child| runs_on(&history, child, "b"));
+    cluster.until(Duty::Lease, otherwise, |_| !any_runs()).await?;
     let ran_late = history.has(|fact| {
         matches!(fact, Fact::Handled(run, Message::Add(1), _) | Fact::Stopped(run, _)
             if run.node == id("b"))
     });
     let otherwise = "the shell called `handle` or `stop` after the lease had expired; drop the \
                      process instead";
-    ensure(!ran_late, Duty::Lease, otherwise)
+    ensure(!ran_late, Duty::Lease, otherwise)?;
+    // Within this time, a driver reports an end of which it has not learned.
+    cluster.sleep(FAILURE_TIMEOUT * 3 / 2).await
 }
 
 async fn votes_are_stored(mut cluster: Cluster<'_, impl Harness>) -> Checked {
@@ -230,6 +261,9 @@ async fn votes_are_stored(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     let Reply::ChangeVoters(Ok(voters)) = reply else {
         return Err(MissedDuty::new(Duty::Persist, format!("a change of voters got {reply:?}")));
     };
-    let is_stored = |fact: &Fact| matches!(fact, Fact::Persisted(node, record) if *node == id("a") && record.voter_set == voters);
+    let is_stored = |fact: &Fact| {
+        let Fact::Persisted(node, record) = fact else { return false };
+        *node == id("a") && record.voter_set == voters
+    };
     cluster.until(Duty::Persist, "the new voters were not stored", |_| history.has(is_stored)).await
 }

@@ -8,8 +8,8 @@ use std::{fmt, mem};
 
 use ordu_core::driver::{Request, Response};
 use ordu_core::{
-    Address, Command, Config, Duty, Event, Mode, NodeId, Reply, Scope, StartedChild, VoterStore,
-    Voters,
+    Address, CallError, Command, Config, Duty, Event, Mode, NodeId, Reply, Scope, StartedChild,
+    VoterStore, Voters,
 };
 
 use crate::app::TestApp;
@@ -67,6 +67,7 @@ pub(crate) struct Cluster<'h, H: Harness> {
     harness: &'h mut H,
     history: History,
     nodes: BTreeMap<&'static str, (H::Node, Address)>,
+    dead_seed: Option<Address>,
     /// The sum of all waits.
     waited: Duration,
 }
@@ -77,6 +78,7 @@ impl<'h, H: Harness> Cluster<'h, H> {
             harness,
             history: History::default(),
             nodes: BTreeMap::new(),
+            dead_seed: None,
             waited: Duration::ZERO,
         }
     }
@@ -93,10 +95,16 @@ impl<'h, H: Harness> Cluster<'h, H> {
         self.waited
     }
 
+    /// Gives later nodes a seed at which nothing listens.
+    pub(crate) fn add_dead_seed(&mut self) {
+        self.dead_seed = Some(self.harness.unused_address());
+    }
+
     /// Starts a node, with the running ones as its seeds.
     pub(crate) fn boot(&mut self, node: &'static str) -> TestApp {
+        let running = self.nodes.values().map(|(_, address)| address);
         let config = Config {
-            seeds: self.nodes.values().map(|(_, address)| address.clone()).collect(),
+            seeds: running.chain(&self.dead_seed).cloned().collect(),
             may_create_cluster: self.nodes.is_empty(),
             kinds: vec![KIND.into()],
             heartbeat_interval: FAILURE_TIMEOUT / 10,
@@ -229,6 +237,7 @@ impl<'h, H: Harness> Cluster<'h, H> {
         loop {
             let observation = match self.response(self.submit(node, request.clone())).await? {
                 Response::Call(Ok(reply)) if *reply == *payload => return Ok(()),
+                Response::Call(Err(CallError::TimedOut { .. })) => "a call got no answer".into(),
                 Response::Call(Err(_)) if self.waited < deadline => {
                     self.sleep(POLL_INTERVAL).await?;
                     continue;

@@ -37,6 +37,9 @@ pub trait Harness {
     /// and returns that too.
     fn start(&mut self, config: Config, app: TestApp) -> (Self::Node, Address);
 
+    /// Returns an address at which no node will ever listen.
+    fn unused_address(&self) -> Address;
+
     /// Cuts all links, also those of nodes that start later. Dials fail. Open connections should
     /// fall silent without an error, so that only the nodes can end them.
     fn cut(&mut self);

@@ -16,7 +16,7 @@ use crate::checks::check;
 use crate::cluster::MissedDuty;
 use crate::harness::{Harness, RunningNode};
 
-/// Runs all checks on a shell that uses TCP, and blocks the thread for about 15 s.
+/// Runs all checks on a shell that uses TCP, and blocks the thread for about 20 s.
 ///
 /// `start` starts a node in the background. That node must accept connections at the listener, and
 /// leave `config.address` as it is: that is a proxy, by which the suite cuts the links.
@@ -71,6 +71,10 @@ impl<N: RunningNode, F: FnMut(Config, TcpListener, TestApp) -> N> Harness for Tc
         let address = Address::new(proxy_address.to_string()).expect("the address is valid");
         let config = Config { address: address.clone(), ..config };
         ((self.start)(config, listener, app), address)
+    }
+
+    fn unused_address(&self) -> Address {
+        Address::new("127.0.0.1:1").expect("the address is valid")
     }
 
     fn cut(&mut self) {

@@ -33,7 +33,12 @@ impl Node {
     pub fn spawn(shell: Shell<impl App>, listener: TcpListener) -> Self {
         let (inbox, mail) = mpsc::channel();
         let sockets = Sockets { inbox: inbox.clone(), open: BTreeMap::new(), last: 0 };
-        thread::spawn(move || run(shell, sockets, &mail));
+        let own_address = listener.local_addr();
+        thread::spawn(move || {
+            run(shell, sockets, mail);
+            // A last connection ends the thread that holds the listener.
+            own_address.and_then(TcpStream::connect).is_ok()
+        });
         let node = Self(inbox.clone());
         thread::spawn(move || accept(&listener, &inbox));
         node
@@ -51,7 +56,7 @@ impl Drop for Node {
     }
 }
 
-fn run(mut shell: Shell<impl App>, mut sockets: Sockets, mail: &Receiver<Mail>) {
+fn run(mut shell: Shell<impl App>, mut sockets: Sockets, mail: Receiver<Mail>) {
     let log_exit = |reason: &_| eprintln!("the node has stopped: {reason}");
     while let Ok(timeout) = shell.run(&mut sockets).inspect_err(log_exit) {
         let input = match mail.recv_timeout(timeout) {
@@ -149,6 +154,12 @@ impl Network for Sockets {
 }
 
 fn connect(address: &Address, timeout: Duration) -> io::Result<TcpStream> {
-    let resolved = address.as_str().to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
-    TcpStream::connect_timeout(&resolved, timeout)
+    // A name such as `localhost` has several addresses.
+    let candidates = Vec::from_iter(address.as_str().to_socket_addrs()?);
+    let mut result = Err(io::ErrorKind::NotFound.into());
+    for candidate in &candidates {
+        let share = timeout / candidates.len() as u32;
+        result = result.or_else(|_| TcpStream::connect_timeout(candidate, share));
+    }
+    result
 }

@@ -94,6 +94,10 @@ impl Harness for Machines {
         (node, address(host))
     }
 
+    fn unused_address(&self) -> Address {
+        address(Host::new(999))
+    }
+
     fn cut(&mut self) {
         self.is_cut = true;
         self.set_links(|_, _| true);

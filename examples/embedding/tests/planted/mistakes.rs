@@ -6,14 +6,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ordu_core::driver::{self, Input, Now, Output};
-use ordu_core::{Address, Blob, Config, ConfigError, Duty, ProcessEvent, Time};
+use ordu_core::{Address, Blob, Config, ConfigError, Duty, ProcessEvent, StopReason, Time};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Mistake {
     NoWallTime,
     ReadsWallTimeOnce,
     NoTicks,
+    LateTicks,
     SingleDial,
+    DoesNotReportFailedDial,
     CutsLongWrites,
     IgnoresDisconnect,
     IgnoresStart,
@@ -24,10 +26,14 @@ pub(crate) enum Mistake {
     IgnoresStop,
     DoesNotReportStop,
     ReportsStopAsExit,
+    ReportsStateAsLost,
     IgnoresMerge,
     MergesNothing,
+    MergesTwice,
     IgnoresLease,
+    IgnoresFirstLease,
     OutlivesLease,
+    ChecksLeaseOnlyAtStop,
     IgnoresRenew,
     IgnoresPersist,
     IgnoresFailedPersist,
@@ -36,11 +42,13 @@ pub(crate) enum Mistake {
 }
 
 /// Each mistake, and the duty that the suite must name for it.
-pub(crate) const MISTAKES: [(Mistake, Duty); 23] = [
+pub(crate) const MISTAKES: [(Mistake, Duty); 29] = [
     (Mistake::NoWallTime, Duty::WallTime),
     (Mistake::ReadsWallTimeOnce, Duty::WallTime),
     (Mistake::NoTicks, Duty::Tick),
+    (Mistake::LateTicks, Duty::Tick),
     (Mistake::SingleDial, Duty::Dial),
+    (Mistake::DoesNotReportFailedDial, Duty::Dial),
     (Mistake::CutsLongWrites, Duty::Send),
     (Mistake::IgnoresDisconnect, Duty::Disconnect),
     (Mistake::IgnoresStart, Duty::Start),
@@ -51,10 +59,14 @@ pub(crate) const MISTAKES: [(Mistake, Duty); 23] = [
     (Mistake::IgnoresStop, Duty::Stop),
     (Mistake::DoesNotReportStop, Duty::Stopped),
     (Mistake::ReportsStopAsExit, Duty::Stopped),
+    (Mistake::ReportsStateAsLost, Duty::Stopped),
     (Mistake::IgnoresMerge, Duty::Merge),
     (Mistake::MergesNothing, Duty::Merge),
+    (Mistake::MergesTwice, Duty::Merge),
     (Mistake::IgnoresLease, Duty::Lease),
+    (Mistake::IgnoresFirstLease, Duty::Lease),
     (Mistake::OutlivesLease, Duty::Lease),
+    (Mistake::ChecksLeaseOnlyAtStop, Duty::Lease),
     (Mistake::IgnoresRenew, Duty::Renew),
     (Mistake::IgnoresPersist, Duty::Persist),
     (Mistake::IgnoresFailedPersist, Duty::Persist),
@@ -94,14 +106,14 @@ pub struct Driver<T> {
     mistake: Mistake,
     created: Now,
     dialled: BTreeSet<Address>,
-    repeated: Option<Output<T>>,
+    next: Option<Output<T>>,
 }
 
 impl<T: Clone> Driver<T> {
     pub fn new(config: Config, seed: u64, now: Now) -> Result<Self, ConfigError> {
         let mistake = Mistake::planted_in(&config);
         let inner = driver::Driver::new(config, seed, mistake.clocks(now, now))?;
-        Ok(Self { inner, mistake, created: now, dialled: BTreeSet::new(), repeated: None })
+        Ok(Self { inner, mistake, created: now, dialled: BTreeSet::new(), next: None })
     }
 
     pub fn handle(&mut self, now: Now, mut input: Input<T>) {
@@ -109,7 +121,11 @@ impl<T: Clone> Driver<T> {
             (Mistake::IgnoresFailedPersist, Input::Persisted { is_stored, .. }) => {
                 *is_stored = true
             }
-            (mistake, Input::Process { event, .. }) => match (mistake, &event) {
+            (Mistake::DoesNotReportFailedDial, Input::DialFailed { .. }) => return,
+            (mistake, Input::Process { event, .. }) => match (mistake, &mut *event) {
+                (Mistake::ReportsStateAsLost, ProcessEvent::Stopped { is_state_lost, .. }) => {
+                    *is_state_lost = true
+                }
                 (Mistake::DoesNotReportExit, ProcessEvent::Exited { .. })
                 | (Mistake::DoesNotReportStop, ProcessEvent::Stopped { .. }) => return,
                 (Mistake::ReportsStopAsExit, ProcessEvent::Stopped { .. }) => {
@@ -123,7 +139,7 @@ impl<T: Clone> Driver<T> {
     }
 
     pub fn poll_output(&mut self) -> Option<Output<T>> {
-        if let Some(output) = self.repeated.take() {
+        if let Some(output) = self.next.take() {
             return Some(output);
         }
         let mut output = self.inner.poll_output()?;
@@ -133,19 +149,34 @@ impl<T: Clone> Driver<T> {
         match (self.mistake, &mut output) {
             (Mistake::CutsLongWrites, Output::Send { bytes, .. }) => bytes.truncate(64 << 10),
             (Mistake::IgnoresStateInStart, Output::Start(start)) => start.state = None,
-            (Mistake::IgnoresLease, Output::Start(start)) => start.lease = None,
-            (Mistake::OutlivesLease, Output::Renew { until, .. }) => *until = *until + HOUR,
-            (Mistake::MergesNothing, Output::Merge { state, .. }) => *state = Blob::default(),
-            (Mistake::DeliversTwice, Output::Deliver { .. }) => {
-                self.repeated = Some(output.clone())
+            (Mistake::IgnoresLease | Mistake::IgnoresFirstLease, Output::Start(start)) => {
+                start.lease = None
             }
+            (
+                Mistake::ChecksLeaseOnlyAtStop,
+                &mut Output::Stop { number, reason: StopReason::LeaseExpired, .. },
+            ) => {
+                self.next = Some(output);
+                return Some(Output::Renew { number, until: Time::ZERO });
+            }
+            (
+                Mistake::OutlivesLease | Mistake::ChecksLeaseOnlyAtStop,
+                Output::Renew { until, .. },
+            ) => *until = *until + HOUR,
+            (Mistake::MergesNothing, Output::Merge { state, .. }) => *state = Blob::default(),
+            (Mistake::DeliversTwice, Output::Deliver { .. })
+            | (Mistake::MergesTwice, Output::Merge { .. }) => self.next = Some(output.clone()),
             _ => (),
         }
         Some(output)
     }
 
     pub fn poll_timeout(&self) -> Option<Time> {
-        let delay = if self.mistake == Mistake::NoTicks { HOUR } else { Duration::ZERO };
+        let delay = match self.mistake {
+            Mistake::NoTicks => HOUR,
+            Mistake::LateTicks => Duration::from_millis(300),
+            _ => Duration::ZERO,
+        };
         Some(self.inner.poll_timeout()? + delay)
     }
 
