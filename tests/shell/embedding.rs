@@ -66,7 +66,7 @@ fn random_faults_find_mistakes() {
     for (mistake, promise) in [
         (Mistake::DeliversTwice, "S45"),
         (Mistake::IgnoresLease, "S18"),
-        (Mistake::IgnoresDisconnect, "duty"),
+        (Mistake::MergesNothing, "S48"),
         (Mistake::IgnoresResponse, "L6"),
     ] {
         let found = with(mistake).random_faults(80).expect_err(&format!("{mistake:?} must fail"));
@@ -76,9 +76,8 @@ fn random_faults_find_mistakes() {
 
 #[test]
 fn failure_repeats_from_its_seed() {
-    let find = || with(Mistake::MergesNothing).random_faults(80).unwrap_err().to_string();
+    let find = || with(Mistake::IgnoresDisconnect).random_faults(80).unwrap_err().to_string();
     let report = find();
-    println!("{report}");
-    assert!(report.starts_with("S48 fails") && report.contains("replay with: ORDU_SEED="));
+    assert!(report.starts_with("duty fails") && report.contains("replay with: ORDU_SEED="));
     assert_eq!(find(), report);
 }
