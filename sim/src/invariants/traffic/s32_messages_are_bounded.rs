@@ -17,6 +17,8 @@ const IDLE_FACTOR: u64 = 20;
 const IDLE_SENDS: u64 = 50;
 /// Messages to each peer that a request or a process event may cause.
 const SENDS_PER_EVENT: u64 = 40;
+/// The same after the next audit. A slow node merges a loser many seconds after its stop.
+const LATE_SENDS_PER_EVENT: u64 = 2;
 /// Messages to each peer that a fault may cause.
 const SENDS_PER_FAULT: u64 = 2_000;
 /// Partial deltas that count as one message. Some plans limit a delta to one entry.
@@ -28,6 +30,8 @@ pub(crate) struct MessagesAreBounded {
     sends: BTreeMap<Host, u64>,
     /// Requests and process events.
     events: u64,
+    /// Those between the last two audits.
+    earlier_events: u64,
     faults: u64,
 }
 
@@ -54,7 +58,8 @@ impl Invariant for MessagesAreBounded {
     fn audit(&mut self, world: &WorldState) -> CheckResult {
         let peers = u64::try_from(world.hosts.len().max(2) - 1).expect("hosts are few");
         let faults = world.faults() - self.faults;
-        let most = most_sends(peers, self.events, faults);
+        let late = peers * self.earlier_events * LATE_SENDS_PER_EVENT;
+        let most = most_sends(peers, self.events, faults) + late;
         let loud = self.sends.iter().find(|(_, sends)| most * PARTS_PER_MESSAGE < **sends);
         if let Some((host, sends)) = loud {
             let (sends, events) = (sends / PARTS_PER_MESSAGE, self.events);
@@ -62,7 +67,7 @@ impl Invariant for MessagesAreBounded {
                 "{host} sent {sends} messages for {events} events, {faults} faults"
             ));
         }
-        *self = Self { faults: world.faults(), ..Self::default() };
+        *self = Self { faults: world.faults(), earlier_events: self.events, ..Self::default() };
         if world.is_faultless() {
             let mut running = BTreeMap::new();
             for run in world.processes.running() {
