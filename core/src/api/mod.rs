@@ -1,4 +1,5 @@
 mod config;
+mod discard;
 mod duty;
 mod error;
 mod event;

@@ -21,6 +21,7 @@ mod read_view;
 mod router;
 #[doc(hidden)]
 pub mod routing;
+pub mod shedding;
 mod slab;
 
 #[doc(hidden)]
