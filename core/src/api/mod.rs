@@ -12,6 +12,6 @@ mod start;
 pub mod transport;
 
 pub use crate::api::{
-    config::*, duty::*, error::*, event::*, explain::*, input::*, links::*, output::*, progress::*,
-    start::*,
+    config::*, discard::*, duty::*, error::*, event::*, explain::*, input::*, links::*, output::*,
+    progress::*, start::*,
 };
