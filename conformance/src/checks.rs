@@ -89,7 +89,7 @@ async fn wall_time_advances(mut cluster: Cluster<'_, impl Harness>) -> Checked {
     cluster.sleep(2 * TOLERANCE).await?;
 
     let before = wall_time();
-    let created = cluster.start("a", CART).await?.life.stamp().wall();
+    let created = cluster.start("a", CART).await?.generation.stamp().wall();
     let right = before.saturating_sub(TOLERANCE)..wall_time() + TOLERANCE;
     let is_right = right.contains(&Duration::from_millis(created.as_millis()));
     let otherwise = format!("at {before:.3?} after 1970, the clock of the node showed {created}");

@@ -35,7 +35,7 @@ pub fn spec(name: &str) -> ChildSpec {
     ChildSpec {
         name: Some(Name::new(name).expect("the name is valid")),
         grace: Duration::from_secs(2),
-        stays: true,
+        pinned: true,
         budget: None,
         ..ChildSpec::new(KIND, name)
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{Event, NameConflict, Output};
 use crate::spec::Outcome;
-use crate::types::{Blob, ChildKey, Life, MemberId, Stamp};
+use crate::types::{Blob, ChildKey, Generation, MemberId, Stamp};
 use crate::wire::entry::{DeletionReason, EndedEntry, Entry, Key, RankInputs};
 use crate::wire::message::Message;
 
@@ -44,7 +44,7 @@ pub(crate) enum Effect {
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
     /// claim, so the winner did not merge that state.
     Resume { number: u64 },
-    /// The child has no active life any more. A start request that waits for it creates it again.
+    /// The child has no active generation any more. A start request that waits for it creates it again.
     Ended { key: ChildKey },
     /// The process `number` has won a conflict and merged the loser's state. The winner gets a
     /// higher epoch (run number) than all other processes that run the same child.
@@ -66,9 +66,17 @@ impl Effect {
         Self::Delete { key: key.encode(), reason }
     }
 
-    /// Records the end of a life of the child `key`, and names no process.
-    pub(crate) fn end(key: ChildKey, life: Life, stamp: Stamp, outcome: Outcome) -> Self {
-        Self::put(&Key::Ended(key.0, key.1, life), &EndedEntry { stamp, outcome, process: None })
+    /// Records the end of a generation of the child `key`, and names no process.
+    pub(crate) fn end(
+        key: ChildKey,
+        generation: Generation,
+        stamp: Stamp,
+        outcome: Outcome,
+    ) -> Self {
+        Self::put(
+            &Key::Ended(key.0, key.1, generation),
+            &EndedEntry { stamp, outcome, process: None },
+        )
     }
 
     pub(crate) fn event(event: Event) -> Self {

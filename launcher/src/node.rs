@@ -16,7 +16,7 @@ use crate::Process;
 const IS_NODE: &str = "ORDU_LAUNCHED_NODE";
 
 /// How long a node may take to start, or to answer [`NodeProcess::call`].
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What a node process writes after an `@`. The setup is request 0, and the address answers it.
 #[derive(Deserialize, Serialize)]
@@ -65,7 +65,7 @@ impl NodeProcess {
             }
         })?;
         let node = Self { address: String::new(), process, callers };
-        let address = node.ask::<String>(setup).0.recv_timeout(PATIENCE);
+        let address = node.ask::<String>(setup).0.recv_timeout(TIMEOUT);
         let address = address.map_err(|_| io::Error::other("the node has not started"))?;
         Ok(Self { address: serde_json::from_value(address)?, ..node })
     }
@@ -88,7 +88,7 @@ impl NodeProcess {
     /// Sends a request, and waits for its answer. Panics if the process ends first.
     #[track_caller]
     pub fn call<T: DeserializeOwned>(&self, request: &impl Serialize) -> T {
-        self.ask(request).wait(PATIENCE)
+        self.ask(request).wait(TIMEOUT)
     }
 }
 

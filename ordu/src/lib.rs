@@ -125,7 +125,7 @@ pub mod config {
     #[cfg(feature = "dns")]
     pub use crate::driver::discovery::DnsSeeds;
     pub use crate::driver::discovery::{DiscoverError, Discovery, SeedFile};
-    pub use crate::driver::voter_store::{FileStore, RecordStore};
+    pub use crate::driver::voter_store::{VoterFile, VoterStorage};
     pub use crate::driver::watchdog::OnLeaseExpiry;
     #[cfg(feature = "flight")]
     pub use crate::telemetry::flight::FlightRecorder;

@@ -16,8 +16,8 @@ use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES};
 use crate::encoding::{Data, encode};
 use crate::entity::{EntityView, shard_kind};
 use crate::instance::delivery::Delivery;
+use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, NoState};
-use crate::instance::luggage::Luggage;
 use crate::links::STORE_NUMBER;
 use crate::links::publications::{Author, PublicationStamp};
 use crate::node::Node;
@@ -66,19 +66,20 @@ fn golden_values_are_decoded_and_encoded_again() {
 #[test]
 fn messages_and_states_match_their_golden_file() {
     let call = Message::Moved(&("jar", "add"), Box::new(Jar { coins: 7 })).encode().unwrap();
-    let (mut publication, author) = ([0; PUBLICATION_HEADER_BYTES], Author { life: 4, claimed: 5 });
+    let (mut publication, author) =
+        ([0; PUBLICATION_HEADER_BYTES], Author { generation: 4, claimed: 5 });
     let stamp = PublicationStamp { publisher: 1, number: 2, previous: 3, pause: SECOND, author };
     stamp.write(&mut publication);
     let (codec, jar) = (Jar::STATE.unwrap(), Jar { coins: 7 });
     let state = codec.pack(&node(), &jar, encode(&jar).unwrap());
     let unread = [Delivery::new(Message::Encoded(call.clone()), None)];
-    let luggage = Luggage::new(Some(state.clone()), unread.iter()).encode().unwrap();
+    let handover = HandoverPayload::new(Some(state.clone()), unread.iter()).encode().unwrap();
     let (questions, store) =
         ([ASK_MAILBOX, ASK_STATE, ASK_ROOM].concat(), STORE_NUMBER.to_le_bytes());
-    let samples = [&call[..], &publication, &state, &luggage, &questions, &store];
+    let samples = [&call[..], &publication, &state, &handover, &questions, &store];
     assert_golden("protocol-1/messages.txt", &samples.map(Vec::from));
 
-    assert_eq!(Luggage::decode(luggage.clone()).encode(), Some(luggage));
+    assert_eq!(HandoverPayload::decode(handover.clone()).encode(), Some(handover));
     assert_eq!(codec.unpack(&node(), &state).unwrap().0.coins, 7);
     let later = codec.unpack(&node(), &[&[2], &state[1..]].concat());
     assert!(later.is_err_and(|error| error.to_string().contains("unknown format")));
@@ -86,7 +87,7 @@ fn messages_and_states_match_their_golden_file() {
 
 #[test]
 fn keys_and_shards_keep_their_golden_hashes_and_names() {
-    let key = Key::of("ordu");
+    let key = Key::new("ordu");
     assert_eq!((key.hash(), [1, 7, 64].map(|count| key.shard(count))), (0x51f4_5fbd, [0, 2, 20]));
     let shard = Shard::new("jar", 2, 7);
     assert_eq!(shard.own_key(), Key::from_parts(0x4924_924a, Blob::default()));

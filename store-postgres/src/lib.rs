@@ -133,7 +133,7 @@ impl Store for Postgres {
                 "its schema has version {version}, and this build knows only {known}; \
                  upgrade ordu-store-postgres"
             );
-            return Err(StoreError::of(StoreErrorKind::Mismatch, reason));
+            return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
         let (shards, id): (i64, i64) = (found.get("shards"), found.get("store"));
         self.id.get_or_init(|| [number(id)]);

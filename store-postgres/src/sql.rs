@@ -120,7 +120,7 @@ pub(crate) fn push_prepared(
 ) {
     let index = prepared.iter().position(|of| of.0 == statement).unwrap_or_else(|| {
         // The name follows from the text, because another build can share a pooled session.
-        let name = format!("ordu_{:08x}_{}", Key::of(statement).hash(), statement.len());
+        let name = format!("ordu_{:08x}_{}", Key::new(statement).hash(), statement.len());
         script.extend(["PREPARE ", &name, " AS ", statement, ";"]);
         prepared.push((statement.to_owned(), name));
         prepared.len() - 1

@@ -58,7 +58,7 @@ fn builder(name: &str, url: &str) -> NodeBuilder {
         false => builder.store(Raft::new(format!("{url}/{name}")).replicas(["n0", "n1", "n2"])),
     };
     let builder = builder.rebalance(Rebalance::Active { stable_for: Duration::ZERO });
-    builder.awake_bytes_max(4 << 30).sleep_after(3_600 * SECOND)
+    builder.max_awake_bytes(4 << 30).sleep_after(3_600 * SECOND)
 }
 
 /// This process makes the calls. It is one of the three nodes, or their client.
@@ -114,7 +114,7 @@ impl Cluster {
         let (client, socket) =
             tokio_postgres::connect(&self.url, tokio_postgres::NoTls).await.unwrap();
         tokio::spawn(socket);
-        let hash = |name: &str| i64::from(Key::of(name).hash());
+        let hash = |name: &str| i64::from(Key::new(name).hash());
         let mut keys: Vec<_> = keys.map(|key| (hash(&key.to_string()), key)).collect();
         keys.sort_unstable();
         let (hashes, keys): (Vec<_>, Vec<_>) = keys.into_iter().unzip();
@@ -256,7 +256,7 @@ async fn speed(server: &TestServer, is_pooled: bool) {
     let (shards, node) = (cluster.node.supervisor("shards"), &cluster.node);
     let own = |keys: Range<u32>| {
         let is_own = |key: &u32| {
-            let name = format!("page/shard/{}", Key::of(key.to_string()).shard(64));
+            let name = format!("page/shard/{}", Key::new(key.to_string()).shard(64));
             shards.lookup(name.as_str()).and_then(|of| of.process).unwrap().node() == node.id()
         };
         Vec::from_iter(keys.filter(is_own).map(|key| page(node, key)))
@@ -350,7 +350,7 @@ async fn faults() {
 /// Commits the records of another kind directly. That is faster than a million calls.
 async fn fill(store: &Raft, count: u32) {
     let record = Some(Record { bytes: vec![1; STATE_BYTES].into(), due: None, is_listed: true });
-    let mut keys = Vec::from_iter((0..count).map(|key| Key::of(key.to_string())));
+    let mut keys = Vec::from_iter((0..count).map(|key| Key::new(key.to_string())));
     keys.sort_unstable();
     for keys in keys.chunk_by(|a, b| a.shard(64) == b.shard(64)) {
         let shard = Shard::new("ballast", keys[0].shard(64), 64);

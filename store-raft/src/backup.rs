@@ -251,7 +251,7 @@ impl std::fmt::Debug for Backup {
 fn copy_closed(source: &Path, target: &Path) -> Result<u64, StoreError> {
     if let Err(DatabaseError::DatabaseAlreadyOpen) = ReadOnlyDatabase::open(source) {
         let reason = format!("{} is in use; stop the program that has it open", source.display());
-        return Err(StoreError::of(StoreErrorKind::InUse, reason));
+        return Err(StoreError::with_kind(StoreErrorKind::InUse, reason));
     }
     let copy = || io::copy(&mut File::open(source)?, &mut File::create(target)?);
     copy().map_err(failure)

@@ -69,7 +69,7 @@ impl Place {
             None if error.to_string().contains("file format version") => (Mismatch, "upgrade Ordu"),
             None => (Damaged, DAMAGE),
         };
-        StoreError::of(kind, format!("cannot use {}: {error}; {advice}", self.name()))
+        StoreError::with_kind(kind, format!("cannot use {}: {error}; {advice}", self.name()))
     }
 
     /// Opens or creates the file, and verifies all its checksums.
@@ -94,7 +94,7 @@ impl Place {
         };
         match contain(open).map_err(|error| self.explain(error))? {
             (Some(FORMAT), database) => Ok(database),
-            (found, _) => Err(StoreError::of(
+            (found, _) => Err(StoreError::with_kind(
                 StoreErrorKind::Mismatch,
                 format!("{} has format {found:?}, not {FORMAT}; upgrade Ordu", self.name()),
             )),

@@ -109,7 +109,7 @@ impl Host {
             let reason = format!(
                 "its directory belongs to node {node} of cluster {cluster:?}; give each node its own"
             );
-            return Err(StoreError::of(StoreErrorKind::Mismatch, reason));
+            return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
         let (log, machine) = (Log::open(disk.clone()).await?, Machine::open(disk.clone()).await?);
         machine

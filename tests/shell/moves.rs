@@ -78,7 +78,7 @@ fn leave_with_many_states() {
     on_seeds(1, async |log| {
         let cluster = boot(&log).await;
         let (a, b) = (cluster.node(N1), cluster.node(N2));
-        let start = |_| a.supervisor("default").start::<Table>(()).stays().into_future();
+        let start = |_| a.supervisor("default").start::<Table>(()).pinned().into_future();
         let mut tables = Vec::new();
         for started in Vec::from_iter((0..300).map(start).map(spawn)) {
             tables.push(b.handle::<Table>(&started.await.unwrap().unwrap()));
@@ -106,7 +106,7 @@ fn leave_with_many_states() {
 async fn boot_with_busy_child(log: &Log) -> Cluster {
     let cluster = boot(log).await;
     let start = cluster.node(N1).supervisor("default").ensure::<Document>("busy", ());
-    start.stays().await.expect("the child starts").hang().send().await.expect("there is room");
+    start.pinned().await.expect("the child starts").hang().send().await.expect("there is room");
     uncordon(&cluster).await;
     cluster
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use madsim::task::spawn;
-use ordu::config::RecordStore;
+use ordu::config::VoterStorage;
 use ordu::{Context, Node, Secret, StartError, StopReason};
 use ordu_conformance::{MissedDuty, TestApp, TestProcess};
 use ordu_core::driver::{Input, Request, Response};
@@ -61,7 +61,7 @@ impl Adapter {
 struct Disk(TestApp);
 
 #[async_trait]
-impl RecordStore for Disk {
+impl VoterStorage for Disk {
     async fn load(&self) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }

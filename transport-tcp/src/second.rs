@@ -28,7 +28,7 @@ use crate::shared::Shared;
 use crate::signal::Signal;
 
 /// How long messages wait for the second connection, before the first one carries them.
-const PATIENCE: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What the first connection does with the queued messages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -55,7 +55,7 @@ pub(crate) struct Second {
     is_open: Signal,
     /// Raised with the first message of either side.
     is_needed: Signal,
-    /// Raised [`PATIENCE`] after that.
+    /// Raised [`TIMEOUT`] after that.
     is_late: Signal,
     /// Why the connection has not opened so far.
     failure: watch::Sender<Option<String>>,
@@ -112,7 +112,7 @@ pub(crate) async fn open<N: Net>(
     let net = &*shared.net;
     let second = &session.second;
     let fall_back = async {
-        net.sleep_until(net.now() + PATIENCE).await;
+        net.sleep_until(net.now() + TIMEOUT).await;
         second.is_late.raise();
         session.outbox.wake();
     };

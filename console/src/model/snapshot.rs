@@ -106,7 +106,7 @@ pub struct Member {
     pub address: Option<String>,
     /// `joining`, `alive`, `suspect`, `leaving` or `down`.
     pub status: String,
-    /// `worker`, `keeper` or `client`.
+    /// `worker`, `witness` or `client`.
     pub role: String,
     /// The kinds of processes that the member can run.
     pub kinds: Vec<String>,

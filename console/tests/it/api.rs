@@ -11,7 +11,7 @@ use ordu_console::model::{
 use serde_json::json;
 
 use crate::cluster::{
-    Blocker, Counter, IS_UNBLOCKED, PATIENCE, builder, converge, pair, quarantine,
+    Blocker, Counter, IS_UNBLOCKED, TIMEOUT, builder, converge, pair, quarantine,
     register_children, serve, start, started, wait_until,
 };
 use crate::http::{Http, JSON};
@@ -238,7 +238,7 @@ async fn node_is_not_ready_while_it_joins_or_leaves() {
 
     let (a, _b, http) = pair(builder("a")).await;
     assert_eq!(probes(&http).await, (200, 200, true));
-    let blocker = a.supervisor("default").ensure::<Blocker>("blocker", ()).grace(PATIENCE);
+    let blocker = a.supervisor("default").ensure::<Blocker>("blocker", ()).grace(TIMEOUT);
     let blocker = start(blocker.needs_node(NodeId::new("a").unwrap())).await;
     let id = blocker.as_handle().child_id().unwrap().to_string();
     for _ in 0..3 {
@@ -247,7 +247,7 @@ async fn node_is_not_ready_while_it_joins_or_leaves() {
     let length = async || detail(&http, &id).await.mailbox.map(|mailbox| mailbox.length);
     wait_until("two waiting messages", async || length().await == Some(2)).await;
 
-    let leave = tokio::spawn(a.leave().timeout(PATIENCE).into_future());
+    let leave = tokio::spawn(a.leave().timeout(TIMEOUT).into_future());
     wait_until("the leave", async || http.get("readyz").await.status == 503).await;
     assert_eq!(probes(&http).await, (200, 503, false));
     assert_eq!(snapshot(&http).await.members[0].status, "leaving");

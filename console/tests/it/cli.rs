@@ -13,7 +13,7 @@ use ordu_console::Console;
 use serde_json::Value;
 
 use crate::cluster::{
-    Counter, PATIENCE, Room, builder, converge, pair, quarantine, register_children, serve, start,
+    Counter, Room, TIMEOUT, builder, converge, pair, quarantine, register_children, serve, start,
     started, wait_until,
 };
 
@@ -165,7 +165,7 @@ async fn any_node_shows_an_entity() {
     let b = started(builder("b").seeds([a.local_addr()])).await;
     let cli = Cli { url: serve(Console::new(b.clone())).await.url, token: "" };
     for (key, guest) in [("1&2", "Ada"), ("private", "")] {
-        b.entity::<Room>(key).book(guest.into()).timeout(PATIENCE).await.unwrap();
+        b.entity::<Room>(key).book(guest.into()).timeout(TIMEOUT).await.unwrap();
     }
     let text = cli.text("entity room 1&2").await;
     assert!(text.contains("shard 0 on a") && text.contains("\nTimer leave: due in 8"), "{text}");

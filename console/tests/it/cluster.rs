@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::http::Http;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A counter that shows its total. It panics if it receives 0.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -76,7 +76,7 @@ pub(crate) fn builder(id: &str) -> NodeBuilder {
 
 pub(crate) async fn started(builder: NodeBuilder) -> Node {
     let node = builder.start().await.expect("the node starts");
-    node.wait_ready().timeout(PATIENCE).await.expect("the node joins");
+    node.wait_ready().timeout(TIMEOUT).await.expect("the node joins");
     node
 }
 
@@ -105,18 +105,18 @@ pub(crate) async fn register_children(node: &Node) {
     for child in node.supervisor("default").children() {
         let (name, process) = child.name.zip(child.process).expect("a named child runs");
         let register = node.registry("default").register(name, process);
-        register.timeout(PATIENCE).await.expect("the name is free");
+        register.timeout(TIMEOUT).await.expect("the name is free");
     }
     converge(node).await;
 }
 
 pub(crate) async fn start<H: Send + 'static>(child: StartChild<H>) -> H {
-    child.timeout(PATIENCE).await.expect("the child starts")
+    child.timeout(TIMEOUT).await.expect("the child starts")
 }
 
 /// Starts the child `fragile` on `node`, and makes it fail into quarantine.
 pub(crate) async fn quarantine(node: &Node) -> ChildId {
-    let budget = Budget { failures: 0, within: PATIENCE, nodes: 1 };
+    let budget = Budget { failures: 0, within: TIMEOUT, nodes: 1 };
     let child = node.supervisor("default").ensure::<Counter>("fragile", 0);
     let child = child.needs_node(node.id().clone()).restart(Restart::Permanent).budget(budget);
     let child = start(child).await;
@@ -129,11 +129,11 @@ pub(crate) async fn quarantine(node: &Node) -> ChildId {
 }
 
 pub(crate) async fn converge(node: &Node) {
-    node.wait_converged().timeout(PATIENCE).await.expect("the cluster converges");
+    node.wait_converged().timeout(TIMEOUT).await.expect("the cluster converges");
 }
 
 pub(crate) async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is_so().await {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
         sleep(Duration::from_millis(20)).await;

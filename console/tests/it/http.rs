@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cluster::PATIENCE;
+use crate::cluster::TIMEOUT;
 
 pub(crate) const JSON: &str = "Content-Type: application/json";
 
@@ -53,7 +53,7 @@ impl Http {
         body: &str,
     ) -> Response {
         let (mut response, mut reader) = self.open(method, path, headers, body).await;
-        let read = timeout(PATIENCE, reader.read_to_string(&mut response.body)).await;
+        let read = timeout(TIMEOUT, reader.read_to_string(&mut response.body)).await;
         // The server resets the connection if it has not read the whole request.
         drop(read.expect("the response ends"));
         response
@@ -78,7 +78,7 @@ impl Http {
         reader.write_all(request.as_bytes()).await.expect("the server reads");
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            let read = timeout(PATIENCE, reader.read_line(&mut head)).await;
+            let read = timeout(TIMEOUT, reader.read_line(&mut head)).await;
             assert_ne!(read.expect("the server answers").expect("the head is text"), 0, "{head}");
         }
         let status = head[9..12].parse().expect("the first line has a status");

@@ -14,11 +14,11 @@ use tokio::sync::oneshot;
 use tokio::time::{pause, resume, sleep, timeout};
 use tower_service::Service;
 
-use crate::cluster::{PATIENCE, builder, serve, started};
+use crate::cluster::{TIMEOUT, builder, serve, started};
 use crate::http::Http;
 
 async fn wait_closed(mut socket: impl AsyncRead + Unpin) {
-    let read = timeout(PATIENCE, socket.read_to_end(&mut Vec::new())).await;
+    let read = timeout(TIMEOUT, socket.read_to_end(&mut Vec::new())).await;
     drop(read.expect("the server closes the connection"));
 }
 
@@ -67,7 +67,7 @@ async fn idle_connections_give_way_until_the_server_stops() {
     http.act(serde_json::json!({"action": "cordon", "node": "a"})).await;
     let mut seen = Vec::new();
     while !String::from_utf8_lossy(&seen).contains("cordoned") {
-        assert_ne!(timeout(PATIENCE, stream.read_buf(&mut seen)).await.unwrap().unwrap(), 0);
+        assert_ne!(timeout(TIMEOUT, stream.read_buf(&mut seen)).await.unwrap().unwrap(), 0);
     }
 
     server.stop().await;

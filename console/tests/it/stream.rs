@@ -23,7 +23,7 @@ use tokio::io::AsyncBufReadExt;
 use tokio::time::{sleep, timeout};
 use tower_service::Service;
 
-use crate::cluster::{Counter, PATIENCE, Room, builder, pair, start, started};
+use crate::cluster::{Counter, Room, TIMEOUT, builder, pair, start, started};
 
 /// Changes a list as the page does.
 fn apply<T: Clone, I: Ord>(
@@ -44,7 +44,7 @@ async fn updates_lead_to_the_same_cluster_as_a_snapshot() {
     assert!(response.head.contains("content-type: text/event-stream"));
     let mut lines = reader.lines();
     let mut next = async || loop {
-        let line = timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap()?;
+        let line = timeout(TIMEOUT, lines.next_line()).await.unwrap().unwrap()?;
         if let Some(data) = line.strip_prefix("data: ") {
             return Some(data.to_owned());
         }

@@ -97,7 +97,7 @@ pub enum Command {
     /// The command is idempotent for a child with a [name](ChildSpec::name). If the child exists,
     /// the reply returns it, and only the kind of `spec` matters. If the child has ended, the
     /// command creates it again, with the same id and nothing else of its earlier
-    /// [life](crate::Life).
+    /// [generation](crate::Generation).
     ///
     /// Several nodes can create a named child at the same time. It is still one child. The conflict
     /// rule chooses the specification for its later processes.

@@ -18,7 +18,8 @@ use crate::resolution::Rank;
 use crate::ring::Weight;
 use crate::spec::{VoterRecord, VoterSet};
 use crate::types::{
-    Address, Blob, ChildId, Incarnation, Labels, Life, Name, NodeId, ProcessId, Role, Scope, Time,
+    Address, Blob, ChildId, Generation, Incarnation, Labels, Name, NodeId, ProcessId, Role, Scope,
+    Time,
 };
 use crate::wire::entry::DeletionReason;
 use crate::wire::message::{ClaimKey, Envelope};
@@ -206,8 +207,8 @@ pub struct Published {
 pub struct StartedChild {
     /// Id of the child, which never changes.
     pub child: ChildId,
-    /// The life of the child that `process` runs.
-    pub life: Life,
+    /// The generation of the child that `process` runs.
+    pub generation: Generation,
     /// The process that has started.
     pub process: ProcessId,
     /// Whether another live member also had a copy of the child's specification at the time of the

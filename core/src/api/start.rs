@@ -6,7 +6,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::spec::FencingToken;
-use crate::types::{Blob, ChildId, Life, Scope, Stamp, Time};
+use crate::types::{Blob, ChildId, Generation, Scope, Stamp, Time};
 
 /// A process to start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -17,8 +17,8 @@ pub struct Start {
     pub scope: Scope,
     /// The child that the process runs.
     pub child: ChildId,
-    /// The life of the child that the process runs.
-    pub life: Life,
+    /// The generation of the child that the process runs.
+    pub generation: Generation,
     /// When this node has claimed the child. After a move, the stamp is higher than before.
     pub claimed: Stamp,
     /// The parent of the child, if it has one.

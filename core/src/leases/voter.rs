@@ -13,7 +13,7 @@ use crate::types::{ChildKey, Map, MemberId, Set, Time, millis};
 use crate::wire::message::{LeaseReply, LeaseRequest, UngrantedClaim};
 
 /// How long a voter remembers the highest ballot for a child that is no longer claimed. The next
-/// life of an ended child then gets a higher token. The voter never forgets an active child.
+/// generation of an ended child then gets a higher token. The voter never forgets an active child.
 const UNCLAIMED_KEY_RETENTION: Duration = Duration::from_secs(10 * 60);
 
 /// The promises that this node has made as a voter. A promise reserves the lease on a key (a child)

@@ -136,8 +136,8 @@ impl Bootstrap {
         self.announced.iter().map(|(journal, head)| (journal, *head))
     }
 
-    pub(crate) fn is_stuck(&self, now: Time, patience: Duration) -> bool {
-        patience <= now.since(self.progressed)
+    pub(crate) fn is_stuck(&self, now: Time, timeout: Duration) -> bool {
+        timeout <= now.since(self.progressed)
     }
 }
 
@@ -197,13 +197,13 @@ mod tests {
 
     #[test]
     fn bootstrap_is_stuck_without_missing_data() {
-        let (at, patience) = (Time::from_millis, Duration::from_millis(100));
+        let (at, timeout) = (Time::from_millis, Duration::from_millis(100));
         let mut bootstrap = Bootstrap::new(Time::ZERO);
-        assert!(!bootstrap.is_stuck(at(99), patience) && bootstrap.is_stuck(at(100), patience));
+        assert!(!bootstrap.is_stuck(at(99), timeout) && bootstrap.is_stuck(at(100), timeout));
         reported(&mut bootstrap, 50, "a", &[("a", 7)]);
         bootstrap.handle_progress(at(120), &id("b"));
-        assert!(bootstrap.is_stuck(at(150), patience), "b is not missing");
+        assert!(bootstrap.is_stuck(at(150), timeout), "b is not missing");
         bootstrap.handle_progress(at(120), &id("a"));
-        assert!(!bootstrap.is_stuck(at(219), patience) && bootstrap.is_stuck(at(220), patience));
+        assert!(!bootstrap.is_stuck(at(219), timeout) && bootstrap.is_stuck(at(220), timeout));
     }
 }

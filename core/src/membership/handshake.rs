@@ -226,12 +226,12 @@ impl Membership {
     /// Resends unanswered `Hello` and `Join` messages. Ends each session in which the peer has been
     /// silent for too long.
     pub(super) fn check_sessions(&mut self) {
-        let (now, patience) = (self.now, self.timeouts.down_after());
+        let (now, timeout) = (self.now, self.timeouts.down_after());
         let is_joining = matches!(self.phase, JoinPhase::Joining(_));
         for peer in self.peers.iter().map(|(peer, _)| peer.clone()).collect::<Vec<NodeId>>() {
             let session = self.peers.session_mut(&peer).filter(|session| !session.is_ending());
             let Some(session) = session else { continue };
-            if session.end_if_silent(now, patience) {
+            if session.end_if_silent(now, timeout) {
                 self.emit(Output::Disconnect { peer });
                 continue;
             }

@@ -203,10 +203,10 @@ impl Membership {
     /// Asks peers about the members that this node does not hear, and about its rival.
     fn ask_for_missed(&mut self, mut peers: Vec<NodeId>) {
         // A heartbeat can be a little late. Even so, the answer arrives within three intervals.
-        let patience = self.settings.heartbeat_interval.saturating_mul(5) / 4;
+        let timeout = self.settings.heartbeat_interval.saturating_mul(5) / 4;
         let is_heard = |node: &NodeId| {
             *node == self.settings.id
-                || self.peers.is_open(node) && self.peers.silence(self.now, node) < patience
+                || self.peers.is_open(node) && self.peers.silence(self.now, node) < timeout
         };
         let (mut urgent, mut down) = (Vec::from_iter(self.rivals.key()), Vec::new());
         for member in self.members.not_forgotten().filter(|member| !is_heard(member.node())) {

@@ -425,12 +425,12 @@ impl Membership {
     ///   journal.
     /// * Only the address of the member is known.
     pub(crate) fn is_informed(&self, now: Time) -> bool {
-        let patience = self.settings.failure_timeout;
+        let timeout = self.settings.failure_timeout;
         self.is_joined()
             && !self.peers.iter().any(|(node, known)| {
-                let awaits = self.members.awaits_journal(now, node, patience, &self.timeouts);
+                let awaits = self.members.awaits_journal(now, node, timeout, &self.timeouts);
                 awaits.unwrap_or_else(|| {
-                    known.address().is_some() && now.since(known.since()) < patience
+                    known.address().is_some() && now.since(known.since()) < timeout
                 })
             })
     }

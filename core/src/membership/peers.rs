@@ -359,9 +359,9 @@ impl PeerSession {
         (self.verified, self.rejected, self.ending) = (false, true, true);
     }
 
-    /// Ends the session if the peer has been silent for `patience`, and returns whether it has.
-    pub(super) fn end_if_silent(&mut self, now: Time, patience: Duration) -> bool {
-        self.ending |= patience <= now.since(self.heard);
+    /// Ends the session if the peer has been silent for `timeout`, and returns whether it has.
+    pub(super) fn end_if_silent(&mut self, now: Time, timeout: Duration) -> bool {
+        self.ending |= timeout <= now.since(self.heard);
         self.ending
     }
 

@@ -250,17 +250,22 @@ fn is_held(
         return cluster.replication.writers().any(has_it);
     }
     let Some(key) = Key::decode(key) else { return true };
-    if let Key::Spec(scope, child, life) = key {
-        cluster.children.child(&(scope, child)).is_none_or(|Child { lives, .. }| {
-            !lives.is_active(life)
-                || lives.active().any(|of| of.life() == life && is_up(of.journal()))
+    if let Key::Spec(scope, child, generation) = key {
+        cluster.children.child(&(scope, child)).is_none_or(|Child { generations, .. }| {
+            !generations.is_active(generation)
+                || generations
+                    .active()
+                    .any(|of| of.generation() == generation && is_up(of.journal()))
         })
-    } else if let Key::Ended(scope, child, life) = key {
-        let is_kept = |end: &End| end.covers(life) && end.journals().iter().any(is_up);
+    } else if let Key::Ended(scope, child, generation) = key {
+        let is_kept = |end: &End| end.covers(generation) && end.journals().iter().any(is_up);
         value.is_none()
-            || cluster.children.child(&(scope, child)).is_none_or(|Child { lives, .. }| {
-                lives.end_of(life).is_none() || lives.ends().iter().any(is_kept)
-            })
+            || cluster.children.child(&(scope, child)).is_none_or(
+                |Child { generations, .. }| {
+                    generations.end_of(generation).is_none()
+                        || generations.ends().iter().any(is_kept)
+                },
+            )
     } else if let Key::SharedEntry(SharedKey::GivenUp(..), _) = key
         && value.and_then(|value| Write::decode(value)).is_some_and(|of| of.value.is_some())
     {

@@ -7,7 +7,7 @@ use crate::crdt::{CausalToken, Version};
 use crate::node::cluster::Cluster;
 use crate::spec::Outcome;
 use crate::supervisor::{Child, Creation};
-use crate::types::{ChildKey, Life, MemberId, ProcessId};
+use crate::types::{ChildKey, Generation, MemberId, ProcessId};
 use crate::wire::entry::{EndedEntry, Key};
 
 type StartResult = Result<StartedChild, StartChildError>;
@@ -39,25 +39,27 @@ impl Answers<'_> {
         is_done.then(|| Reply::Write(Ok(CausalToken::of(journal.clone(), version))))
     }
 
-    /// Returns the reply to the request that has created `life`, or `None` if the request must
+    /// Returns the reply to the request that has created `generation`, or `None` if the request must
     /// wait. A start is complete when a process has started and at least two members store the
     /// child's specification. One copy suffices if no other member is up, or the child has ended.
     pub(super) fn creation_reply(
         &self,
         key: ChildKey,
-        life: Life,
+        generation: Generation,
         kind: &str,
         has_spread: bool,
     ) -> Option<StartResult> {
-        let reply = self.start_reply(key, kind, Some(life), has_spread);
-        let Some(end) = self.0.children.child(&key)?.lives.end_of(life) else { return reply };
+        let reply = self.start_reply(key, kind, Some(generation), has_spread);
+        let Some(end) = self.0.children.child(&key)?.generations.end_of(generation) else {
+            return reply;
+        };
         let EndedEntry { outcome, process, .. } = end.entry().clone();
         if let Some(process) = process {
-            let entries = [Key::Ended(key.0, key.1, end.life())];
+            let entries = [Key::Ended(key.0, key.1, end.generation())];
             let token = self.token_of(key, entries.into_iter(), end.journals().iter());
             let replicated = !self.0.is_own(&process);
             let started =
-                StartedChild { child: key.1, life, process, replicated, found: false, token };
+                StartedChild { child: key.1, generation, process, replicated, found: false, token };
             return reply.filter(Result::is_ok).or(Some(Ok(started)));
         }
         let error = if let Outcome::StartFailed { reason } = outcome {
@@ -88,19 +90,19 @@ impl Answers<'_> {
         is_unknown.then(|| self.0.reports().not_started_error(key))
     }
 
-    /// Returns the reply to a start request, or `None` until the child runs. `own` is the life that
+    /// Returns the reply to a start request, or `None` until the child runs. `own` is the generation that
     /// the request has created, if any, and `has_spread` tells whether two members hold its entry.
     /// The request fails if no node can start the child, or if its kind is not the `expected` one.
     pub(super) fn start_reply(
         &self,
         key: ChildKey,
         expected: &str,
-        own: Option<Life>,
+        own: Option<Generation>,
         has_spread: bool,
     ) -> Option<StartResult> {
         let child = self.0.children.child(&key)?;
         let is_expected = |of: &Creation| of.settings().kind == expected;
-        let current = child.lives.current()?;
+        let current = child.generations.current()?;
         if !is_expected(current) {
             let (kind, expected) = (current.settings().kind.clone(), expected.into());
             return Some(Err(StartChildError::OtherKind { child: key.1, kind, expected }));
@@ -108,20 +110,27 @@ impl Answers<'_> {
         // A process that has exited may be older than a request that has only found the child.
         let rule = &self.0.config.rule;
         let started = if own.is_some() { child.last_start(rule) } else { child.run(rule) };
-        let Some((process, life)) = started else {
+        let Some((process, generation)) = started else {
             return self.permanent_start_error(key, child).map(Err);
         };
-        if !child.lives.get(life).is_some_and(is_expected) {
+        if !child.generations.get(generation).is_some_and(is_expected) {
             return None;
         }
-        let spec = |life| Key::Spec(key.0, key.1, life);
-        let holders = || child.lives.active().filter(|of| of.life() == life).map(Creation::journal);
-        let found = own != Some(life);
+        let spec = |generation| Key::Spec(key.0, key.1, generation);
+        let holders = || {
+            child
+                .generations
+                .active()
+                .filter(|of| of.generation() == generation)
+                .map(Creation::journal)
+        };
+        let found = own != Some(generation);
         let is_on_two = |journal: &MemberId| {
-            let version = self.0.version_of(journal, &spec(life));
+            let version = self.0.version_of(journal, &spec(generation));
             version.is_some_and(|version| self.0.is_held_by(Replicas::Two, journal, version))
         };
-        let mut unchecked = holders().filter(|journal| found || journal.key() != life.creator());
+        let mut unchecked =
+            holders().filter(|journal| found || journal.key() != generation.creator());
         let replicated =
             !self.0.is_own(&process) || !found && has_spread || unchecked.any(is_on_two);
         if !found && !replicated && !self.0.is_only_member() {
@@ -130,9 +139,9 @@ impl Answers<'_> {
         let holder = holders().find(|journal| self.0.view.visible().contains(journal));
         let journals =
             self.0.me.into_iter().chain(holder.filter(|_| found)).chain([&process.member_id]);
-        let specs = own.filter(|_| found).into_iter().chain([life]).map(spec);
+        let specs = own.filter(|_| found).into_iter().chain([generation]).map(spec);
         let token = self.token_of(key, specs, journals);
-        Some(Ok(StartedChild { child: key.1, life, process, replicated, found, token }))
+        Some(Ok(StartedChild { child: key.1, generation, process, replicated, found, token }))
     }
 
     /// Returns the reply to a restart request for the child `key`, or `None` if no new process
@@ -165,14 +174,14 @@ impl Answers<'_> {
 
     /// Returns the process that has ended the child `key` by its exit.
     fn final_process(&self, key: ChildKey) -> Option<ProcessId> {
-        let ends = self.0.children.child(&key)?.lives.ends();
+        let ends = self.0.children.child(&key)?.generations.ends();
         let last = ends.iter().map(|end| end.entry()).max_by_key(|entry| entry.stamp)?;
         let has_exited = matches!(last.outcome, Outcome::Finished | Outcome::Failed { .. });
         last.process.clone().filter(|_| has_exited)
     }
 
     /// Returns whether the end of the child `key` survives the failure of one node. It does if two
-    /// members store the record of that end, and no node is running or starting an ended life. If
+    /// members store the record of that end, and no node is running or starting an ended generation. If
     /// no other member is up, one copy of the record is sufficient.
     pub(super) fn is_permanently_ended(
         &self,

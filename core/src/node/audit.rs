@@ -110,11 +110,11 @@ impl Audit<'_> {
         let mut known = Set::new();
         for (&(scope, id), child) in self.0.children.iter() {
             let none = (false, Blob::default());
-            for of in child.lives.creations() {
-                known.insert((Key::Spec(scope, id, of.life()), of.journal(), none.clone()));
+            for of in child.generations.creations() {
+                known.insert((Key::Spec(scope, id, of.generation()), of.journal(), none.clone()));
             }
-            for end in child.lives.ends() {
-                let key = Key::Ended(scope, id, end.life());
+            for end in child.generations.ends() {
+                let key = Key::Ended(scope, id, end.generation());
                 known.extend(end.journals().iter().map(|of| (key.clone(), of, none.clone())));
             }
             for by in child.claims.iter() {
@@ -172,7 +172,7 @@ mod tests {
     use crate::node::{Node, STEPS_MAX, TimerKind};
     use crate::resolution::Precedence;
     use crate::spec::ChildSpec;
-    use crate::types::{ChildId, Life, MemberId, Name, ProcessId, Time};
+    use crate::types::{ChildId, Generation, MemberId, Name, ProcessId, Time};
     use crate::wire::message::Operation;
 
     /// Returns a consistent node, on which the process 1 holds a name.
@@ -233,9 +233,10 @@ mod tests {
         finds("match the local processes: Group", |node, me| join_group(node, me, "lobby"));
         finds("match the local processes: Name", |node, _| node.registry = Registry::default());
         finds("of child", |node, me| {
-            let life = ((scope(), ChildId::from_bytes([1; 16])), Life::default());
-            let entry = SpecEntry { spec: ChildSpec::new("ok", ""), parent_life: None }.encode();
-            node.children.set_spec(&node.config.rule, me, me, life, Some(&entry));
+            let generation = ((scope(), ChildId::from_bytes([1; 16])), Generation::default());
+            let entry =
+                SpecEntry { spec: ChildSpec::new("ok", ""), parent_generation: None }.encode();
+            node.children.set_spec(&node.config.rule, me, me, generation, Some(&entry));
         });
     }
 }

@@ -162,7 +162,7 @@ impl Cleanup {
     }
 }
 
-/// Returns each `Ended` record in this node's journal for which no other entry mentions a life
+/// Returns each `Ended` record in this node's journal for which no other entry mentions a generation
 /// that it covers. Records up to version `seen` are safe to delete (see `Round`). A newer
 /// record must stay. Without it, an outdated entry that is still in transit could start the
 /// child again.
@@ -171,14 +171,15 @@ fn unused_ends(cluster: &Cluster<'_>, seen: Version) -> Vec<Key> {
     let (children, mut unused) = (cluster.children, Vec::new());
     for (key, child) in children.ended() {
         let is_needed = |end: &End| {
-            let specified = child.lives.creations().iter().map(Creation::life);
-            let mut lives = specified.chain(child.claims.iter().map(|of| of.entry.life()));
+            let specified = child.generations.creations().iter().map(Creation::generation);
+            let mut generations =
+                specified.chain(child.claims.iter().map(|of| of.entry.generation()));
             // A member that learns of a nested child late needs the end of the parent.
-            lives.any(|life| end.covers(life))
-                || children.nested_in(key, |life| end.covers(life)).next().is_some()
+            generations.any(|generation| end.covers(generation))
+                || children.nested_in(key, |generation| end.covers(generation)).next().is_some()
         };
-        for end in child.lives.ends().iter().filter(|end| end.journals().contains(me)) {
-            let record = Key::Ended(key.0, key.1, end.life());
+        for end in child.generations.ends().iter().filter(|end| end.journals().contains(me)) {
+            let record = Key::Ended(key.0, key.1, end.generation());
             if cluster.version_of(me, &record).is_some_and(|at| at <= seen) && !is_needed(end) {
                 unused.push(record);
             }
@@ -228,7 +229,9 @@ pub(super) fn obsolete_decisions(cluster: &Cluster<'_>, me: &MemberId) -> Vec<Sh
         SharedKey::GivenUp(scope, child, _) => {
             let child = cluster.children.child(&(*scope, *child));
             let entry = GivenUpEntry::decode(value);
-            child.zip(entry).is_some_and(|(child, entry)| !child.lives.is_active(entry.life))
+            child
+                .zip(entry)
+                .is_some_and(|(child, entry)| !child.generations.is_active(entry.generation))
         }
         SharedKey::Meta(..)
         | SharedKey::Members

@@ -48,7 +48,7 @@ macro_rules! cluster {
             membership: &$node.membership,
             replication: &$node.replication,
             view: &$node.view,
-            candidates: $node.roster.candidates(),
+            candidates: $node.placement_view.candidates(),
             shared_entries: &$node.shared_entries,
             children: &$node.children,
             quorums: &$node.quorums,
@@ -253,8 +253,8 @@ impl<'a> Cluster<'a> {
 
     /// Iterates over the journal keys of the ends of the child `key`.
     pub(super) fn end_keys(self, key: ChildKey) -> impl Iterator<Item = Key> {
-        let ends = self.children.child(&key).into_iter().flat_map(|child| child.lives.ends());
-        ends.map(move |end| Key::Ended(key.0, key.1, end.life()))
+        let ends = self.children.child(&key).into_iter().flat_map(|child| child.generations.ends());
+        ends.map(move |end| Key::Ended(key.0, key.1, end.generation()))
     }
 
     /// Returns the records of repeated failures of the child `key`. Without them, the nodes on

@@ -1,4 +1,4 @@
-//! Creates the lives of children for start requests.
+//! Creates the generations of children for start requests.
 
 use alloc::vec::Vec;
 
@@ -8,7 +8,7 @@ use crate::api::StartChildError;
 use crate::node::cluster::Cluster;
 use crate::spec::ChildSpec;
 use crate::supervisor::Creation;
-use crate::types::{ChildId, ChildKey, HybridClock, Life, MemberId, Scope};
+use crate::types::{ChildId, ChildKey, Generation, HybridClock, MemberId, Scope};
 use crate::wire::entry::{EndedEntry, Key, SpecEntry};
 
 /// Gives each child that is created on this node a unique id.
@@ -17,12 +17,12 @@ pub(super) struct Creator {
     created: u64,
 }
 
-/// A life that this node must write into its journal. From then on, the cluster keeps it running.
-pub(super) struct NewLife {
+/// A generation that this node must write into its journal. From then on, the cluster keeps it running.
+pub(super) struct NewGeneration {
     pub(super) key: ChildKey,
-    pub(super) life: Life,
+    pub(super) generation: Generation,
     pub(super) entry: SpecEntry,
-    /// The ends of earlier lives that must precede the entry.
+    /// The ends of earlier generations that must precede the entry.
     pub(super) ends: Vec<(Key, EndedEntry)>,
 }
 
@@ -33,11 +33,11 @@ impl Creator {
         clock: &mut HybridClock,
         scope: Scope,
         spec: ChildSpec,
-    ) -> Result<NewLife, StartChildError> {
+    ) -> Result<NewGeneration, StartChildError> {
         let tie = |parent| {
-            parent_life(cluster, (scope, parent)).ok_or(StartChildError::NoParent { parent })
+            parent_generation(cluster, (scope, parent)).ok_or(StartChildError::NoParent { parent })
         };
-        let parent_life = spec.parent.map(tie).transpose()?;
+        let parent_generation = spec.parent.map(tie).transpose()?;
         if let Some((up, of)) = cluster.quorums.missing(scope) {
             return Err(StartChildError::NoQuorum { up, of, child: None });
         }
@@ -47,23 +47,23 @@ impl Creator {
             return Err(StartChildError::UnknownKind { kind: spec.kind });
         }
         let me = cluster.me.expect("only a node that has joined accepts children");
-        let life = Life::new(me.key(), clock.stamp());
+        let generation = Generation::new(me.key(), clock.stamp());
         self.created = self.created.wrapping_add(1);
-        let unnamed = || ChildId::of(me, self.created, life.stamp());
+        let unnamed = || ChildId::of(me, self.created, generation.stamp());
         let key = (scope, spec.name.as_ref().map_or_else(unnamed, ChildId::of_name));
         let ends = ends_to_repeat(cluster, me, key);
-        Ok(NewLife { key, life, entry: SpecEntry { spec, parent_life }, ends })
+        Ok(NewGeneration { key, generation, entry: SpecEntry { spec, parent_generation }, ends })
     }
 }
 
 /// Returns the ends of a child that some member may lack. With them in this node's journal, a
-/// member that receives the next life knows that the earlier ones have ended. Otherwise it could
+/// member that receives the next generation knows that the earlier ones have ended. Otherwise it could
 /// merge their states.
 fn ends_to_repeat(cluster: &Cluster<'_>, me: &MemberId, key: ChildKey) -> Vec<(Key, EndedEntry)> {
     let mut ends = Vec::new();
     let Some(child) = cluster.children.child(&key) else { return ends };
-    for end in child.lives.latest_ends().filter(|end| !end.journals().is_empty()) {
-        let key = Key::Ended(key.0, key.1, end.life());
+    for end in child.generations.latest_ends().filter(|end| !end.journals().is_empty()) {
+        let key = Key::Ended(key.0, key.1, end.generation());
         let is_enough = |journal: &MemberId| {
             let version = cluster.version_of(journal, &key);
             journal == me || version.is_some_and(|version| cluster.is_everywhere(journal, version))
@@ -75,13 +75,13 @@ fn ends_to_repeat(cluster: &Cluster<'_>, me: &MemberId, key: ChildKey) -> Vec<(K
     ends
 }
 
-/// Returns the life of `parent` that a new nested child belongs to: that of its process on this
+/// Returns the generation of `parent` that a new nested child belongs to: that of its process on this
 /// node, of its running process, or of its next one.
-fn parent_life(cluster: &Cluster<'_>, parent: ChildKey) -> Option<Life> {
+fn parent_generation(cluster: &Cluster<'_>, parent: ChildKey) -> Option<Generation> {
     let child = cluster.children.child(&parent)?;
-    let here = cluster.me.and_then(|me| child.lives.get(child.claim_of(me)?.life()));
-    let running = || child.lives.get(child.run(&cluster.config.rule)?.1);
-    here.or_else(running).or_else(|| child.lives.current()).map(Creation::life)
+    let here = cluster.me.and_then(|me| child.generations.get(child.claim_of(me)?.generation()));
+    let running = || child.generations.get(child.run(&cluster.config.rule)?.1);
+    here.or_else(running).or_else(|| child.generations.current()).map(Creation::generation)
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     use crate::wire::entry::{ClaimEntry, DeletionReason, RankInputs};
 
     #[test]
-    fn each_life_is_new_and_only_a_name_repeats_the_id() {
+    fn each_generation_is_new_and_only_a_name_repeats_the_id() {
         let (node, mut creator, mut clock) =
             (founder(), Creator::default(), HybridClock::default());
         let mut create = |spec| creator.create(&node.cluster(), &mut clock, scope(), spec);
@@ -103,7 +103,7 @@ mod tests {
         for name in [None, Name::new("mine").ok()] {
             let spec = ChildSpec { name, ..cart.clone() };
             let [first, second] = [(); 2].map(|()| create(spec.clone()).unwrap());
-            assert!(first.life < second.life);
+            assert!(first.generation < second.generation);
             assert_eq!(first.key == second.key, spec.name.is_some());
         }
         let parent = ChildId::from_bytes([1; 16]);

@@ -32,7 +32,7 @@ use crate::spec::VoterSet;
 use crate::supervisor::{Child, Runs, Supervisor};
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX};
 use crate::types::{
-    Blob, ChildKey, Life, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Stamp,
+    Blob, ChildKey, Generation, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Stamp,
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry as _, GivenUpEntry, HandoverEntry,
@@ -55,7 +55,7 @@ const FOLLOW_UPS: [FollowUp; 4] = [
         |node| node.announce(true, node.announcement.can_lease()),
     ),
     (|node| node.readiness.is_copying(), Node::check_bootstrap),
-    (Node::is_roster_outdated, Node::handle_members),
+    (Node::is_placement_view_outdated, Node::handle_members),
     (
         |node| node.announcement.presence() != Presence::Active && !node.has_stopped,
         Node::check_leave,
@@ -123,7 +123,7 @@ impl Node {
                     steps += conflicts.notify_due(own, STEPS_MAX - steps);
                 });
                 self.steps = steps;
-            } else if !self.roster.has_changed()
+            } else if !self.placement_view.has_changed()
                 && !self.has_stopped
                 && self.supervisor.may_move(&self.config)
             {
@@ -131,10 +131,10 @@ impl Node {
                 self.with_supervisor(Supervisor::move_next);
             } else if !self.readiness.is_copying()
                 // Do not place children while the list of eligible members is outdated.
-                && !self.roster.has_changed()
+                && !self.placement_view.has_changed()
                 && self.supervisor.may_place(&self.config)
                 && !self.announcement.is_leaving()
-                && self.roster.candidates().cluster_health().is_informed
+                && self.placement_view.candidates().cluster_health().is_informed
             {
                 self.steps += 1;
                 self.supervisor.set_journal_full(self.cluster().reserve_bytes() == 0);
@@ -176,7 +176,7 @@ impl Node {
         match effect {
             Effect::Put { key, value } => {
                 let own = self.me.as_ref().and_then(|me| self.replication.value(me, &key));
-                // A life ends only once, so keep the first entry that records its end.
+                // A generation ends only once, so keep the first entry that records its end.
                 let is_second_end = own.is_some() && Key::is_end_key(&key);
                 if own != Some(&value) && !is_second_end {
                     self.replication.put(key, value);
@@ -198,7 +198,7 @@ impl Node {
                 let Some(parent) = self.supervisor.runs().instances().child_of(number) else {
                     return;
                 };
-                for key in self.children.escalating(&parent, self.roster.candidates()) {
+                for key in self.children.escalating(&parent, self.placement_view.candidates()) {
                     for record in self.cluster().given_up_records(key) {
                         self.write_shared_entry(&record, None);
                     }
@@ -283,11 +283,11 @@ impl Node {
     /// other nodes. In the opposite order, the child could be assigned to this node again.
     fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
         let Some(instance) = self.supervisor.runs().instances().get(number) else { return };
-        let (key, life) = (instance.key, instance.claim.life());
+        let (key, generation) = (instance.key, instance.claim.generation());
         let me = self.me.as_ref().expect("only a node that has joined runs children");
         let (node, incarnation) = (me.node().clone(), me.incarnation());
         shorten(&mut reason);
-        let entry = GivenUpEntry { life, incarnation, failures, reason: reason.clone() };
+        let entry = GivenUpEntry { generation, incarnation, failures, reason: reason.clone() };
         self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), Some(entry.encode()));
         while let Some(effect) = self.shared_entries.effects.pop_front() {
             self.carry_out(effect);
@@ -296,7 +296,7 @@ impl Node {
         self.carry_out_effects();
 
         let Some(child) = self.children.child(&key) else { return };
-        let quarantined = child.is_in_quarantine(key.1, self.roster.candidates());
+        let quarantined = child.is_in_quarantine(key.1, self.placement_view.candidates());
         let (child, given_up_by) = (key.1, child.given_up().count());
         let event = Event::ChildGivenUp { child, reason, given_up_by, quarantined };
         self.outputs.push_back(Output::Event(event));
@@ -367,10 +367,14 @@ impl Node {
                 self.set_visible(&member_id, true);
                 // Report the member now, so that users learn of the member before they see its
                 // registered names.
-                self.roster.show_member(&self.membership, member_id.node(), &mut self.outputs);
+                self.placement_view.show_member(
+                    &self.membership,
+                    member_id.node(),
+                    &mut self.outputs,
+                );
             }
             MembershipOutput::Down { member_id } => {
-                self.roster.handle_member_down();
+                self.placement_view.handle_member_down();
                 // A joining node keeps what it has received. With a member that is often silent,
                 // its copy would otherwise begin again and again.
                 if self.is_ready() {
@@ -382,7 +386,7 @@ impl Node {
                 self.retire(&member_id);
                 self.check_requests(self.requests.ids(|wait| matches!(wait, Wait::Evict { .. })));
             }
-            MembershipOutput::Changed => self.roster.mark_changed(),
+            MembershipOutput::Changed => self.placement_view.mark_changed(),
             MembershipOutput::Emit(output) => self.outputs.push_back(output),
         }
     }
@@ -446,7 +450,7 @@ impl Node {
         self.outputs.extend(persist);
         self.membership.handle_voter_set(&voter_set);
         if is_new {
-            self.roster.mark_changed();
+            self.placement_view.mark_changed();
             self.outputs.push_back(Output::Event(Event::VotersChanged { voter_set }));
             self.carry_out_proposer();
         }
@@ -550,25 +554,26 @@ impl Node {
                     self.membership.handle_member(member_id, MemberEntry::decode(bytes));
                 }
             }
-            Key::Spec(scope, child, life) | Key::Ended(scope, child, life)
-                if after.is_some() && self.has_too_many_lives(member_id, (scope, child), life) =>
+            Key::Spec(scope, child, generation) | Key::Ended(scope, child, generation)
+                if after.is_some()
+                    && self.has_too_many_generations(member_id, (scope, child), generation) =>
             {
-                self.refuse(member_id, "it has too many lives of one child");
+                self.refuse(member_id, "it has too many generations of one child");
             }
-            Key::Spec(scope, child, life) => {
+            Key::Spec(scope, child, generation) => {
                 if after.is_some_and(is_oversized_spec) {
                     self.refuse(member_id, "it wrote a specification that is too large to run");
                 }
                 let after = after.filter(|entry| !is_oversized_spec(entry));
                 if let Some(me) = &self.me {
-                    let life = ((scope, child), life);
-                    self.children.set_spec(&self.config.rule, me, member_id, life, after);
+                    let generation = ((scope, child), generation);
+                    self.children.set_spec(&self.config.rule, me, member_id, generation, after);
                     self.reconcile((scope, child));
                 }
                 self.check_child_requests((scope, child));
             }
-            Key::Ended(scope, child, life) => {
-                self.handle_end(member_id, ((scope, child), life), decode(after));
+            Key::Ended(scope, child, generation) => {
+                self.handle_end(member_id, ((scope, child), generation), decode(after));
                 self.check_child_requests((scope, child));
             }
             Key::LostStates => (),
@@ -595,30 +600,40 @@ impl Node {
         }
     }
 
-    fn has_too_many_lives(&self, writer: &MemberId, key: ChildKey, life: Life) -> bool {
+    fn has_too_many_generations(
+        &self,
+        writer: &MemberId,
+        key: ChildKey,
+        generation: Generation,
+    ) -> bool {
         self.me.as_ref() != Some(writer)
-            && self.children.child(&key).is_some_and(|child| child.lives.is_full_for(life))
+            && self
+                .children
+                .child(&key)
+                .is_some_and(|child| child.generations.is_full_for(generation))
     }
 
-    /// Handles a change of the end of a life in the journal of `member_id`. `entry` is `None` if
+    /// Handles a change of the end of a generation in the journal of `member_id`. `entry` is `None` if
     /// the record was deleted.
     fn handle_end(
         &mut self,
         member_id: &MemberId,
-        (key, life): (ChildKey, Life),
+        (key, generation): (ChildKey, Generation),
         entry: Option<EndedEntry>,
     ) {
         let Some(me) = &self.me else { return };
         let (is_written, is_own) = (entry.is_some(), me == member_id);
         if let Some(entry) = &entry {
-            // The next life of the child gets a later stamp.
-            self.clock.handle_stamp(entry.stamp.max(life.stamp()));
+            // The next generation of the child gets a later stamp.
+            self.clock.handle_stamp(entry.stamp.max(generation.stamp()));
         }
         let rule = &self.config.rule;
-        self.children.change_lives(rule, me, key, |lives| lives.set_end(life, member_id, entry));
+        self.children.change_generations(rule, me, key, |generations| {
+            generations.set_end(generation, member_id, entry)
+        });
         self.reconcile(key);
         let Some(child) = self.children.child(&key).filter(|_| is_written) else { return };
-        for earlier in child.lives.covered_ends(member_id, life).filter(|_| is_own) {
+        for earlier in child.generations.covered_ends(member_id, generation).filter(|_| is_own) {
             let earlier = Key::Ended(key.0, key.1, earlier);
             self.effects.push_back(Effect::delete(&earlier, DeletionReason::Ended));
         }
@@ -802,7 +817,7 @@ impl Node {
                 // If this node cannot decode the member list, it accepts all nodes as members.
                 let listed = value.as_ref().and_then(decode_members);
                 self.membership.handle_member_list(listed.clone());
-                self.roster.mark_changed();
+                self.placement_view.mark_changed();
                 self.outputs.push_back(Output::View(ViewChange::MemberList { listed }));
             }
             SharedKey::Evicted(node) => {
@@ -810,7 +825,7 @@ impl Node {
             }
             SharedKey::GivenUp(scope, child, node) => self.update_given_up((scope, child), node),
             SharedKey::Cordon(node) => {
-                self.roster.set_cordon(node, decode(value.as_ref()));
+                self.placement_view.set_cordon(node, decode(value.as_ref()));
                 if !self.cluster().is_emptying() && self.me.is_some() {
                     let key = Key::LostStates.encode();
                     self.replication.delete(&key, DeletionReason::Ended.byte());
@@ -818,7 +833,7 @@ impl Node {
                 self.with_supervisor(Supervisor::handle_restrictions);
             }
             SharedKey::Rollout(kind) => {
-                self.roster.set_rollout(&kind, decode(value.as_ref()));
+                self.placement_view.set_rollout(&kind, decode(value.as_ref()));
                 self.with_supervisor(Supervisor::handle_restrictions);
             }
             SharedKey::MovesPaused(_) => {
@@ -865,7 +880,7 @@ impl Node {
 /// Changes of the members, this node included.
 impl Node {
     pub(super) fn set_visible(&mut self, member_id: &MemberId, is_visible: bool) {
-        self.roster.mark_changed();
+        self.placement_view.mark_changed();
         self.view.set_visible(member_id, is_visible);
     }
 
@@ -894,9 +909,9 @@ impl Node {
     }
 
     /// Also compares what changes without an event: `may_take_over` follows from a delay.
-    fn is_roster_outdated(&self) -> bool {
-        let health = self.roster.candidates().cluster_health();
-        self.roster.has_changed()
+    fn is_placement_view_outdated(&self) -> bool {
+        let health = self.placement_view.candidates().cluster_health();
+        self.placement_view.has_changed()
             || self.membership.may_take_over(self.now) != health.may_take_over
             || self.leasing.reaches_majority(&cluster!(self)) != health.reaches_majority
     }
@@ -907,9 +922,10 @@ impl Node {
         let (up, of) = self.leasing.voters_up(&cluster!(self));
         let (has_majority, reaches_majority) =
             (of < 2 * up, self.leasing.reaches_majority(&cluster!(self)));
-        let had_majority = self.roster.candidates().cluster_health().has_majority;
+        let had_majority = self.placement_view.candidates().cluster_health().has_majority;
         let majority = (has_majority, reaches_majority);
-        if let Some(change) = self.roster.update(self.now, &self.config, &self.membership, majority)
+        if let Some(change) =
+            self.placement_view.update(self.now, &self.config, &self.membership, majority)
         {
             self.with_supervisor(|own, context| own.handle_candidates(context, change));
         }
@@ -918,7 +934,7 @@ impl Node {
         self.replication.set_members(&others);
         let live = self.view.visible().iter().map(|member_id| member_id.node().clone());
         self.replication.set_live(live.collect());
-        self.roster.show_members(&self.membership, &mut self.outputs);
+        self.placement_view.show_members(&self.membership, &mut self.outputs);
         self.check_requests(self.requests.ids(|wait| *wait == Wait::Majority));
 
         if has_majority != had_majority {
@@ -950,7 +966,7 @@ impl Node {
     fn begin(&mut self, member_id: MemberId) {
         // This flag delays the placement of children until the node has updated its list of members
         // that can run them.
-        self.roster.mark_changed();
+        self.placement_view.mark_changed();
         let before = self.me.clone();
         if let Some(before) = &before {
             self.replication.begin_again(self.now, member_id.clone());

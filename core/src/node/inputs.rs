@@ -20,7 +20,7 @@ use crate::node::answers::Answers;
 use crate::node::cleanup::{is_merge_needed, obsolete_decisions};
 use crate::node::cluster::cluster;
 use crate::node::convergence::answer;
-use crate::node::creator::NewLife;
+use crate::node::creator::NewGeneration;
 use crate::node::waits::Wait;
 use crate::replication::shared_entries::JournalView;
 use crate::spec::{ChildSpec, Outcome, VoterChange};
@@ -114,8 +114,8 @@ impl Node {
     }
 
     fn run_upkeep(&mut self) {
-        if !self.roster.candidates().cluster_health().is_informed {
-            self.roster.mark_changed();
+        if !self.placement_view.candidates().cluster_health().is_informed {
+            self.placement_view.mark_changed();
         }
         for peer in self.readiness.missing_digests(&cluster!(self)) {
             self.replication.send_digest(&peer, true);
@@ -137,7 +137,7 @@ impl Node {
         let can_lease = self.leasing.can_lease(&cluster!(self), self.announcement.can_lease());
         self.supervisor.set_journal_full(self.cluster().reserve_bytes() == 0);
         self.announce(self.supervisor.is_full(&self.config), can_lease);
-        let is_informed = self.roster.candidates().cluster_health().is_informed;
+        let is_informed = self.placement_view.candidates().cluster_health().is_informed;
         let may_rebalance = is_informed && !self.readiness.is_copying();
         self.with_supervisor(|own, context| own.handle_heartbeat(context, may_rebalance));
     }
@@ -616,7 +616,7 @@ impl Node {
     fn start(&mut self, scope: Scope, spec: ChildSpec) -> Result<Wait, StartChildError> {
         if let Some(name) = &spec.name {
             let key = (scope, ChildId::of_name(name));
-            // A new life of a parent must not find the children of its earlier life.
+            // A new generation of a parent must not find the children of its earlier generation.
             if self.with_supervisor(|_, context| context.end_orphans(key)) {
                 self.carry_out_effects();
             }
@@ -629,20 +629,21 @@ impl Node {
         Ok(wait)
     }
 
-    /// Writes a new life of a child to this node's journal.
+    /// Writes a new generation of a child to this node's journal.
     fn create(&mut self, scope: Scope, spec: ChildSpec) -> Result<Wait, StartChildError> {
-        let NewLife { key, life, entry, ends } =
+        let NewGeneration { key, generation, entry, ends } =
             self.creator.create(&cluster!(self), &mut self.clock, scope, spec)?;
         for (key, end) in ends {
             self.replication.put(key.encode(), end.encode());
         }
-        let version = self.replication.put(Key::Spec(key.0, key.1, life).encode(), entry.encode());
+        let version =
+            self.replication.put(Key::Spec(key.0, key.1, generation).encode(), entry.encode());
         let journal = self.me.clone().map(|me| (me, version));
-        Ok(Wait::Start { key, life, kind: entry.spec.kind, entry: journal })
+        Ok(Wait::Start { key, generation, kind: entry.spec.kind, entry: journal })
     }
 
     /// Creates the ended child `key` again, for the first request that has found it and still
-    /// waits. The other requests then wait for the new life.
+    /// waits. The other requests then wait for the new generation.
     pub(super) fn create_again(&mut self, key: ChildKey) {
         if self.cluster().active_child(key).is_some() {
             return;
@@ -692,11 +693,11 @@ impl Node {
 
     pub(super) fn check_requests(&mut self, request_ids: impl IntoIterator<Item = u64>) {
         for request_id in request_ids {
-            if let Some((key, life, reason)) =
+            if let Some((key, generation, reason)) =
                 self.requests.failed_start(&cluster!(self), request_id)
             {
                 let outcome = Outcome::StartFailed { reason };
-                self.effects.push_back(Effect::end(key, life, self.clock.stamp(), outcome));
+                self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
             }
             self.requests.check(&cluster!(self), request_id);
         }

@@ -100,7 +100,7 @@ impl Leasing {
     /// voter set for which this node has voted.
     pub(super) fn handle_heartbeat(&mut self, cluster: &Cluster<'_>) {
         let is_active = |key: &ChildKey| {
-            cluster.children.child(key).is_some_and(|child| !child.lives.have_ended())
+            cluster.children.child(key).is_some_and(|child| !child.generations.have_ended())
         };
         if let Some(voter) = &mut self.voter {
             voter.clean_up(cluster.now, is_active);

@@ -28,9 +28,9 @@ mod effects;
 mod inputs;
 mod joins;
 mod leasing;
+mod placement_view;
 mod readiness;
 mod requests;
-mod roster;
 mod view;
 mod waits;
 
@@ -63,9 +63,9 @@ use crate::node::creator::Creator;
 use crate::node::departure::Departure;
 use crate::node::joins::Joins;
 use crate::node::leasing::Leasing;
+use crate::node::placement_view::PlacementView;
 use crate::node::readiness::Readiness;
 use crate::node::requests::Requests;
-use crate::node::roster::Roster;
 use crate::node::view::View;
 use crate::node::waits::RecentRequests;
 use crate::placement::{Cordon, CordonView, MovePlan};
@@ -76,8 +76,8 @@ use crate::replication::{Replication, ReplicationSettings};
 use crate::spec::{ChildSpec, VoterSet};
 use crate::supervisor::{Children, Context, Runs, Supervisor};
 use crate::types::{
-    Blob, ChildId, ChildKey, HybridClock, Life, Map, MemberId, Name, NodeId, ProcessId, Random,
-    Scope, Stamp, TableSecret, Time,
+    Blob, ChildId, ChildKey, Generation, HybridClock, Map, MemberId, Name, NodeId, ProcessId,
+    Random, Scope, Stamp, TableSecret, Time,
 };
 use crate::wire::entry::{Entry as _, Key, Presence, SharedKey};
 use crate::wire::message::ClaimKey;
@@ -215,7 +215,7 @@ pub struct Node {
     cleanup: Cleanup,
 
     // What the node derives from them.
-    roster: Roster,
+    placement_view: PlacementView,
     quorums: Quorums,
     view: View,
     children: Children,
@@ -291,7 +291,7 @@ impl Node {
             random: fork(),
             adoption: Adoption::default(),
             cleanup: Cleanup::new(now),
-            roster: Roster::new(&config, now),
+            placement_view: PlacementView::new(&config, now),
             quorums: Quorums::new(&config.modes, now),
             view: View::new(secret),
             children: Children::new(secret),
@@ -412,7 +412,7 @@ impl Node {
         let is_member =
             self.announcement.presence() == Presence::Active && !self.readiness.is_copying();
         !is_member
-            || self.roster.has_changed()
+            || self.placement_view.has_changed()
             || self.replication.wants_flush()
             || self.leasing.holder().wants_flush(self.now)
     }
@@ -433,7 +433,7 @@ impl Node {
             is_leaving: self.announcement.is_leaving(),
             config: &self.config,
             claim_index: self.view.claims(),
-            candidate_set: self.roster.candidates(),
+            candidate_set: self.placement_view.candidates(),
             membership: &self.membership,
             leases: self.leasing.holder(),
             quorums: &self.quorums,
@@ -572,7 +572,7 @@ impl Node {
             let lost_states = current.map_or(0, |of| self.cluster().lost_states(of));
             CordonView { node: node.clone(), cordon, children: children.count(), lost_states }
         };
-        self.roster.candidates().restrictions.cordons.iter().map(view).collect()
+        self.placement_view.candidates().restrictions.cordons.iter().map(view).collect()
     }
 
     /// Returns the voter set, or `None` if no voters are configured.
@@ -627,20 +627,22 @@ impl Node {
 
     /// Returns the specification of a child that has not ended.
     pub fn spec(&self, scope: Scope, child: ChildId) -> Option<ChildSpec> {
-        Some(self.children.child(&(scope, child))?.lives.current()?.spec())
+        Some(self.children.child(&(scope, child))?.generations.current()?.spec())
     }
 
-    /// Returns the lives of a child that have not ended, each with its specification. A named child
+    /// Returns the generations of a child that have not ended, each with its specification. A named child
     /// has several if several nodes have created it at the same time.
-    pub fn lives(&self, scope: Scope, child: ChildId) -> Vec<(Life, ChildSpec)> {
+    pub fn generations(&self, scope: Scope, child: ChildId) -> Vec<(Generation, ChildSpec)> {
         let child = self.children.child(&(scope, child));
-        let active = child.into_iter().flat_map(|child| child.lives.active());
-        active.map(|of| (of.life(), of.spec())).collect::<Map<_, _>>().into_iter().collect()
+        let active = child.into_iter().flat_map(|child| child.generations.active());
+        active.map(|of| (of.generation(), of.spec())).collect::<Map<_, _>>().into_iter().collect()
     }
 
-    /// Returns whether a life of a child is known to have ended.
-    pub fn has_ended(&self, scope: Scope, child: ChildId, life: Life) -> bool {
-        self.children.child(&(scope, child)).is_some_and(|of| of.lives.end_of(life).is_some())
+    /// Returns whether a generation of a child is known to have ended.
+    pub fn has_ended(&self, scope: Scope, child: ChildId, generation: Generation) -> bool {
+        self.children
+            .child(&(scope, child))
+            .is_some_and(|of| of.generations.end_of(generation).is_some())
     }
 
     /// Returns the child that `target` refers to, if the child runs or can start again. The result
@@ -649,7 +651,8 @@ impl Node {
     pub fn expected_child(&self, target: &Target) -> Option<ChildId> {
         let Target::Child(scope, id) = *target else { return None };
         let child = self.cluster().active_child((scope, id))?;
-        (child.is_claimed() || child.owner(id, self.roster.candidates()).is_some()).then_some(id)
+        (child.is_claimed() || child.owner(id, self.placement_view.candidates()).is_some())
+            .then_some(id)
     }
 
     /// Explains why a child runs on a particular node, or does not run.
@@ -873,7 +876,7 @@ impl Node {
     /// without a bug while the node has queued work
     /// ([`TimerKind::Backlog`]). It also fails while the node ignores
     /// entries of a faulty member, for example specifications beyond
-    /// [`LIVES_MAX`](crate::limits::LIVES_MAX).
+    /// [`GENERATIONS_MAX`](crate::limits::GENERATIONS_MAX).
     ///
     /// # Errors
     ///

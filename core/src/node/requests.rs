@@ -13,7 +13,7 @@ use crate::node::answers::Answers;
 use crate::node::cluster::Cluster;
 use crate::node::waits::Wait;
 use crate::supervisor::Child;
-use crate::types::{ChildKey, Life, Map, MemberId, ProcessId, Set, Time};
+use crate::types::{ChildKey, Generation, Map, MemberId, ProcessId, Set, Time};
 use crate::wire::message::Forwarded;
 
 /// The open requests, and the replies of the current input.
@@ -25,9 +25,9 @@ pub(super) struct Requests {
     /// request's changes are therefore readable when its reply arrives.
     replies: VecDeque<Output>,
     /// The requests in `replies` that report a running process. Each names the process and the
-    /// [`Life`] of its child. The list is empty between two inputs.
+    /// [`Generation`] of its child. The list is empty between two inputs.
     #[serde(skip)]
-    revisable: Vec<(u64, Pending, (ProcessId, Life))>,
+    revisable: Vec<(u64, Pending, (ProcessId, Generation))>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -172,7 +172,7 @@ impl Requests {
     ) -> Option<u64> {
         while let Some((_, pending, run)) = self.revisable.get(*index) {
             let is_outdated = self.awaited_child(cluster, pending).is_some_and(|child| {
-                child.lives.is_active(run.1)
+                child.generations.is_active(run.1)
                     && child.run(&cluster.config.rule).as_ref() != Some(run)
             });
             if !is_outdated {
@@ -192,7 +192,7 @@ impl Requests {
         cluster.children.child(&pending.wait.child()?)
     }
 
-    /// Returns the life that a request has created and the reason, if its first start has failed.
+    /// Returns the generation that a request has created and the reason, if its first start has failed.
     ///
     /// Only the node that received the start request may end the child for this reason. During a
     /// network partition, the start can succeed on that node's side and fail on the other. Ending
@@ -201,9 +201,9 @@ impl Requests {
         &self,
         cluster: &Cluster<'_>,
         request_id: u64,
-    ) -> Option<(ChildKey, Life, String)> {
-        let Some(&Wait::Start { key, life, .. }) = self.wait(request_id) else { return None };
-        Some((key, life, cluster.children.child(&key)?.start_failure(life)?.into()))
+    ) -> Option<(ChildKey, Generation, String)> {
+        let Some(&Wait::Start { key, generation, .. }) = self.wait(request_id) else { return None };
+        Some((key, generation, cluster.children.child(&key)?.start_failure(generation)?.into()))
     }
 
     /// Handles the result of an operation that this node has forwarded to a peer. Returns whether
@@ -239,14 +239,18 @@ impl Requests {
     fn completed(&mut self, cluster: &Cluster<'_>, request_id: u64) -> Option<Reply> {
         let answers = Answers(cluster);
         match self.wait(request_id)? {
-            Wait::Start { key, life, kind, entry } => {
+            Wait::Start { key, generation, kind, entry } => {
                 let has_spread = answers.has_spread(entry.as_ref());
-                let reply = answers.creation_reply(*key, *life, kind, has_spread);
+                let reply = answers.creation_reply(*key, *generation, kind, has_spread);
                 if reply.is_none() && has_spread && entry.is_some() {
                     // Two members now store the child's specification, so stop checking for
                     // acknowledgements of it.
-                    let wait =
-                        Wait::Start { key: *key, life: *life, kind: kind.clone(), entry: None };
+                    let wait = Wait::Start {
+                        key: *key,
+                        generation: *generation,
+                        kind: kind.clone(),
+                        entry: None,
+                    };
                     self.wait_for(request_id, wait);
                 }
                 reply.map(Reply::Start)

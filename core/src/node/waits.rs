@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::Replicas;
 use crate::crdt::{CausalToken, Version};
 use crate::spec::ChildSpec;
-use crate::types::{ChildKey, Life, Map, MemberId, Name, ProcessId};
+use crate::types::{ChildKey, Generation, Map, MemberId, Name, ProcessId};
 
 /// The condition that a request waits for. In each variant, `key` identifies the child that the
 /// request is about.
@@ -18,8 +18,13 @@ pub(crate) enum Wait {
     /// Waits until a child runs and two members hold its specification.
     ///
     /// `entry` identifies the journal entry that contains the specification. `entry` becomes `None`
-    /// once two members hold the specification. The request has created `life`, with this `kind`.
-    Start { key: ChildKey, life: Life, kind: String, entry: Option<(MemberId, Version)> },
+    /// once two members hold the specification. The request has created `generation`, with this `kind`.
+    Start {
+        key: ChildKey,
+        generation: Generation,
+        kind: String,
+        entry: Option<(MemberId, Version)>,
+    },
     /// The request has found an existing child by name, and waits until that child is running. If
     /// the child ends before that, the request creates it again from `spec`.
     Found { key: ChildKey, spec: Box<ChildSpec> },

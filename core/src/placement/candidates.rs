@@ -10,7 +10,7 @@ use crate::placement::moves::Cordon;
 use crate::ring::Ring;
 use crate::ring::Weight;
 use crate::spec::{ChildSpec, Exclusion, Placement};
-use crate::types::{Blob, Labels, Life, Map, NodeId, Time, hash64};
+use crate::types::{Blob, Generation, Labels, Map, NodeId, Time, hash64};
 use crate::wire::entry::MemberEntry;
 
 /// The members that children may be placed on.
@@ -176,14 +176,15 @@ impl CandidateSet {
     pub(crate) fn has_wrong_version(
         &self,
         node: &NodeId,
-        (kind, life): (&str, Life),
+        (kind, generation): (&str, Generation),
         is_able: impl Fn(&NodeId) -> bool,
     ) -> bool {
         let Some(&percent) = self.restrictions.rollouts.get(kind.as_bytes()) else { return false };
         // Each child hashes to a fixed number below 100. The child must run the new code if that
         // number is below `percent`. Raising `percent` therefore never moves a child back to the
         // old code.
-        let needs_new = hash64(&life.stamp().as_u64().to_le_bytes()) % 100 < u64::from(percent);
+        let needs_new =
+            hash64(&generation.stamp().as_u64().to_le_bytes()) % 100 < u64::from(percent);
         let newest = self.newest_version(kind);
         let is_right = |member: &MemberEntry| (member.version_of(kind) == newest) == needs_new;
         let is_alternative =
@@ -274,11 +275,12 @@ mod tests {
     fn child(key: &[u8], need: Requirement) -> Child {
         let (placement_key, needs) = (Some(Blob::from(key)), [need].into());
         let spec = ChildSpec { placement_key, needs, ..ChildSpec::new("cart", "") };
-        let entry = SpecEntry { spec, parent_life: None }.encode();
-        let (life, journal) = (Life::default(), MemberId::new(node("a"), Incarnation::NONE));
-        let creation = Creation::new(life, &journal, &entry, &mut RecentSettings::default());
+        let entry = SpecEntry { spec, parent_generation: None }.encode();
+        let (generation, journal) =
+            (Generation::default(), MemberId::new(node("a"), Incarnation::NONE));
+        let creation = Creation::new(generation, &journal, &entry, &mut RecentSettings::default());
         let mut child = Child::default();
-        child.lives.set_creation(life, &journal, creation);
+        child.generations.set_creation(generation, &journal, creation);
         child
     }
 
@@ -330,8 +332,8 @@ mod tests {
             let checked: Map<_, _> = child.checked_candidates(ID, &set).collect();
             assert_eq!(Vec::from_iter(checked.values().cloned()), expected);
             assert_eq!(child.owner(ID, &set), Some(&node("b")));
-            let (life, incarnation, reason) = Default::default();
-            let given_up = GivenUpEntry { life, incarnation, failures: 1, reason };
+            let (generation, incarnation, reason) = Default::default();
+            let given_up = GivenUpEntry { generation, incarnation, failures: 1, reason };
             child.set_given_up(&node("b"), Some(given_up));
             assert_eq!(child.owner(ID, &set), None);
         }

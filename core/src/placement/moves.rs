@@ -18,7 +18,7 @@ pub enum Rebalance {
     /// The node stops the children that belong on another node, up to
     /// [`moves_at_once`](crate::Config::moves_at_once) at a time. Each stopped child starts on the
     /// node where it belongs. A child does not move if its specification sets
-    /// [`stays`](crate::ChildSpec::stays).
+    /// [`pinned`](crate::ChildSpec::pinned).
     Active {
         /// How long the set of members must be unchanged before children move. If a member was
         /// full, rebalancing also waits until that member has had free capacity for this long.

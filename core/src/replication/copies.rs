@@ -104,11 +104,11 @@ impl Copies {
         }
     }
 
-    /// Drops the buffered entries of each transfer that has stalled for `patience`. The missing
+    /// Drops the buffered entries of each transfer that has stalled for `timeout`. The missing
     /// entries are probably not available from any peer.
-    pub(super) fn give_up_staged(&mut self, now: Time, patience: Duration) {
+    pub(super) fn give_up_staged(&mut self, now: Time, timeout: Duration) {
         for held in self.held.values_mut() {
-            if held.copy.staged_until().is_some() && patience <= now.since(held.last_progress) {
+            if held.copy.staged_until().is_some() && timeout <= now.since(held.last_progress) {
                 held.drop_staged();
             }
         }
@@ -216,24 +216,24 @@ impl CopyState {
     /// Returns whether the copy is behind the version `head`, and no delta has arrived recently.
     pub(super) fn lags(&self, now: Time, head: Version) -> bool {
         let is_staged = self.copy.staged_until().is_some();
-        let patience = if is_staged { RETRY_AFTER_STAGED } else { RETRY_AFTER };
-        patience <= now.since(self.last_progress) && self.copy.head() < head
+        let timeout = if is_staged { RETRY_AFTER_STAGED } else { RETRY_AFTER };
+        timeout <= now.since(self.last_progress) && self.copy.head() < head
     }
 
     /// Handles the owner's report that its journal ends at `head`. Returns whether the copy has
-    /// been ahead for `patience`. The caller must then request the whole journal.
+    /// been ahead for `timeout`. The caller must then request the whole journal.
     pub(super) fn handle_owner_head(
         &mut self,
         now: Time,
         head: Version,
-        patience: Duration,
+        timeout: Duration,
     ) -> bool {
         let here = self.copy.head();
         let Some((since, _)) = self.ahead_of_owner.filter(|(_, version)| head < *version) else {
             self.ahead_of_owner = (head < here).then_some((now, here));
             return false;
         };
-        let is_forged = patience <= now.since(since);
+        let is_forged = timeout <= now.since(since);
         if is_forged {
             self.ahead_of_owner = None;
             self.copy.refetch(0);

@@ -329,9 +329,9 @@ impl Replication {
             // is outdated.
             return;
         }
-        let patience = self.settings.digest_interval.saturating_mul(AHEAD_INTERVALS_MAX);
+        let timeout = self.settings.digest_interval.saturating_mul(AHEAD_INTERVALS_MAX);
         let Some(held) = self.copies.get_mut(owner) else { return };
-        if held.handle_owner_head(now, head, patience) {
+        if held.handle_owner_head(now, head, timeout) {
             self.send_need(now, owner.node(), owner, 0);
         }
     }

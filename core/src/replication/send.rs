@@ -133,8 +133,8 @@ impl Replication {
         }
         self.schedule_digest(now);
         self.collect_tombstones();
-        let patience = self.settings.digest_interval.saturating_mul(STAGED_INTERVALS);
-        self.copies.give_up_staged(now, patience);
+        let timeout = self.settings.digest_interval.saturating_mul(STAGED_INTERVALS);
+        self.copies.give_up_staged(now, timeout);
         let pick = self.random.below(self.peers.len().max(1) as u64) as usize;
         if let Some(peer) = self.peers.keys().nth(pick).cloned() {
             self.send_digest(&peer, true);

@@ -15,7 +15,7 @@ use crate::types::{Blob, IdError, check_text};
 /// Bytes that a [`ConflictRule`] can compare to choose between two processes. Default: empty.
 ///
 /// The maximum length is 64 bytes. The bytes are set when a child is started or an unsupervised
-/// process is spawned, and never change. All processes of one [life](crate::Life) of a child have
+/// process is spawned, and never change. All processes of one [generation](crate::Generation) of a child have
 /// the same bytes.
 #[derive(Clone, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Precedence(

@@ -35,7 +35,7 @@ pub struct ChildSpec {
     pub placement: Placement,
     /// Whether the child stays on its node when the cluster rebalances children; see
     /// [`Rebalance`](crate::placement::Rebalance).
-    pub stays: bool,
+    pub pinned: bool,
     /// How often the child may fail on a node before that node stops restarting it. `None` sets no
     /// limit.
     pub budget: Option<Budget>,
@@ -63,7 +63,7 @@ impl ChildSpec {
             placement_key: None,
             needs: Vec::new(),
             placement: Placement::default(),
-            stays: false,
+            pinned: false,
             budget: Some(Budget::default()),
             parent: None,
             escalates: false,

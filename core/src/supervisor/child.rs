@@ -9,12 +9,12 @@ use crate::api::{ChildMove, ChildView, GivenUp, StartReason};
 use crate::placement::candidates::CandidateSet;
 use crate::resolution::{Rank, Rule};
 use crate::spec::{ChildSpec, Exclusion};
-use crate::supervisor::lives::{Creation, Lives};
+use crate::supervisor::generations::{Creation, Generations};
 use crate::supervisor::loads::{ChildLocation, PlacementGroup};
 use crate::supervisor::transfers::Transfer;
 use crate::types::limits::{HANDOVERS_MAX, STATE_BYTES_MAX};
 use crate::types::{
-    Blob, ChildId, ChildKey, Life, Map, MemberId, MemberKey, NodeId, ProcessId, Scope, Set,
+    Blob, ChildId, ChildKey, Generation, Map, MemberId, MemberKey, NodeId, ProcessId, Scope, Set,
     ShortList, ThinList,
 };
 use crate::wire::entry::{
@@ -52,7 +52,14 @@ impl ChildClaim {
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
         let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
-        DeletedClaim { life: self.entry.life(), node, epoch, takeovers, moves, released }
+        DeletedClaim {
+            generation: self.entry.generation(),
+            node,
+            epoch,
+            takeovers,
+            moves,
+            released,
+        }
     }
 }
 
@@ -88,7 +95,7 @@ impl Handover {
     }
 
     /// Orders the handovers of one state. The highest replaces the others.
-    pub(super) fn generation(&self) -> (u32, (MemberKey, u64)) {
+    pub(super) fn succession(&self) -> (u32, (MemberKey, u64)) {
         (self.entry.taken_over.map_or(0, |(_, times)| times), self.location())
     }
 }
@@ -96,7 +103,7 @@ impl Handover {
 /// The last deleted claim on a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DeletedClaim {
-    pub(crate) life: Life,
+    pub(crate) generation: Generation,
     pub(crate) node: NodeId,
     pub(crate) epoch: u64,
     pub(crate) takeovers: u32,
@@ -104,11 +111,11 @@ pub(crate) struct DeletedClaim {
     pub(crate) released: DeletionReason,
 }
 
-/// The tie of a nested child to one life of its parent.
+/// The tie of a nested child to one generation of its parent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ParentTie {
     parent: ChildId,
-    life: Life,
+    generation: Generation,
     /// How long the nested child may take to stop.
     grace: Duration,
 }
@@ -117,8 +124,8 @@ pub(crate) struct ParentTie {
 /// child of the cluster, so it must stay small.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Child {
-    pub(crate) lives: Lives,
-    /// The ties of the active lives. Those of an ended life stay until its process has stopped.
+    pub(crate) generations: Generations,
+    /// The ties of the active generations. Those of an ended generation stay until its process has stopped.
     parents: ThinList<ParentTie>,
     pub(crate) claims: ShortList<ChildClaim>,
     /// The members that the child's placement strategy has chosen.
@@ -130,8 +137,8 @@ pub(crate) struct Child {
     pub(crate) ballot: u64,
     /// The child's most recent moves between nodes, as seen by this node, oldest first.
     pub(crate) history: ThinList<ChildMove>,
-    /// The members that are up, and on which a life has exceeded its restart budget, by id.
-    pub(super) spent_budgets: ThinList<(Life, GivenUp)>,
+    /// The members that are up, and on which a generation has exceeded its restart budget, by id.
+    pub(super) spent_budgets: ThinList<(Generation, GivenUp)>,
     /// The result of a lookup of the child. `None` means that a lookup does not find the child.
     /// `Some(None)` means that a lookup finds the child, but no process runs it.
     pub(crate) shown: Option<Option<ProcessId>>,
@@ -142,35 +149,41 @@ impl Child {
         self.claims.iter().filter(|claim| claim.visible)
     }
 
-    /// Iterates over the claims of active lives, on members that are up.
+    /// Iterates over the claims of active generations, on members that are up.
     pub(super) fn active_claims(&self) -> impl Iterator<Item = &ChildClaim> + Clone {
-        self.visible_claims().filter(|claim| self.lives.is_active(claim.entry.life()))
+        self.visible_claims().filter(|claim| self.generations.is_active(claim.entry.generation()))
     }
 
-    /// Returns whether a member that is up still claims a life that has ended.
+    /// Returns whether a member that is up still claims a generation that has ended.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.visible_claims().any(|claim| self.lives.end_of(claim.entry.life()).is_some())
+        self.visible_claims()
+            .any(|claim| self.generations.end_of(claim.entry.generation()).is_some())
     }
 
-    /// Returns whether a member offers the state of a life that this node does not know yet.
+    /// Returns whether a member offers the state of a generation that this node does not know yet.
     pub(super) fn has_unknown_state(&self) -> bool {
-        self.handovers.iter().any(|of| of.visible && !self.lives.is_known(of.entry.life))
+        self.handovers
+            .iter()
+            .any(|of| of.visible && !self.generations.is_known(of.entry.generation))
     }
 
-    /// Iterates over the members that are up and have given up an active life, by id.
+    /// Iterates over the members that are up and have given up an active generation, by id.
     pub(crate) fn given_up(&self) -> impl Iterator<Item = &GivenUp> {
-        let active = self.spent_budgets.iter().filter(|(life, _)| self.lives.is_active(*life));
+        let active = self
+            .spent_budgets
+            .iter()
+            .filter(|(generation, _)| self.generations.is_active(*generation));
         active.map(|(_, given_up)| given_up)
     }
 
-    /// Returns whether `node` has given up any life of the child, even an ended one.
+    /// Returns whether `node` has given up any generation of the child, even an ended one.
     pub(crate) fn has_spent_budget_on(&self, node: &NodeId) -> bool {
         self.spent_budgets.iter().any(|(_, given_up)| given_up.node == *node)
     }
 
-    /// Iterates over the parents, each with the life that the child belongs to.
-    pub(super) fn parents(&self) -> impl Iterator<Item = (ChildId, Life)> {
-        self.parents.iter().map(|tie| (tie.parent, tie.life))
+    /// Iterates over the parents, each with the generation that the child belongs to.
+    pub(super) fn parents(&self) -> impl Iterator<Item = (ChildId, Generation)> {
+        self.parents.iter().map(|tie| (tie.parent, tie.generation))
     }
 
     /// Returns how long a parent waits for this child to stop.
@@ -201,10 +214,10 @@ impl Child {
         let id = handover.id();
         let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
-        let replaces = |of: &&Handover| of.id() == id && handover.generation() < of.generation();
-        let keeper = handovers.clone().find(replaces).map(|of| &of.member_id);
+        let replaces = |of: &&Handover| of.id() == id && handover.succession() < of.succession();
+        let holder = handovers.clone().find(replaces).map(|of| &of.member_id);
         let mut lists = claims.chain(handovers.map(|of| (&of.member_id, &of.entry.includes)));
-        lists.find(|(_, includes)| includes.contains(&id)).map(|(by, _)| by).or(keeper)
+        lists.find(|(_, includes)| includes.contains(&id)).map(|(by, _)| by).or(holder)
     }
 
     pub(super) fn handover_at(&self, location: (MemberKey, u64)) -> Option<&Handover> {
@@ -225,15 +238,16 @@ impl Child {
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
         let mut latest = Map::new();
         for handover in handovers.clone().filter(|of| of.entry.taken_over.is_some()) {
-            let known = latest.get_or_insert_with(handover.id(), || handover.generation());
-            *known = handover.generation().max(*known);
+            let known = latest.get_or_insert_with(handover.id(), || handover.succession());
+            *known = handover.succession().max(*known);
         }
         let lists = claims.chain(handovers.map(|handover| &handover.entry.includes));
         let received: Set<HandoverId> = lists.flat_map(|ids| ids.iter()).copied().collect();
-        let active = self.handovers.iter().filter(|of| self.lives.is_active(of.entry.life));
+        let active =
+            self.handovers.iter().filter(|of| self.generations.is_active(of.entry.generation));
         active.filter(move |of| {
             !received.contains(&of.id())
-                && latest.get(&of.id()).is_none_or(|latest| *latest <= of.generation())
+                && latest.get(&of.id()).is_none_or(|latest| *latest <= of.succession())
         })
     }
 
@@ -251,15 +265,18 @@ impl Child {
         self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
     }
 
-    /// Returns the specification of the child without its name and arguments, or `None` if no life
+    /// Returns the specification of the child without its name and arguments, or `None` if no generation
     /// is active.
     pub(crate) fn settings(&self) -> Option<&ChildSpec> {
-        self.lives.current().map(Creation::settings)
+        self.generations.current().map(Creation::settings)
     }
 
     /// Returns the highest run number (`epoch`) of all known claims on the child, or 0.
     pub(crate) fn epoch(&self) -> u64 {
-        let claims = self.claims.iter().filter(|of| self.lives.end_of(of.entry.life()).is_none());
+        let claims = self
+            .claims
+            .iter()
+            .filter(|of| self.generations.end_of(of.entry.generation()).is_none());
         let claims = claims.map(|claim| claim.entry.epoch);
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
@@ -275,11 +292,11 @@ impl Child {
     }
 
     /// Iterates over the members that are up, and on which the placement strategy has failed for
-    /// the current life. Each comes with the error.
+    /// the current generation. Each comes with the error.
     pub(super) fn strategy_failures(&self) -> impl Iterator<Item = (&MemberId, &str)> {
         self.assigned.iter().filter(|assigned| assigned.visible).filter_map(|assigned| {
             let failure = assigned.entry.to.as_ref().err()?;
-            let is_current = failure.life == self.lives.current()?.life();
+            let is_current = failure.generation == self.generations.current()?.generation();
             is_current.then_some((&assigned.member_id, failure.reason.as_str()))
         })
     }
@@ -312,14 +329,19 @@ impl Child {
     }
 
     /// Returns the latest claim on this child from a member that is down. If there is no such
-    /// claim, returns the last deleted claim. Only active lives count.
+    /// claim, returns the last deleted claim. Only active generations count.
     pub(super) fn last_claim(&self) -> Option<DeletedClaim> {
-        let hidden =
-            self.claims.iter().filter(|of| !of.visible && self.lives.is_active(of.entry.life()));
+        let hidden = self
+            .claims
+            .iter()
+            .filter(|of| !of.visible && self.generations.is_active(of.entry.generation()));
         let hidden =
             hidden.max_by_key(|claim| (claim.entry.rank_inputs.takeovers, claim.entry.epoch));
         hidden.map(|claim| claim.deleted(DeletionReason::NodeLost)).or_else(|| {
-            self.deleted_claim.as_deref().filter(|of| self.lives.is_active(of.life)).cloned()
+            self.deleted_claim
+                .as_deref()
+                .filter(|of| self.generations.is_active(of.generation))
+                .cloned()
         })
     }
 
@@ -336,10 +358,11 @@ impl Child {
         }
     }
 
-    /// Returns why the last start of `life` failed. Returns `None` once that life has run or has
+    /// Returns why the last start of `generation` failed. Returns `None` once that generation has run or has
     /// ended.
-    pub(crate) fn start_failure(&self, life: Life) -> Option<&str> {
-        let mut claims = self.active_claims().filter(|claim| claim.entry.life() == life);
+    pub(crate) fn start_failure(&self, generation: Generation) -> Option<&str> {
+        let mut claims =
+            self.active_claims().filter(|claim| claim.entry.generation() == generation);
         if claims.clone().any(|claim| claim.entry.running) {
             return None;
         }
@@ -382,7 +405,7 @@ impl Child {
         node: &NodeId,
         candidate_set: &CandidateSet,
     ) -> Option<Exclusion> {
-        let Some(current) = self.lives.current() else { return Some(Exclusion::Kind) };
+        let Some(current) = self.generations.current() else { return Some(Exclusion::Kind) };
         let spec = current.settings();
         let exclusion = candidate_set.exclusion(node, spec);
         let is_able = |other: &NodeId| {
@@ -394,7 +417,8 @@ impl Child {
             exclusion
         } else if self.is_given_up_by(node) {
             Some(Exclusion::GaveUp)
-        } else if candidate_set.has_wrong_version(node, (&spec.kind, current.life()), is_able) {
+        } else if candidate_set.has_wrong_version(node, (&spec.kind, current.generation()), is_able)
+        {
             Some(Exclusion::Version)
         } else {
             exclusion
@@ -458,7 +482,7 @@ impl Child {
         chosen.unwrap_or_else(|| Blob::from(id.to_bytes().as_slice()))
     }
 
-    /// Returns the process that runs an active life of the child.
+    /// Returns the process that runs an active generation of the child.
     pub(crate) fn process(&self, rule: &Rule) -> Option<ProcessId> {
         self.run(rule).map(|(process, _)| process)
     }
@@ -469,48 +493,49 @@ impl Child {
         self.settings().map(|_| self.process(rule))
     }
 
-    /// Like `process`, but also returns the life that the process runs.
-    pub(crate) fn run(&self, rule: &Rule) -> Option<(ProcessId, Life)> {
+    /// Like `process`, but also returns the generation that the process runs.
+    pub(crate) fn run(&self, rule: &Rule) -> Option<(ProcessId, Generation)> {
         let running = self.best_claim(rule).filter(|claim| claim.entry.running);
-        running.map(|claim| (claim.rank().process, claim.entry.life()))
+        running.map(|claim| (claim.rank().process, claim.entry.generation()))
     }
 
     /// Like `run`, but also returns a process that has exited, until its child restarts.
-    pub(crate) fn last_start(&self, rule: &Rule) -> Option<(ProcessId, Life)> {
+    pub(crate) fn last_start(&self, rule: &Rule) -> Option<(ProcessId, Generation)> {
         let claim = self.best_claim(rule)?;
         let has_started = claim.entry.running || claim.entry.has_exited;
-        has_started.then(|| (claim.rank().process, claim.entry.life()))
+        has_started.then(|| (claim.rank().process, claim.entry.generation()))
     }
 
     pub(crate) fn view(&self, id: ChildId, process: Option<ProcessId>) -> Option<ChildView> {
-        let current = self.lives.current()?;
+        let current = self.generations.current()?;
         let ChildSpec { kind, parent, .. } = current.settings();
         Some(ChildView { id, kind: kind.clone(), name: current.name(), process, parent: *parent })
     }
 
-    /// Drops what remains of ended lives, and updates the ties to parents.
+    /// Drops what remains of ended generations, and updates the ties to parents.
     pub(super) fn tidy(&mut self) {
-        self.deleted_claim.take_if(|last| self.lives.end_of(last.life).is_some());
-        if self.lives.have_ended() {
+        self.deleted_claim.take_if(|last| self.generations.end_of(last.generation).is_some());
+        if self.generations.have_ended() {
             self.history = ThinList::default();
         }
         if !self.is_stopping() {
             self.parents = ThinList::default();
         }
-        for creation in self.lives.active() {
-            let Some((parent, life)) = creation.parent() else { continue };
-            let tie = ParentTie { parent, life, grace: creation.settings().grace };
+        for creation in self.generations.active() {
+            let Some((parent, generation)) = creation.parent() else { continue };
+            let tie = ParentTie { parent, generation, grace: creation.settings().grace };
             if !self.parents.contains(&tie) && self.parents.len() < PARENTS_MAX {
                 self.parents.edit(|parents| parents.push(tie));
             }
         }
-        let claimed = self.claims.iter().map(|claim| claim.entry.life());
-        self.lives.forget_ends(claimed.chain(self.handovers.iter().map(|of| of.entry.life)));
+        let claimed = self.claims.iter().map(|claim| claim.entry.generation());
+        self.generations
+            .forget_ends(claimed.chain(self.handovers.iter().map(|of| of.entry.generation)));
     }
 
     pub(super) fn has_no_entries(&self) -> bool {
-        self.lives.creations().is_empty()
-            && self.lives.ends().is_empty()
+        self.generations.creations().is_empty()
+            && self.generations.ends().is_empty()
             && self.claims.is_empty()
             && self.assigned.is_empty()
             && self.handovers.is_empty()
@@ -539,10 +564,11 @@ impl Child {
             self.claims.insert(place.unwrap_or(self.claims.len()), claim);
         } else if let Some(deleted) = before.map(|claim| claim.deleted(why))
             && why != DeletionReason::Ungranted
-            && self.lives.end_of(deleted.life).is_none()
+            && self.generations.end_of(deleted.generation).is_none()
             && self.deleted_claim.as_ref().is_none_or(|last| {
                 last.epoch <= deleted.epoch
-                    || last.life != deleted.life && !self.lives.is_active(last.life)
+                    || last.generation != deleted.generation
+                        && !self.generations.is_active(last.generation)
             })
         {
             // Skip a claim that never got its lease (`Ungranted`), because no process ran under
@@ -592,9 +618,9 @@ impl Child {
     pub(crate) fn set_given_up(&mut self, node: &NodeId, entry: Option<GivenUpEntry>) {
         self.spent_budgets.edit(|spent| {
             spent.retain(|(_, given_up)| given_up.node != *node);
-            if let Some(GivenUpEntry { life, failures, reason, .. }) = entry {
+            if let Some(GivenUpEntry { generation, failures, reason, .. }) = entry {
                 let place = spent.partition_point(|(_, given_up)| given_up.node < *node);
-                spent.insert(place, (life, GivenUp { node: node.clone(), failures, reason }));
+                spent.insert(place, (generation, GivenUp { node: node.clone(), failures, reason }));
             }
         });
     }

@@ -11,10 +11,10 @@ use crate::placement::candidates::CandidateSet;
 use crate::resolution::{Origin, Rule};
 use crate::spec::Outcome;
 use crate::supervisor::child::Child;
-use crate::supervisor::lives::{Creation, Lives, RecentSettings};
+use crate::supervisor::generations::{Creation, Generations, RecentSettings};
 use crate::supervisor::loads::{ChildLocation, Loads};
 use crate::types::{
-    Blob, ChildId, ChildKey, Life, MemberId, ProcessId, Scope, Set, Table, TableSecret,
+    Blob, ChildId, ChildKey, Generation, MemberId, ProcessId, Scope, Set, Table, TableSecret,
 };
 use crate::wire::entry::RankInputs;
 
@@ -24,7 +24,7 @@ use crate::wire::entry::RankInputs;
 ///
 /// * `unclaimed` contains the children that have a specification, have not ended, and have no claim
 ///   from a member that is up.
-/// * `ended` contains the children that have the end of a life.
+/// * `ended` contains the children that have the end of a generation.
 /// * `given_up` contains the children that have exceeded their restart budget on at least one node.
 /// * `nested` contains a (parent, child) pair for each child that has a parent. The pair is removed
 ///   once the child has ended and its process has stopped.
@@ -95,7 +95,7 @@ impl Children {
 
     pub(super) fn unclaimed_child(&self, key: &ChildKey) -> (&Child, &Creation) {
         let child = self.child(key).expect("unclaimed children are known");
-        (child, child.lives.current().expect("unclaimed children have a specification"))
+        (child, child.generations.current().expect("unclaimed children have a specification"))
     }
 
     pub(crate) fn ended(&self) -> impl ExactSizeIterator<Item = (&ChildKey, &Child)> {
@@ -121,15 +121,15 @@ impl Children {
         nested.map(|(_, key)| *key)
     }
 
-    /// Iterates over the nested children of `parent`. `is_wanted` selects by the parent's [`Life`].
+    /// Iterates over the nested children of `parent`. `is_wanted` selects by the parent's [`Generation`].
     pub(crate) fn nested_in(
         &self,
         parent: &ChildKey,
-        is_wanted: impl Fn(Life) -> bool,
+        is_wanted: impl Fn(Generation) -> bool,
     ) -> impl Iterator<Item = &Child> {
         let nested = self.nested(parent).filter_map(|key| self.child(&key));
         nested.filter(move |child| {
-            child.parents().any(|(id, life)| id == parent.1 && is_wanted(life))
+            child.parents().any(|(id, generation)| id == parent.1 && is_wanted(generation))
         })
     }
 
@@ -156,19 +156,27 @@ impl Children {
         })
     }
 
-    /// Returns why no process receives a state of `life`, or `None` if that life is active.
-    pub(super) fn loss_by_end(&self, key: &ChildKey, life: Life) -> Option<StateLoss> {
-        let Some(Child { lives, .. }) = self.child(key) else { return Some(StateLoss::ChildEnded) };
-        if lives.end_of(life).is_some_and(|end| end.entry().outcome == Outcome::Superseded) {
+    /// Returns why no process receives a state of `generation`, or `None` if that generation is active.
+    pub(super) fn loss_by_end(&self, key: &ChildKey, generation: Generation) -> Option<StateLoss> {
+        let Some(Child { generations, .. }) = self.child(key) else {
+            return Some(StateLoss::ChildEnded);
+        };
+        if generations
+            .end_of(generation)
+            .is_some_and(|end| end.entry().outcome == Outcome::Superseded)
+        {
             return Some(StateLoss::Superseded);
         }
-        (!lives.is_active(life)).then_some(StateLoss::ChildEnded)
+        (!generations.is_active(generation)).then_some(StateLoss::ChildEnded)
     }
 
-    /// Returns the outcome of a life that must end because the life of its parent has ended.
+    /// Returns the outcome of a generation that must end because the generation of its parent has ended.
     pub(super) fn end_by_parent(&self, scope: Scope, creation: &Creation) -> Option<Outcome> {
-        let (parent, life) = creation.parent()?;
-        self.child(&(scope, parent))?.lives.end_of(life).map(|_| Outcome::ParentEnded { parent })
+        let (parent, generation) = creation.parent()?;
+        self.child(&(scope, parent))?
+            .generations
+            .end_of(generation)
+            .map(|_| Outcome::ParentEnded { parent })
     }
 
     /// Returns the time that the descendants of `parent` may take to stop. This is the sum of the
@@ -195,39 +203,41 @@ impl Children {
         self.nested(parent).filter(escalates).collect()
     }
 
-    /// Replaces the specification of a life in the journal of `writer`. `entry` is `None` if the
+    /// Replaces the specification of a generation in the journal of `writer`. `entry` is `None` if the
     /// specification was deleted.
     pub(crate) fn set_spec(
         &mut self,
         rule: &Rule,
         me: &MemberId,
         writer: &MemberId,
-        (key, life): (ChildKey, Life),
+        (key, generation): (ChildKey, Generation),
         entry: Option<&Blob>,
     ) {
         let recent = &mut self.recent_settings;
-        let creation = entry.and_then(|bytes| Creation::new(life, writer, bytes, recent));
-        self.change_lives(rule, me, key, |lives| lives.set_creation(life, writer, creation));
+        let creation = entry.and_then(|bytes| Creation::new(generation, writer, bytes, recent));
+        self.change_generations(rule, me, key, |generations| {
+            generations.set_creation(generation, writer, creation)
+        });
     }
 
-    /// Changes the lives of the child `key`, and lets the conflict rule choose among them.
-    pub(crate) fn change_lives(
+    /// Changes the generations of the child `key`, and lets the conflict rule choose among them.
+    pub(crate) fn change_generations(
         &mut self,
         rule: &Rule,
         me: &MemberId,
         key: ChildKey,
-        change: impl FnOnce(&mut Lives),
+        change: impl FnOnce(&mut Generations),
     ) {
         let rank = |of: &Creation| {
-            let (stamp, precedence) = (of.life().stamp(), of.settings().precedence.clone());
+            let (stamp, precedence) = (of.generation().stamp(), of.settings().precedence.clone());
             let origin = Some(Origin { stamp, id: key.1 });
             RankInputs { origin, ..RankInputs::unsupervised(0, stamp, precedence) }.rank(me)
         };
         self.change(key, |child| {
-            let before = child.lives.current().cloned();
-            change(&mut child.lives);
-            child.lives.choose(|a, b| rule.compare(&rank(a), &rank(b)));
-            let specs = before.as_ref().zip(child.lives.current());
+            let before = child.generations.current().cloned();
+            change(&mut child.generations);
+            child.generations.choose(|a, b| rule.compare(&rank(a), &rank(b)));
+            let specs = before.as_ref().zip(child.generations.current());
             if specs.is_some_and(|(before, after)| before.settings() != after.settings()) {
                 // The supervisor then publishes the new specification to lookups.
                 child.shown = None;
@@ -281,7 +291,7 @@ struct Indexed {
 impl Indexed {
     fn of(key: ChildKey, child: &Child) -> Self {
         Self {
-            is_ended: !child.lives.ends().is_empty(),
+            is_ended: !child.generations.ends().is_empty(),
             is_given_up: child.given_up().next().is_some(),
             is_unclaimed: child.settings().is_some() && !child.is_claimed(),
             location: child.location(key.0),

@@ -12,7 +12,7 @@ use crate::quorum::Quorums;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::Outcome;
 use crate::supervisor::{Children, Creation};
-use crate::types::{ChildKey, HybridClock, Life, MemberId, Random, Set, Time};
+use crate::types::{ChildKey, Generation, HybridClock, MemberId, Random, Set, Time};
 use crate::wire::entry::{EndedEntry, Key};
 
 /// The state of the node that the supervisor uses while it handles an input. The other parts are
@@ -43,38 +43,49 @@ impl Context<'_> {
         *self.numbers
     }
 
-    /// Ends all lives of the child `key` that this node knows.
+    /// Ends all generations of the child `key` that this node knows.
     pub(crate) fn end(&mut self, key: ChildKey, outcome: &Outcome) {
         let Some(child) = self.children.child(&key) else { return };
         let started = child.last_start(&self.config.rule);
-        let kind_of = |life| child.lives.get(life).map(|creation| &creation.settings().kind);
-        for life in child.lives.active().map(Creation::life).collect::<Set<Life>>() {
-            // Concurrent lives of one kind share their process.
-            let started = started.clone().filter(|(_, other)| kind_of(*other) == kind_of(life));
+        let kind_of = |generation| {
+            child.generations.get(generation).map(|creation| &creation.settings().kind)
+        };
+        for generation in
+            child.generations.active().map(Creation::generation).collect::<Set<Generation>>()
+        {
+            // Concurrent generations of one kind share their process.
+            let started =
+                started.clone().filter(|(_, other)| kind_of(*other) == kind_of(generation));
             let entry = EndedEntry {
                 stamp: self.clock.stamp(),
                 outcome: outcome.clone(),
                 process: started.map(|(process, _)| process),
             };
-            self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1, life), &entry));
+            self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1, generation), &entry));
         }
     }
 
-    /// Ends the lives of the child `key` that have lost their parent. Returns whether there are
+    /// Ends the generations of the child `key` that have lost their parent. Returns whether there are
     /// any.
     pub(crate) fn end_orphans(&mut self, key: ChildKey) -> bool {
         let children = self.children;
-        let active = children.child(&key).into_iter().flat_map(|child| child.lives.active());
-        let ends = active.filter_map(|of| Some((of.life(), children.end_by_parent(key.0, of)?)));
+        let active = children.child(&key).into_iter().flat_map(|child| child.generations.active());
+        let ends =
+            active.filter_map(|of| Some((of.generation(), children.end_by_parent(key.0, of)?)));
         let mut has_orphans = false;
-        for (life, outcome) in ends {
-            self.end_life(key, life, outcome);
+        for (generation, outcome) in ends {
+            self.end_generation(key, generation, outcome);
             has_orphans = true;
         }
         has_orphans
     }
 
-    pub(super) fn end_life(&mut self, key: ChildKey, life: Life, outcome: Outcome) {
-        self.effects.push_back(Effect::end(key, life, self.clock.stamp(), outcome));
+    pub(super) fn end_generation(
+        &mut self,
+        key: ChildKey,
+        generation: Generation,
+        outcome: Outcome,
+    ) {
+        self.effects.push_back(Effect::end(key, generation, self.clock.stamp(), outcome));
     }
 }

@@ -51,7 +51,7 @@ impl Fetches {
         let transfer = self.get(&key);
         let is_open =
             transfer.is_some_and(|own| child.open_handovers().any(|of| of.is_fetched_by(key, own)));
-        let is_active = instance.runs_active_life(context.children);
+        let is_active = instance.runs_active_generation(context.children);
         if phase == RunPhase::Fetching {
             // Withdraw this node's claim on the child if the child's state can no longer be
             // fetched, or if another member runs the child. That member may already have received
@@ -134,7 +134,7 @@ pub(super) fn must_take_over(
     let Some(child) = context.children.child(&key) else { return false };
     let is_drained =
         |node: &NodeId| candidates.restrictions.cordons.get(node) == Some(&Cordon::Drained);
-    let is_keeper = || match instances.of_child(&key) {
+    let is_holder = || match instances.of_child(&key) {
         Some(instance) => 0 < instance.failures && instance.phase != RunPhase::Running,
         None if child.is_claimed() || child.owner(key.1, candidates).is_some() => false,
         None => {
@@ -150,7 +150,7 @@ pub(super) fn must_take_over(
     source != me
         && !context.is_leaving
         && !is_drained(me.node())
-        && is_keeper()
+        && is_holder()
         && (is_drained(source.node())
             || context.membership.table().staying().all(|of| of != source))
 }

@@ -146,8 +146,10 @@ impl Instance {
         own.or(Some((Time::ZERO, &given_up.reason)))
     }
 
-    pub(super) fn runs_active_life(&self, children: &Children) -> bool {
-        children.child(&self.key).is_some_and(|child| child.lives.is_active(self.claim.life()))
+    pub(super) fn runs_active_generation(&self, children: &Children) -> bool {
+        children
+            .child(&self.key)
+            .is_some_and(|child| child.generations.is_active(self.claim.generation()))
     }
 
     /// Updates the claim with the id of the state that the process started from. Returns `false` if
@@ -224,7 +226,7 @@ impl Instances {
     }
 
     /// Returns whether a state may pass between the local process `number` and its rival in a
-    /// conflict. Two processes of one child must both run active lives.
+    /// conflict. Two processes of one child must both run active generations.
     pub(crate) fn may_merge(&self, children: &Children, number: u64, rival: &ProcessId) -> bool {
         let Some(child) = self.child_of(number).and_then(|key| children.child(&key)) else {
             return true;
@@ -232,7 +234,8 @@ impl Instances {
         let claim = child.claim_of(&rival.member_id);
         let claim = claim.filter(|claim| claim.rank_inputs.number == rival.number);
         claim.is_none_or(|claim| {
-            child.lives.is_active(claim.life()) && self[number].runs_active_life(children)
+            child.generations.is_active(claim.generation())
+                && self[number].runs_active_generation(children)
         })
     }
 
@@ -241,11 +244,12 @@ impl Instances {
     /// the process stops only because this node is leaving, it waits only for the nested children
     /// on this node.
     pub(super) fn has_nested_to_stop(&self, children: &Children, parent: &ChildKey) -> bool {
-        if self.of_child(parent).is_none_or(|instance| instance.runs_active_life(children)) {
+        if self.of_child(parent).is_none_or(|instance| instance.runs_active_generation(children)) {
             return children.nested(parent).any(|key| self.process_of(&key).is_some());
         }
-        let has_ended =
-            |life| children.child(parent).is_some_and(|of| of.lives.end_of(life).is_some());
+        let has_ended = |generation| {
+            children.child(parent).is_some_and(|of| of.generations.end_of(generation).is_some())
+        };
         children.nested_in(parent, has_ended).any(Child::is_claimed)
     }
 

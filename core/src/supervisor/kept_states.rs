@@ -10,7 +10,7 @@ use crate::supervisor::instances::Instance;
 use crate::supervisor::leave_timer::LeaveTimer;
 use crate::supervisor::transfers::send_chunk;
 use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::{Blob, ChildKey, Life, Map, MemberId, Time};
+use crate::types::{Blob, ChildKey, Generation, Map, MemberId, Time};
 use crate::wire::entry::{DeletionReason, HandoverEntry, Key};
 use crate::wire::message::{ChunkId, StateId};
 
@@ -28,7 +28,7 @@ pub(crate) struct KeptStates {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct KeptState {
     bytes: Blob,
-    life: Life,
+    generation: Generation,
     since: Time,
     /// The ballot of the lease that the child held when it produced the state.
     ballot: Option<u64>,
@@ -44,7 +44,7 @@ impl KeptState {
     fn loss(&self, context: &Context<'_>, key: ChildKey, is_overdue: bool) -> Option<StateLoss> {
         let child = context.children.child(&key)?;
         let mut running = child.active_claims().filter(|claim| claim.entry.running);
-        if let Some(reason) = context.children.loss_by_end(&key, self.life) {
+        if let Some(reason) = context.children.loss_by_end(&key, self.generation) {
             Some(reason)
         } else if running.any(|claim| self.ballot < claim.entry.rank_inputs.ballot) {
             Some(StateLoss::LaterLease)
@@ -75,8 +75,8 @@ impl KeptStates {
         bytes: Blob,
     ) {
         let (key, ballot) = (instance.key, instance.claim.rank_inputs.ballot);
-        let life = instance.claim.life();
-        if let Some(reason) = context.children.loss_by_end(&key, life) {
+        let generation = instance.claim.generation();
+        if let Some(reason) = context.children.loss_by_end(&key, generation) {
             return self.report_loss(context, key, number, reason);
         }
         if STATE_BYTES_MAX < bytes.len() {
@@ -85,7 +85,8 @@ impl KeptStates {
         }
         let (stamp, includes) = (context.clock.stamp(), instance.claim.includes.clone());
         let (length, taken_over) = (bytes.len() as u64, None);
-        let entry = HandoverEntry { life, stamp, ballot, bytes: length, includes, taken_over };
+        let entry =
+            HandoverEntry { generation, stamp, ballot, bytes: length, includes, taken_over };
         self.offer(context, (key, number), &entry, bytes);
     }
 
@@ -97,9 +98,15 @@ impl KeptStates {
         bytes: Blob,
     ) {
         context.effects.push_back(Effect::put(&Key::Handover(key.0, key.1, number), entry));
-        let HandoverEntry { life, ballot, .. } = *entry;
-        let state =
-            KeptState { bytes, life, since: context.now, ballot, target: None, chunks_sent: 0 };
+        let HandoverEntry { generation, ballot, .. } = *entry;
+        let state = KeptState {
+            bytes,
+            generation,
+            since: context.now,
+            ballot,
+            target: None,
+            chunks_sent: 0,
+        };
         self.states.insert((key, number), state);
     }
 

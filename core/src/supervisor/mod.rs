@@ -22,10 +22,10 @@ mod children;
 mod context;
 mod failover_pace;
 mod fetches;
+mod generations;
 mod instances;
 mod kept_states;
 mod leave_timer;
-mod lives;
 mod loads;
 mod moves;
 mod placer;
@@ -46,8 +46,8 @@ use crate::placement::candidates::CandidateChange;
 use crate::quorum::Tally;
 use crate::replication::shared_entries::SharedEntries;
 use crate::spec::Outcome;
+use crate::supervisor::generations::Generations;
 use crate::supervisor::instances::RunPhase;
-use crate::supervisor::lives::Lives;
 use crate::supervisor::moves::Moves;
 use crate::supervisor::placer::{Placer, place_of};
 use crate::types::{ChildKey, ProcessId, Scope, Set, Time};
@@ -56,10 +56,10 @@ use crate::wire::entry::{DeletionReason, Key};
 pub(crate) use crate::supervisor::child::Child;
 pub(crate) use crate::supervisor::children::Children;
 pub(crate) use crate::supervisor::context::Context;
-pub(crate) use crate::supervisor::instances::Instances;
 #[cfg(test)]
-pub(crate) use crate::supervisor::lives::RecentSettings;
-pub(crate) use crate::supervisor::lives::{Creation, End};
+pub(crate) use crate::supervisor::generations::RecentSettings;
+pub(crate) use crate::supervisor::generations::{Creation, End};
+pub(crate) use crate::supervisor::instances::Instances;
 pub(crate) use crate::supervisor::reports::Reports;
 pub(crate) use crate::supervisor::runs::Runs;
 pub(crate) use crate::supervisor::transfers::{Transfers, send_chunk};
@@ -170,8 +170,9 @@ impl Supervisor {
             let change = ViewChange::Child { scope: key.0, child: key.1, view };
             context.effects.push_back(Effect::Emit(Output::View(change)));
         }
-        self.reconcile_lives(context, key);
-        let has_ended = |of: &u64| !self.runs.instances()[*of].runs_active_life(context.children);
+        self.reconcile_generations(context, key);
+        let has_ended =
+            |of: &u64| !self.runs.instances()[*of].runs_active_generation(context.children);
         if let Some(number) = self.runs.instances().process_of(&key).filter(has_ended) {
             self.runs.stop_nested_first(context, number, StopReason::Terminated);
         } else if is_unclaimed {
@@ -182,36 +183,37 @@ impl Supervisor {
         is_new.then_some(shown)
     }
 
-    /// Ends the lives of the child `key` that cannot continue, if this node has their specification
-    /// in its journal or runs them. Deletes the specifications of ended lives.
-    fn reconcile_lives(&self, context: &mut Context<'_>, key: ChildKey) {
+    /// Ends the generations of the child `key` that cannot continue, if this node has their specification
+    /// in its journal or runs them. Deletes the specifications of ended generations.
+    fn reconcile_generations(&self, context: &mut Context<'_>, key: ChildKey) {
         let Some(child) = context.children.child(&key) else { return };
         let mut ends = Vec::new();
-        for creation in child.lives.creations() {
-            let (life, is_own) = (creation.life(), creation.journal() == context.me);
-            match child.lives.end_of(life) {
+        for creation in child.generations.creations() {
+            let (generation, is_own) = (creation.generation(), creation.journal() == context.me);
+            match child.generations.end_of(generation) {
                 Some(end) if is_own => {
                     // Each member that deletes a specification also records the end. If the only
-                    // record were lost, another copy of the specification would revive the life.
-                    let record = Key::Ended(key.0, key.1, end.life());
+                    // record were lost, another copy of the specification would revive the generation.
+                    let record = Key::Ended(key.0, key.1, end.generation());
                     context.effects.push_back(Effect::put(&record, end.entry()));
-                    let spec = Key::Spec(key.0, key.1, life);
+                    let spec = Key::Spec(key.0, key.1, generation);
                     context.effects.push_back(Effect::delete(&spec, DeletionReason::Ended));
                 }
                 None => {
-                    let superseded =
-                        || is_superseded(&child.lives, creation).then_some(Outcome::Superseded);
+                    let superseded = || {
+                        is_superseded(&child.generations, creation).then_some(Outcome::Superseded)
+                    };
                     let outcome =
                         context.children.end_by_parent(key.0, creation).or_else(superseded);
-                    let running = || Some(self.runs.instances().of_child(&key)?.claim.life());
-                    let outcome = outcome.filter(|_| is_own || running() == Some(life));
-                    ends.extend(outcome.map(|outcome| (life, outcome)));
+                    let running = || Some(self.runs.instances().of_child(&key)?.claim.generation());
+                    let outcome = outcome.filter(|_| is_own || running() == Some(generation));
+                    ends.extend(outcome.map(|outcome| (generation, outcome)));
                 }
                 Some(_) => (),
             }
         }
-        for (life, outcome) in ends {
-            context.end_life(key, life, outcome);
+        for (generation, outcome) in ends {
+            context.end_generation(key, generation, outcome);
         }
     }
 
@@ -371,8 +373,8 @@ impl Supervisor {
     }
 }
 
-/// Returns whether the current life has another kind than `creation`, so that their states cannot
+/// Returns whether the current generation has another kind than `creation`, so that their states cannot
 /// merge.
-fn is_superseded(lives: &Lives, creation: &Creation) -> bool {
-    lives.current().is_some_and(|current| current.settings().kind != creation.settings().kind)
+fn is_superseded(generations: &Generations, creation: &Creation) -> bool {
+    generations.current().is_some_and(|current| current.settings().kind != creation.settings().kind)
 }

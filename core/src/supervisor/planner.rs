@@ -69,7 +69,7 @@ impl<'a> MovePlanner<'a> {
         let child = self.children.child(&key)?;
         let spec = child.settings()?;
         let must_move = self.without == Some(from) || self.is_ordered(key, from);
-        if spec.stays && !must_move {
+        if spec.pinned && !must_move {
             return None;
         }
         if spec.placement.is_ring() {
@@ -88,7 +88,7 @@ impl<'a> MovePlanner<'a> {
         // Derive the random number from the child id, so that repeated planning chooses the same
         // node for the child.
         let (me, chance) = (from, hash64(&key.1.to_bytes()));
-        let spec = &child.lives.current()?.spec();
+        let spec = &child.generations.current()?.spec();
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
         let here = candidates.iter().find(|candidate| candidate.node == from);
         if !must_move && here.is_some_and(|here| strategy.keeps(&choice, here)) {

@@ -39,7 +39,7 @@ impl<'a> Reports<'a> {
     /// moves are sorted by child id. The plan treats the node in `without` as if it had left the
     /// cluster.
     ///
-    /// A child with `ChildSpec::stays` set is exempt from rebalancing. Such a child moves only off
+    /// A child with `ChildSpec::pinned` set is exempt from rebalancing. Such a child moves only off
     /// the node `without`, or for a node drain or a rollout of new code. Takes O(c) time, where c
     /// is the number of children of all supervisors.
     pub(crate) fn plan(self, scope: Scope, without: Option<&NodeId>) -> Vec<Move> {

@@ -20,7 +20,7 @@ use crate::supervisor::placer::Placer;
 use crate::supervisor::{Children, Context, Instances, Runs};
 use crate::testing::network::{address, id, member};
 use crate::types::{
-    Blob, ChildId, ChildKey, HybridClock, Life, Random, Scope, Stamp, TableSecret, Time,
+    Blob, ChildId, ChildKey, Generation, HybridClock, Random, Scope, Stamp, TableSecret, Time,
 };
 use crate::wire::entry::{Entry as _, HandoverEntry, MemberEntry, SpecEntry};
 use crate::wire::message::{ChunkId, Message, StateId};
@@ -45,9 +45,9 @@ impl Scene {
     fn new() -> Self {
         let (config, me) = (Config::new(id(0), address(0)), member(0, 1));
         let mut children = Children::new(TableSecret::NONE);
-        let spec = SpecEntry { spec: ChildSpec::new("cart", ""), parent_life: None }.encode();
+        let spec = SpecEntry { spec: ChildSpec::new("cart", ""), parent_generation: None }.encode();
         for key in (0..10).map(key) {
-            children.set_spec(&config.rule, &me, &me, (key, Life::default()), Some(&spec));
+            children.set_spec(&config.rule, &me, &me, (key, Generation::default()), Some(&spec));
         }
         let worker = MemberEntry::of_worker(address(0));
         let entry = MemberEntry { kinds: ["cart".into()].into(), can_lease: true, ..worker };
@@ -96,10 +96,10 @@ impl Scene {
 
     /// Lets `node` offer a state of the child 1. A higher `node` offers a later state.
     fn offer(&mut self, node: usize, is_up: bool) {
-        let (life, stamp, includes) =
-            (Life::default(), Stamp::from_u64(node as u64), <_>::default());
+        let (generation, stamp, includes) =
+            (Generation::default(), Stamp::from_u64(node as u64), <_>::default());
         let entry =
-            HandoverEntry { life, stamp, ballot: None, bytes: 1, includes, taken_over: None };
+            HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None };
         self.children
             .change(key(1), |of| of.set_handover((&member(node, 1), 1), Some(entry), is_up));
     }

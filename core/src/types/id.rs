@@ -327,18 +327,18 @@ impl fmt::Debug for ChildId {
 
 /// One creation of a child, which lasts through all restarts, moves and failovers.
 ///
-/// A named child that is created again keeps its [`ChildId`], and begins another life. Lives are
+/// A named child that is created again keeps its [`ChildId`], and begins another generation. Generations are
 /// ordered by their creator, and then by their time.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]
-pub struct Life {
+pub struct Generation {
     creator: u64,
     stamp: Stamp,
 }
 
-impl Life {
-    /// Returns the life that `creator` has created at the time `stamp`.
+impl Generation {
+    /// Returns the generation that `creator` has created at the time `stamp`.
     pub const fn new(creator: MemberKey, stamp: Stamp) -> Self {
         Self { creator: creator.0, stamp }
     }

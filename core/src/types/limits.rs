@@ -26,11 +26,11 @@ pub const ENDED_CHILDREN_MAX: usize = 2 << 20;
 /// Maximum bytes of a child's specification, including its arguments.
 pub const SPEC_BYTES_MAX: usize = 256 << 10;
 /// The number of specifications of one child from which a node ignores the entries of further
-/// [lives](crate::Life). Each member can create a named child at the same time.
-pub const LIVES_MAX: usize = 2 * MEMBERS_MAX;
+/// [generations](crate::Generation). Each member can create a named child at the same time.
+pub const GENERATIONS_MAX: usize = 2 * MEMBERS_MAX;
 
 /// The number of ends of one child from which a node ignores the entries of further
-/// [lives](crate::Life).
+/// [generations](crate::Generation).
 pub const ENDS_MAX: usize = 16 * MEMBERS_MAX;
 /// Maximum characters of a process's failure message. A longer message is truncated.
 pub const FAILURE_CHARS_MAX: usize = 4 << 10;

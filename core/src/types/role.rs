@@ -23,7 +23,7 @@ pub enum Role {
     #[default]
     Worker,
     /// The member runs no children, but counts towards majorities.
-    Keeper,
+    Witness,
     /// A client runs no children and does not count in majorities, so it can join and leave at any
     /// time. A client never starts a new cluster. It also never copies a stopped member's child
     /// specifications and metadata into its own journal.
@@ -39,7 +39,7 @@ impl Role {
     /// Returns whether a member with this role counts towards majorities and towards
     /// [`Replicas::All`](crate::Replicas::All).
     pub const fn counts(self) -> bool {
-        matches!(self, Self::Worker | Self::Keeper)
+        matches!(self, Self::Worker | Self::Witness)
     }
 }
 

@@ -27,7 +27,7 @@ use crate::ring::Weight;
 use crate::spec::{ChildSpec, Outcome, Restart};
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
-    Address, Blob, ChildId, Incarnation, Labels, Life, MemberId, MemberKey, Name, NodeId,
+    Address, Blob, ChildId, Generation, Incarnation, Labels, MemberId, MemberKey, Name, NodeId,
     ProcessId, Role, Scope, Stamp, ThinList,
 };
 
@@ -42,10 +42,10 @@ pub(crate) enum Key {
     Name(Scope, Name),
     /// A claim, which announces that the node is starting, running or stopping this child.
     Claim(Scope, ChildId),
-    /// The specification of one life of a child.
-    Spec(Scope, ChildId, Life),
-    /// The end of one life of a child, and of the earlier lives that the same member created.
-    Ended(Scope, ChildId, Life),
+    /// The specification of one generation of a child.
+    Spec(Scope, ChildId, Generation),
+    /// The end of one generation of a child, and of the earlier generations that the same member created.
+    Ended(Scope, ChildId, Generation),
     /// Records that a process of this node has won a conflict and merged the loser's state. The
     /// fields are the incarnation and the local id of the losing process.
     Merged(MemberKey, u64),
@@ -109,8 +109,8 @@ impl Key {
             Self::LostStates => concat(17, &[]),
             Self::Name(scope, name) => concat(1, &[&scope.to_bytes(), name.as_bytes()]),
             Self::Claim(scope, child) => concat(2, &[&scope.to_bytes(), &child.to_bytes()]),
-            Self::Spec(scope, child, life) => life_key(3, *scope, *child, *life),
-            Self::Ended(scope, child, life) => life_key(4, *scope, *child, *life),
+            Self::Spec(scope, child, generation) => generation_key(3, *scope, *child, *generation),
+            Self::Ended(scope, child, generation) => generation_key(4, *scope, *child, *generation),
             Self::Merged(member_id, number) => {
                 concat(5, &[&member_id.0.to_be_bytes(), &number.to_be_bytes()])
             }
@@ -138,8 +138,8 @@ impl Key {
             0 => Self::Member,
             1 => Self::Name(rest.scope()?, rest.name()?),
             2 => Self::Claim(rest.scope()?, rest.child()?),
-            3 => Self::Spec(rest.scope()?, rest.child()?, rest.life()?),
-            4 => Self::Ended(rest.scope()?, rest.child()?, rest.life()?),
+            3 => Self::Spec(rest.scope()?, rest.child()?, rest.generation()?),
+            4 => Self::Ended(rest.scope()?, rest.child()?, rest.generation()?),
             5 => Self::Merged(MemberKey(rest.number()?), rest.number()?),
             6 => {
                 let (scope, number) = (rest.scope()?, rest.number()?);
@@ -194,9 +194,9 @@ fn concat(class: u8, parts: &[&[u8]]) -> Blob {
     Blob::from(bytes)
 }
 
-fn life_key(class: u8, scope: Scope, child: ChildId, life: Life) -> Blob {
-    let life = [life.creator().0, life.stamp().as_u64()].map(u64::to_be_bytes);
-    concat(class, &[&scope.to_bytes(), &child.to_bytes(), life.as_flattened()])
+fn generation_key(class: u8, scope: Scope, child: ChildId, generation: Generation) -> Blob {
+    let generation = [generation.creator().0, generation.stamp().as_u64()].map(u64::to_be_bytes);
+    concat(class, &[&scope.to_bytes(), &child.to_bytes(), generation.as_flattened()])
 }
 
 /// Decodes a key part by part. Reading a name or a node id consumes all remaining bytes.
@@ -221,8 +221,8 @@ impl KeyReader<'_> {
         self.take().map(ChildId::from_bytes)
     }
 
-    fn life(&mut self) -> Option<Life> {
-        Some(Life::new(MemberKey(self.number()?), Stamp::from_u64(self.number()?)))
+    fn generation(&mut self) -> Option<Generation> {
+        Some(Generation::new(MemberKey(self.number()?), Stamp::from_u64(self.number()?)))
     }
 
     fn dot(&mut self) -> Option<Dot> {
@@ -300,7 +300,7 @@ pub(crate) struct ClaimEntry {
     pub(crate) running: bool,
     /// Whether the process has started and then ended by itself. The child waits for its restart.
     pub(crate) has_exited: bool,
-    /// The member that created the life that the process runs. `rank_inputs.origin` has the time.
+    /// The member that created the generation that the process runs. `rank_inputs.origin` has the time.
     pub(crate) creator: MemberKey,
     /// Why the last start of the child failed. A successful start resets the field to `None`.
     pub(crate) failure: Option<Box<str>>,
@@ -311,10 +311,10 @@ pub(crate) struct ClaimEntry {
 }
 
 impl ClaimEntry {
-    /// Returns the life of the child that the process runs.
-    pub(crate) fn life(&self) -> Life {
+    /// Returns the generation of the child that the process runs.
+    pub(crate) fn generation(&self) -> Generation {
         let RankInputs { origin, stamp, .. } = self.rank_inputs;
-        Life::new(self.creator, origin.map_or(stamp, |origin| origin.stamp))
+        Generation::new(self.creator, origin.map_or(stamp, |origin| origin.stamp))
     }
 }
 
@@ -352,8 +352,8 @@ impl RankInputs {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
     pub(crate) spec: ChildSpec,
-    /// The life of `spec.parent` with which the child ends.
-    pub(crate) parent_life: Option<Life>,
+    /// The generation of `spec.parent` with which the child ends.
+    pub(crate) parent_generation: Option<Generation>,
 }
 
 impl SpecEntry {
@@ -366,12 +366,12 @@ impl SpecEntry {
     }
 }
 
-/// Records the end of one [`Life`].
+/// Records the end of one [`Generation`].
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: Outcome,
-    /// The process that had started when the life ended, as far as the writer knew. Deltas omit
+    /// The process that had started when the generation ended, as far as the writer knew. Deltas omit
     /// overwritten entries, so a peer may never see the claim of a short process.
     pub(crate) process: Option<ProcessId>,
 }
@@ -394,8 +394,8 @@ pub(crate) type HandoverId = (MemberKey, u64);
 /// node needs the state, so the state itself is not replicated in the journal.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HandoverEntry {
-    /// The life of the child that produced the state.
-    pub(crate) life: Life,
+    /// The generation of the child that produced the state.
+    pub(crate) generation: Generation,
     /// The time at which the child's process stopped, so that the child could move.
     pub(crate) stamp: Stamp,
     /// The ballot (fencing token) of the lease that the child's process held before the move.
@@ -428,16 +428,16 @@ pub(crate) struct AssignedEntry {
 /// on another node.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StrategyFailure {
-    /// The life that the strategy had to place. The next one can have another strategy.
-    pub(crate) life: Life,
+    /// The generation that the strategy had to place. The next one can have another strategy.
+    pub(crate) generation: Generation,
     pub(crate) reason: String,
 }
 
 /// Why a node no longer restarts a child.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GivenUpEntry {
-    /// The life of the child that has failed.
-    pub(crate) life: Life,
+    /// The generation of the child that has failed.
+    pub(crate) generation: Generation,
     /// The incarnation on which the child has failed. The entry counts only while it is up.
     pub(crate) incarnation: Incarnation,
     pub(crate) failures: u32,

@@ -17,7 +17,7 @@ fn cart_survives_all_faults() {
         .entity::<Cart>(|_| ())
         .client(SECOND / 2, async |client| {
             let (cart, item) = (client.node().entity::<Cart>("7"), client.below(1_000));
-            while cart.add(item).id(client.id()).await.is_err() {
+            while cart.add(item).idempotency_key(client.id()).await.is_err() {
                 client.sleep(SECOND).await;
             }
             Ok(())

@@ -33,7 +33,7 @@ async fn add(
 ) -> Result<Json<u64>, Failure> {
     let mut call = node.entity::<Cart>(key).add(article);
     if let Some(id) = headers.get("idempotency-key") {
-        call = call.id(id.as_bytes());
+        call = call.idempotency_key(id.as_bytes());
     }
     call.await.map(Json).map_err(failure)
 }

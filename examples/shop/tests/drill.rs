@@ -27,8 +27,8 @@ const CARTS: usize = 300;
 const CUSTOMERS: usize = 8;
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-const PATIENCE_S: u64 = 60;
-const PATIENCE: Duration = Duration::from_secs(PATIENCE_S);
+const TIMEOUT_S: u64 = 60;
+const TIMEOUT: Duration = Duration::from_secs(TIMEOUT_S);
 
 #[test]
 fn carts_survive_restarts_kills_and_a_crash_of_the_database() {
@@ -278,7 +278,7 @@ impl Shop {
         nodes.iter().for_each(|node| self.signal(signal, *node));
         for node in nodes {
             let mut process = self.processes.lock().unwrap().remove(node).unwrap();
-            let status = process.wait(PATIENCE);
+            let status = process.wait(TIMEOUT);
             assert!(status.success() || signal == Kill, "n{node} has ended with {status}");
         }
         self.start(nodes);
@@ -314,7 +314,7 @@ impl Shop {
 
     fn request(&self, method: Method, node: usize, path: &str) -> Request {
         Request::new(method, format!("http://{}/{path}", self.address(node)))
-            .with_timeout(PATIENCE_S)
+            .with_timeout(TIMEOUT_S)
     }
 
     fn get(&self, node: usize, path: &str) -> Option<String> {
@@ -333,5 +333,5 @@ fn bytes_in(path: &Path) -> u64 {
 
 #[track_caller]
 fn until<T>(attempt: impl FnMut() -> Option<T>) -> T {
-    ordu_launcher::wait_for("the shop", PATIENCE, attempt)
+    ordu_launcher::wait_for("the shop", TIMEOUT, attempt)
 }

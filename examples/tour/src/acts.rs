@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ordu_launcher::Signal;
 use tokio::try_join;
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIMEOUT};
 use crate::protocol::Request;
 use crate::report::Act;
 use crate::{Failure, NODES};
@@ -161,7 +161,7 @@ async fn leave(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     let noticed = measure_detection(cluster, began, &others, &[LEAVER]);
     // The leaving node answers for its children until they have moved, so only later answers count.
     let ((), detected, ()) = try_join!(left, noticed, cluster.deposit(&others))?;
-    cluster.take(LEAVER).process.finish(PATIENCE);
+    cluster.take(LEAVER).process.finish(TIMEOUT);
     let unanswered = cluster.call_until_answered(&others, &moved).await?;
     let (affected, recovered) = (moved.len(), began.elapsed());
     Ok(Measurements { affected, unanswered, detected, recovered, ..Default::default() })

@@ -16,7 +16,7 @@ use crate::protocol::{ACCOUNTS, Replies, Request, Setup};
 use crate::{Failure, NODES};
 
 /// The maximum duration of a request, after which the tour fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// All node processes. The entry of a stopped node is `None`.
 pub(crate) struct Cluster {
@@ -251,11 +251,11 @@ impl Cluster {
         request: &Request,
     ) -> Result<T, Failure> {
         let answer = self.node(index).ask::<Result<T, String>>(request).receive();
-        let why = match timeout(PATIENCE, answer).await {
+        let why = match timeout(TIMEOUT, answer).await {
             Ok(Some(Ok(answer))) => return Ok(answer),
             Ok(Some(Err(why))) => why,
             Ok(None) => "the node has stopped".into(),
-            Err(_) => format!("no answer within {PATIENCE:?}"),
+            Err(_) => format!("no answer within {TIMEOUT:?}"),
         };
         let request = format!("{request:?}");
         let what = request.split(' ').next().unwrap_or_default();

@@ -137,7 +137,8 @@ impl Bench {
                 run_concurrently(count, concurrency, start).await?;
             }
             Request::StartStateful { count } => {
-                let start = |_| supervisor.start::<Page>(()).stays().timeout(TIMEOUT).into_future();
+                let start =
+                    |_| supervisor.start::<Page>(()).pinned().timeout(TIMEOUT).into_future();
                 try_join_all((0..count).map(start)).await?;
             }
             Request::StartNamed { count } => {

@@ -213,7 +213,7 @@ impl Node {
     /// Waits until this node sees more than half of the members up and ready. Default timeout: 5 s.
     /// If there is a [list of members](crate::admin::Admin::member_list), the majority is counted
     /// among the listed nodes, and clients never count as up. Without a list, the majority is
-    /// counted among all workers and keepers that the cluster remembers.
+    /// counted among all workers and witnesses that the cluster remembers.
     ///
     /// The majority can be lost again at any moment. Without a list of members, a node that has not
     /// connected to a peer yet is a majority by itself.

@@ -28,7 +28,7 @@ use crate::driver::discovery::{Discovery, DiscoveryTask};
 use crate::driver::effects::Effects;
 use crate::driver::machine::Machine;
 use crate::driver::transport_events::forward_events;
-use crate::driver::voter_store::{self, RecordSaver, RecordStore};
+use crate::driver::voter_store::{self, RecordSaver, VoterStorage};
 use crate::driver::watchdog::Watchdog;
 use crate::engine::scopes::Domains;
 use crate::entity::EntitySetup;
@@ -59,9 +59,9 @@ pub struct NodeBuilder {
     kinds: Kinds,
     entities: EntitySetup,
     metadata: Vec<(String, Name, Blob)>,
-    messages_max: usize,
+    mailbox_capacity: usize,
     domains: Domains,
-    voter_store: Option<Arc<dyn RecordStore>>,
+    voter_store: Option<Arc<dyn VoterStorage>>,
     /// The supervisors with [`OnLeaseExpiry::Abort`](crate::config::OnLeaseExpiry::Abort).
     watched: Set<Scope>,
     discoveries: Vec<Box<dyn Discovery>>,
@@ -94,7 +94,7 @@ impl Node {
             kinds: Map::new(),
             entities: EntitySetup::new(),
             metadata: Vec::new(),
-            messages_max: 1_024,
+            mailbox_capacity: 1_024,
             domains: Domains::default(),
             voter_store: None,
             watched: Set::new(),
@@ -185,8 +185,8 @@ impl NodeBuilder {
     /// Sets the memory for idle entities, of which each shard on this node gets an equal part.
     /// Above it, the least recently used ones sleep early. An entity counts as its encoded record
     /// and 768 bytes. Default: 256 MiB.
-    pub fn awake_bytes_max(mut self, bytes: usize) -> Self {
-        self.entities.settings.awake_bytes_max = bytes;
+    pub fn max_awake_bytes(mut self, bytes: usize) -> Self {
+        self.entities.settings.max_awake_bytes = bytes;
         self
     }
 
@@ -374,8 +374,8 @@ impl NodeBuilder {
     /// At a full mailbox, a call fails with [`Overloaded`](crate::CallFailure::Overloaded), and a
     /// [send](crate::Call::send) waits. The mailbox still accepts the one-way messages that are on
     /// their way, up to 768 for each peer.
-    pub fn messages_max(mut self, messages: usize) -> Self {
-        self.messages_max = messages;
+    pub fn mailbox_capacity(mut self, messages: usize) -> Self {
+        self.mailbox_capacity = messages;
         self
     }
 
@@ -480,7 +480,7 @@ impl NodeBuilder {
             domains: self.domains,
             entity_store: self.entities.entity_store(),
             tcp: self.parts.transport.clone(),
-            messages_max: self.messages_max,
+            mailbox_capacity: self.mailbox_capacity,
             always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),
             observer: self.observer,
             callback_panics,
@@ -521,8 +521,8 @@ impl NodeBuilder {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
-        if self.messages_max == 0 {
-            let source = ConfigError::Zero { what: "messages_max" };
+        if self.mailbox_capacity == 0 {
+            let source = ConfigError::Zero { what: "mailbox_capacity" };
             return Err(StartNodeError::Config { source });
         }
         self.config.kinds = self.kinds.keys().cloned().collect();

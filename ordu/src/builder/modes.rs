@@ -6,7 +6,7 @@ use ordu_core::quorum::Quorum;
 use ordu_core::{Mode, Name, Scope, Voters, VotersError};
 
 use crate::builder::{NodeBuilder, StartNodeError};
-use crate::driver::voter_store::RecordStore;
+use crate::driver::voter_store::VoterStorage;
 use crate::driver::watchdog::OnLeaseExpiry;
 
 impl NodeBuilder {
@@ -58,7 +58,7 @@ impl NodeBuilder {
     /// a later voter set than the configuration, the node uses the stored set.
     ///
     /// A voter without a store can still grant leases.
-    pub fn voter_store(mut self, store: impl RecordStore) -> Self {
+    pub fn voter_store(mut self, store: impl VoterStorage) -> Self {
         self.voter_store = Some(Arc::new(store));
         self
     }
@@ -123,7 +123,7 @@ impl SupervisorConfig {
     /// use ordu::{Node, StartChildError, SupervisorConfig};
     ///
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let carts = SupervisorConfig::stopping("carts", Quorum::Uniform);
+    /// let carts = SupervisorConfig::with_quorum("carts", Quorum::Uniform);
     /// let node = Node::builder("a").supervisor(carts).start().await?;
     /// match node.supervisor("carts").start_fn("cart", ()).await {
     ///     Ok(cart) => println!("{cart:?} runs"),
@@ -133,7 +133,7 @@ impl SupervisorConfig {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn stopping(name: impl Into<String>, quorum: Quorum) -> Self {
+    pub fn with_quorum(name: impl Into<String>, quorum: Quorum) -> Self {
         let (mode, on_lease_expiry) = (Mode::Stopping(quorum), OnLeaseExpiry::default());
         Self { name: name.into(), mode, on_lease_expiry }
     }

@@ -9,9 +9,9 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, CallFailure, Name, RequestError};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::route::Route;
-use crate::call::terms::Terms;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, decode_own};
 use crate::instance::current::is_entity_waiting;
@@ -104,9 +104,10 @@ fn perform(
 ) -> BoxFuture<Result<Blob, CallError>> {
     let (scheduler, node) = (node.scheduler(), node.clone());
     Box::pin(scheduler.on_machine(async move {
-        let terms = Terms { fails_fast: false, ..Terms::new(node.runtime().now(), timeout) };
-        terms.wait_for_earlier_turns(&node).await?;
-        request(&node, &to, action, &terms).await
+        let options =
+            CallOptions { fails_fast: false, ..CallOptions::new(node.runtime().now(), timeout) };
+        options.wait_for_earlier_turns(&node).await?;
+        request(&node, &to, action, &options).await
     }))
 }
 
@@ -115,22 +116,22 @@ pub(super) async fn request(
     node: &Node,
     to: &To,
     action: Action,
-    terms: &Terms,
+    options: &CallOptions,
 ) -> Result<Blob, CallError> {
     let To::Entity(kind, name) = to else {
         to.process(node)?;
         return Err(CallError::NoEntity);
     };
-    let (runtime, store, key) = (node.runtime(), node.entity_store(), Key::of(name.as_bytes()));
-    if !matches!(action, Action::List { .. }) && is_entity_waiting(kind, name, terms.began) {
+    let (runtime, store, key) = (node.runtime(), node.entity_store(), Key::new(name.as_bytes()));
+    if !matches!(action, Action::List { .. }) && is_entity_waiting(kind, name, options.began) {
         let reason = format!("entity {name} of kind {kind:?} waits for this call; use `send`");
         return Err(CallError::Discarded { reason });
     }
     let open = node.open_calls().open();
-    let is_admitted = open.is_some() || terms.is_admitted;
+    let is_admitted = open.is_some() || options.is_admitted;
     let attempt =
-        Terms { until: Some(AnswerWhen::Handled), fails_fast: true, is_admitted, ..*terms };
-    node.lifecycle().ready_by(terms.deadline).await.ok_or(RequestError::NotReady)?;
+        CallOptions { until: Some(AnswerWhen::Handled), fails_fast: true, is_admitted, ..*options };
+    node.lifecycle().ready_by(options.deadline).await.ok_or(RequestError::NotReady)?;
     let origin = node.identity().key().0;
     let number = |floor| node.call_ids().open(origin, key.hash(), runtime.wall(), floor);
     let (mut numbered, mut is_in_doubt, mut cause) = (number(0), false, None);
@@ -140,7 +141,7 @@ pub(super) async fn request(
             key: name.clone(),
             id: numbered.id,
             action: action.clone(),
-            is_output: terms.is_admitted,
+            is_output: options.is_admitted,
             may_stall: cause.is_none(),
         };
         node.note(|| Fact::Request(Some((request.id.origin, request.id.number))));
@@ -154,7 +155,7 @@ pub(super) async fn request(
                 node.note(|| Fact::Reply(reply.clone()));
                 return Ok(reply);
             }
-            Verdict::Failed(error) if terms.fails_fast || !is_transient(&error) => break *error,
+            Verdict::Failed(error) if options.fails_fast || !is_transient(&error) => break *error,
             Verdict::Failed(error) => *error,
             Verdict::Stalled(reason) => {
                 cause.insert(CallError::StoreUnavailable { reason }).clone()
@@ -176,8 +177,8 @@ pub(super) async fn request(
             }
         };
         is_in_doubt |= !error.is_safe_to_retry();
-        let next = Resend::next_attempt(terms.began, runtime.now());
-        if terms.deadline <= next {
+        let next = Resend::next_attempt(options.began, runtime.now());
+        if options.deadline <= next {
             break error;
         }
         runtime.sleep_until(next).await;

@@ -2,10 +2,10 @@
 
 pub(crate) mod entity;
 pub(crate) mod monitor;
+pub(crate) mod options;
 pub(crate) mod recipient;
 mod remote;
 pub(crate) mod route;
-pub(crate) mod terms;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -18,9 +18,9 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, CallFailure, Name, NameError, RequestError};
 
 use crate::call::entity::Action;
+use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::route::Route;
-use crate::call::terms::Terms;
 use crate::encoding::message::{Message, Value};
 use crate::encoding::{Data, EncodingError, encode};
 use crate::instance::current::{current_call, current_gate};
@@ -92,7 +92,7 @@ impl<R: Data> Call<R> {
     /// the last 1,020 KiB of replies. Without the reply, a repetition fails with
     /// [`CallError::InDoubt`]. **Without the id, it runs again.** A busy entity can forget an id
     /// before the first attempt has timed out.
-    pub fn id(mut self, id: impl TryInto<Name, Error: Into<NameError>>) -> Self {
+    pub fn idempotency_key(mut self, id: impl TryInto<Name, Error: Into<NameError>>) -> Self {
         self.id = Some(Box::new(Name::new(id)));
         self
     }
@@ -162,19 +162,20 @@ impl Call<()> {
                 gate.hold(call.send_output());
                 return Ok(());
             }
-            let terms = call.terms(until);
+            let options = call.options(until);
             if call.is_for_entity() {
-                return call.transmit_encoded(&terms).await.map(drop);
+                return call.transmit_encoded(&options).await.map(drop);
             }
-            let sent = call.route.transmit(&mut Some(call.message), &terms).await;
+            let sent = call.route.transmit(&mut Some(call.message), &options).await;
             sent.map(drop).map_err(|error| *error)
         })
     }
 
     async fn send_output(mut self) {
         self.timeout.get_or_insert(OUTPUT_TIMEOUT);
-        let terms = Terms { is_admitted: true, ..self.terms(Some(AnswerWhen::Delivered)) };
-        if let Err(error) = self.transmit_encoded(&terms).await {
+        let options =
+            CallOptions { is_admitted: true, ..self.options(Some(AnswerWhen::Delivered)) };
+        if let Err(error) = self.transmit_encoded(&options).await {
             let repeats = self.route.node().reporter().repeats();
             counted!(
                 repeats, warn, "a message of an entity has failed",
@@ -192,18 +193,18 @@ impl Call<()> {
     /// The general way, which also serves calls to entities and from them.
     fn transmit_encoded<'a>(
         &'a mut self,
-        terms: &'a Terms,
+        options: &'a CallOptions,
     ) -> future::BoxFuture<'a, Result<Value, CallError>> {
         Box::pin(async move {
             let (node, message) = (self.route.node(), self.message.encode()?);
-            terms.wait_for_earlier_turns(node).await?;
+            options.wait_for_earlier_turns(node).await?;
             if !self.is_for_entity() {
                 let mut message = Some(Message::Encoded(message));
-                return self.route.transmit(&mut message, terms).await.map_err(|error| *error);
+                return self.route.transmit(&mut message, options).await.map_err(|error| *error);
             }
             let id = self.id.as_deref().cloned().transpose().map_err(RequestError::from)?;
             let action = Action::Call(Blob::from(&*message), id);
-            let reply = entity::request(node, self.route.to(), action, terms).await?;
+            let reply = entity::request(node, self.route.to(), action, options).await?;
             Ok(Value::Encoded(reply.into(), 0))
         })
     }
@@ -217,22 +218,27 @@ impl Call<()> {
         loop {
             next = runtime.now().max(next + period);
             runtime.sleep_until(next).await;
-            let terms = call.terms(Some(AnswerWhen::Handled));
-            if let Err(error) = call.transmit_encoded(&terms).await {
+            let options = call.options(Some(AnswerWhen::Handled));
+            if let Err(error) = call.transmit_encoded(&options).await {
                 tracing::debug!(%error, "a timer has skipped a message");
             }
         }
     }
 
     #[inline]
-    fn terms(&self, until: Option<AnswerWhen>) -> Terms {
+    fn options(&self, until: Option<AnswerWhen>) -> CallOptions {
         let began = self.route.node().runtime().now();
         let outer = current_call(|outer| (outer.trace(), TIMEOUT.min(outer.until.since(began))));
         let outer = outer.filter(|_| until == Some(AnswerWhen::Handled));
         let (trace, timeout) = outer.unwrap_or((None, TIMEOUT));
         let (trace, timeout) =
             (self.trace.as_deref().copied().or(trace), self.timeout.unwrap_or(timeout));
-        Terms { until, trace, fails_fast: self.fails_fast, ..Terms::new(began, timeout) }
+        CallOptions {
+            until,
+            trace,
+            fails_fast: self.fails_fast,
+            ..CallOptions::new(began, timeout)
+        }
     }
 
     fn on_machine<T, F>(
@@ -286,11 +292,11 @@ impl<R: Data> IntoFuture for Call<R> {
 
     fn into_future(self) -> Self::IntoFuture {
         self.untyped().on_machine(false, |mut call| async move {
-            let terms = call.terms(Some(AnswerWhen::Handled));
+            let options = call.options(Some(AnswerWhen::Handled));
             let reply = if call.is_for_entity() || current_gate().is_some() {
-                call.transmit_encoded(&terms).await.map_err(Box::new)
+                call.transmit_encoded(&options).await.map_err(Box::new)
             } else {
-                call.route.transmit(&mut Some(call.message), &terms).await
+                call.route.transmit(&mut Some(call.message), &options).await
             };
             let node = call.route.node();
             let reply = match reply {
@@ -299,7 +305,7 @@ impl<R: Data> IntoFuture for Call<R> {
                 }
                 Err(error) => Err(*error),
             };
-            let latency = || node.runtime().now().since(terms.began);
+            let latency = || node.runtime().now().since(options.began);
             node.reporter().counters().count_call(reply.as_ref().err(), latency);
             reply
         })

@@ -9,7 +9,7 @@ use ordu_core::messages::{AnswerWhen, CallInfo, Payload};
 use ordu_core::{CallError, CallFailure, ProcessId};
 use tokio::sync::SemaphorePermit;
 
-use crate::call::terms::Terms;
+use crate::call::options::CallOptions;
 use crate::encoding::message::Value;
 use crate::instance::current::path_to;
 use crate::instance::inspection::ASK_ROOM;
@@ -41,12 +41,14 @@ impl Remote {
         self: Arc<Self>,
         node: &'a Node,
         message: Payload,
-        terms: &'a Terms,
+        options: &'a CallOptions,
     ) -> BoxFuture<'a, Result<Value, CallError>> {
         Box::pin(async move {
-            match terms.until {
-                Some(when) => Ok(Value::Encoded(self.call(node, &message, when, terms).await?, 0)),
-                None => self.send(node, &message, terms).await.map(|()| Value::nothing()),
+            match options.until {
+                Some(when) => {
+                    Ok(Value::Encoded(self.call(node, &message, when, options).await?, 0))
+                }
+                None => self.send(node, &message, options).await.map(|()| Value::nothing()),
             }
         })
     }
@@ -56,30 +58,30 @@ impl Remote {
         node: &Node,
         message: &[u8],
         when: AnswerWhen,
-        terms: &Terms,
+        options: &CallOptions,
     ) -> Result<Payload, CallError> {
-        let (process, deadline) = (&self.process, terms.deadline);
+        let (process, deadline) = (&self.process, options.deadline);
         let is_call = when == AnswerWhen::Handled;
-        let path = if is_call { path_to(process, terms.began)? } else { Vec::new() };
+        let path = if is_call { path_to(process, options.began)? } else { Vec::new() };
         let call = || {
             let remaining = deadline.since(node.runtime().now());
-            let info = CallInfo { remaining, path: path.clone(), trace: terms.trace };
+            let info = CallInfo { remaining, path: path.clone(), trace: options.trace };
             self.link.call(process, &info, when, message)
         };
-        let mut call = node.links().with_room(deadline, terms.timeout, call).await?;
+        let mut call = node.links().with_room(deadline, options.timeout, call).await?;
         let answer = node.scheduler().limit(deadline, &mut call.result).await;
-        terms.in_time(answer)?.map_err(|failure| failure.at(process.clone()))
+        options.in_time(answer)?.map_err(|failure| failure.at(process.clone()))
     }
 
     async fn send(
         self: &Arc<Self>,
         node: &Node,
         message: &[u8],
-        terms: &Terms,
+        options: &CallOptions,
     ) -> Result<(), CallError> {
-        let taken = self.wait_for_credit(node, terms).await?;
+        let taken = self.wait_for_credit(node, options).await?;
         let cast = || self.link.cast(&self.process, message);
-        let begins_bundle = node.links().with_room(terms.deadline, terms.timeout, cast).await?;
+        let begins_bundle = node.links().with_room(options.deadline, options.timeout, cast).await?;
         self.record_sent(node, taken, begins_bundle);
         Ok(())
     }
@@ -116,9 +118,9 @@ impl Remote {
     async fn wait_for_credit(
         &self,
         node: &Node,
-        terms: &Terms,
+        options: &CallOptions,
     ) -> Result<SemaphorePermit<'_>, CallError> {
-        let until = if terms.fails_fast { terms.began } else { terms.deadline };
+        let until = if options.fails_fast { options.began } else { options.deadline };
         match node.scheduler().limit(until, pin!(self.credit().take())).await {
             Some(Some(taken)) => self.link.check_up(&self.process).map(|()| taken),
             Some(None) => Err(CallFailure::NoProcess.at(self.process.clone())),
@@ -133,8 +135,8 @@ impl Remote {
         node.scheduler().until(runtime.now() + BATCH_PERIOD, select(filled, stopped)).await;
         let count = credit.end_batch();
         loop {
-            let terms = Terms::new(runtime.now(), ROOM_TIMEOUT);
-            match self.call(&node, ASK_ROOM, AnswerWhen::Handled, &terms).await {
+            let options = CallOptions::new(runtime.now(), ROOM_TIMEOUT);
+            match self.call(&node, ASK_ROOM, AnswerWhen::Handled, &options).await {
                 Err(CallError::Failed { failure: CallFailure::NoProcess, .. }) => break,
                 // The messages stay in the mailbox when their session ends.
                 Err(_) if self.link.check_up(&self.process).is_ok() => {

@@ -11,9 +11,9 @@ use ordu_core::{
     StartedChild, Target, Time,
 };
 
+use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::remote::Remote;
-use crate::call::terms::Terms;
 use crate::encoding::EncodingError;
 use crate::encoding::message::{Message, Value, encode_reply};
 use crate::instance::Instance;
@@ -151,25 +151,25 @@ impl Route {
     pub(crate) async fn transmit(
         &self,
         unread: &mut Option<Message>,
-        terms: &Terms,
+        options: &CallOptions,
     ) -> Result<Value, Box<CallError>> {
         let node = &self.node;
         // A leave waits for the open calls. It then admits only those between the node's own
         // processes, which can still call each other while they stop.
         let open = node.open_calls().open();
         let is_admitted =
-            open.is_some() || terms.is_admitted || matches!(self.find(), Ok(Place::Here(_)));
+            open.is_some() || options.is_admitted || matches!(self.find(), Ok(Place::Here(_)));
         if !is_admitted
-            || !node.is_ready() && node.lifecycle().ready_by(terms.deadline).await.is_none()
+            || !node.is_ready() && node.lifecycle().ready_by(options.deadline).await.is_none()
         {
             return Err(Box::new(RequestError::NotReady.into()));
         }
         loop {
-            let error = match self.begin(unread, terms) {
+            let error = match self.begin(unread, options) {
                 Ok(Attempt::Sent) => return Ok(Value::nothing()),
                 Ok(Attempt::Called(answered, instance)) => {
-                    let answer = node.scheduler().limit(terms.deadline, answered).await;
-                    match terms.in_time(answer)? {
+                    let answer = node.scheduler().limit(options.deadline, answered).await;
+                    match options.in_time(answer)? {
                         Ok(reply) if node.always_encodes() => {
                             encode_reply(&*reply).map_err(|of| of.at(instance.id().clone()))?;
                             return Ok(Value::Moved(reply));
@@ -182,7 +182,7 @@ impl Route {
                     }
                 }
                 Ok(Attempt::Found(remote)) => {
-                    match remote.transmit(node, encode(unread)?, terms).await {
+                    match remote.transmit(node, encode(unread)?, options).await {
                         Ok(answer) => return Ok(answer),
                         Err(error) => Box::new(error),
                     }
@@ -192,7 +192,7 @@ impl Route {
             if unread.is_none() {
                 return Err(error);
             }
-            self.pause_before_retry(*error, terms).await?;
+            self.pause_before_retry(*error, options).await?;
         }
     }
 
@@ -200,7 +200,7 @@ impl Route {
     fn begin(
         &self,
         unread: &mut Option<Message>,
-        terms: &Terms,
+        options: &CallOptions,
     ) -> Result<Attempt<'_>, Box<CallError>> {
         if self.node.always_encodes() {
             encode(unread)?;
@@ -208,19 +208,19 @@ impl Route {
         let instance = match self.find()? {
             Place::Here(instance) => instance,
             Place::Peer(remote, _) => {
-                let is_sent = terms.until.is_none()
+                let is_sent = options.until.is_none()
                     && remote.try_send(&self.node, &encode(unread)?).is_some();
                 return Ok(if is_sent { Attempt::Sent } else { Attempt::Found(remote) });
             }
         };
-        let (reply, answered) = if terms.until == Some(AnswerWhen::Handled) {
-            let path = path_to(instance.id(), terms.began)?;
-            Some(ReplyCell::local(Waiting::new(path, terms.deadline, terms.trace))).unzip()
+        let (reply, answered) = if options.until == Some(AnswerWhen::Handled) {
+            let path = path_to(instance.id(), options.began)?;
+            Some(ReplyCell::local(Waiting::new(path, options.deadline, options.trace))).unzip()
         } else {
             (None, None)
         };
         let delivery = Delivery::new(unread.take().expect("the message is unread"), reply);
-        if let Err(rejected) = instance.deliver(delivery.since(terms.began)) {
+        if let Err(rejected) = instance.deliver(delivery.since(options.began)) {
             *unread = Some(rejected.1.message);
             return Err(Box::new(rejected.0.at(instance.id().clone())));
         }
@@ -236,14 +236,14 @@ impl Route {
     fn pause_before_retry<'a>(
         &'a self,
         error: CallError,
-        terms: &'a Terms,
+        options: &'a CallOptions,
     ) -> BoxFuture<'a, Result<(), CallError>> {
         Box::pin(async move {
-            let (runtime, deadline) = (self.node.runtime(), terms.deadline);
+            let (runtime, deadline) = (self.node.runtime(), options.deadline);
             let now = runtime.now();
-            let next = Resend::next_attempt(terms.began, now);
-            let is_call = terms.until == Some(AnswerWhen::Handled);
-            match Resend::after(&error, is_call).filter(|_| !terms.fails_fast) {
+            let next = Resend::next_attempt(options.began, now);
+            let is_call = options.until == Some(AnswerWhen::Handled);
+            match Resend::after(&error, is_call).filter(|_| !options.fails_fast) {
                 // A process that waits for the current task cannot make room.
                 Some(Resend::Full(process)) => drop(path_to(process, now)?),
                 Some(Resend::Undelivered) if next < deadline => {

@@ -6,7 +6,7 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Event, Input, Output, Time, WallTime};
 
 use crate::driver::effects::Effects;
-use crate::driver::farewells::end_calls;
+use crate::driver::go_away::end_calls;
 use crate::engine::MailHandler;
 use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Mail;
@@ -153,7 +153,7 @@ impl MailHandler<Mail> for Machine {
                 inspect(&self.core, self.flight.as_ref());
             }
             Mail::Abort => {
-                // Send the writes of completed requests, for which the keeper had no time yet.
+                // Send the writes of completed requests, for which the driver task had no time yet.
                 self.flush();
                 self.is_aborted = true;
             }

@@ -2,7 +2,7 @@
 
 pub(crate) mod discovery;
 pub(crate) mod effects;
-mod farewells;
+mod go_away;
 pub(crate) mod machine;
 pub(crate) mod transport_events;
 pub(crate) mod voter_store;

@@ -25,7 +25,7 @@ use crate::util::panics::catch_future;
 /// change of the voters. If the store is lost, start the node under another name, or with the
 /// current voters and their epoch ([`Voters::epoch`](crate::config::Voters::epoch)).
 #[async_trait]
-pub trait RecordStore: Send + Sync + 'static {
+pub trait VoterStorage: Send + Sync + 'static {
     /// Returns the last saved record, or `None` if no record was ever saved.
     ///
     /// # Errors
@@ -43,14 +43,14 @@ pub trait RecordStore: Send + Sync + 'static {
     async fn save(&self, record: &[u8]) -> io::Result<()>;
 }
 
-/// A [`RecordStore`] in a single file. Each save writes a new file with the suffix `.new`, and
+/// A [`VoterStorage`] in a single file. Each save writes a new file with the suffix `.new`, and
 /// renames it over the old file.
 #[derive(Clone, Debug)]
-pub struct FileStore {
+pub struct VoterFile {
     path: PathBuf,
 }
 
-impl FileStore {
+impl VoterFile {
     /// Creates a store in the file at `path`. The directory must exist. The file is created by the
     /// first save.
     pub fn new(path: impl Into<PathBuf>) -> Self {
@@ -59,7 +59,7 @@ impl FileStore {
 }
 
 #[async_trait]
-impl RecordStore for FileStore {
+impl VoterStorage for VoterFile {
     async fn load(&self) -> io::Result<Option<Vec<u8>>> {
         let path = self.path.clone();
         run_blocking(move || match fs::read(&path) {
@@ -104,7 +104,7 @@ fn panic_error<T>(text: String) -> io::Result<T> {
     Err(io::Error::other(format!("the voter store panicked: {text}")))
 }
 
-pub(crate) async fn load(store: Option<&dyn RecordStore>) -> io::Result<VoterStore> {
+pub(crate) async fn load(store: Option<&dyn VoterStorage>) -> io::Result<VoterStore> {
     let Some(store) = store else { return Ok(VoterStore::Absent) };
     let loaded = catch_future(store.load()).await.unwrap_or_else(panic_error)?;
     let Some(bytes) = loaded else { return Ok(VoterStore::Empty) };
@@ -122,7 +122,7 @@ pub(crate) struct RecordSaver {
 impl RecordSaver {
     const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
-    pub(crate) fn new(store: Arc<dyn RecordStore>, node: Node) -> Self {
+    pub(crate) fn new(store: Arc<dyn VoterStorage>, node: Node) -> Self {
         let (records, mut given) = mpsc::unbounded_channel::<(u64, VoterRecord)>();
         let (ends, finished) = oneshot::channel();
         let runtime = Arc::clone(node.runtime());
@@ -178,9 +178,9 @@ mod tests {
     use crate::node::testing::test_node;
 
     #[tokio::test]
-    async fn file_store_returns_the_last_saved_record_or_an_error() {
+    async fn voter_file_returns_the_last_saved_record_or_an_error() {
         let folder = tempfile::tempdir().unwrap();
-        let store = FileStore::new(folder.path().join("voters"));
+        let store = VoterFile::new(folder.path().join("voters"));
         assert_eq!(store.load().await.unwrap(), None);
         store.save(b"one, and longer").await.unwrap();
         store.save(b"two").await.unwrap();
@@ -190,7 +190,7 @@ mod tests {
             (".", io::ErrorKind::IsADirectory),
             ("unmounted/voters", io::ErrorKind::NotFound),
         ] {
-            let error = load(Some(&FileStore::new(folder.path().join(path)))).await.unwrap_err();
+            let error = load(Some(&VoterFile::new(folder.path().join(path)))).await.unwrap_err();
             assert_eq!(error.kind(), kind, "{error}");
         }
     }
@@ -200,7 +200,7 @@ mod tests {
     struct SlowStore(Mutex<Option<Vec<u8>>>);
 
     #[async_trait]
-    impl RecordStore for SlowStore {
+    impl VoterStorage for SlowStore {
         async fn load(&self) -> io::Result<Option<Vec<u8>>> {
             Ok(self.0.lock().unwrap().clone())
         }

@@ -2,10 +2,10 @@
 //! switch. The submodules contain the way to the state machine, and what it shows to all threads.
 //!
 //! A caller adds a mail to the queue, and handles the queue itself unless another thread does so.
-//! Only one task, the *keeper*, waits for the state machine. The keeper does the work for which no
+//! Only one task, the *driver task*, waits for the state machine. The driver task does the work for which no
 //! caller should wait: it fires timers, sends changes to peers, and stops the node.
 //!
-//! The keeper shares its thread with the transport, so it works in short turns. Urgent mails, such
+//! The driver task shares its thread with the transport, so it works in short turns. Urgent mails, such
 //! as heartbeats, overtake the others.
 
 pub(crate) mod lifecycle;
@@ -35,7 +35,7 @@ use crate::util::locks::{lock, try_lock, wait_for};
 pub(crate) trait MailHandler<M>: Send {
     fn handle(&mut self, mail: M);
 
-    /// Does the work of the keeper: handles expired timers, and flushes if necessary.
+    /// Does the work of the driver task: handles expired timers, and flushes if necessary.
     fn keep(&mut self);
 
     fn wants_flush(&self) -> bool;
@@ -45,7 +45,7 @@ pub(crate) trait MailHandler<M>: Send {
     /// Returns whether the state machine has ended, and handles no more mails.
     fn has_ended(&self) -> bool;
 
-    /// Stops everything that belongs to the state machine. The keeper calls this method at the end.
+    /// Stops everything that belongs to the state machine. The driver task calls this method at the end.
     fn finish(self: Box<Self>) -> BoxFuture<()>;
 }
 
@@ -55,7 +55,7 @@ pub(crate) trait MailHandler<M>: Send {
 /// machine. The thread that holds the lock looks at the queue once more after it has released the
 /// lock. If that thread sees the mail, it continues. If it looked before the mail was added, it had
 /// also released the lock before. Then the caller failed because of a later thread, to which the
-/// same applies. A thread that does not look again notifies the keeper, which does.
+/// same applies. A thread that does not look again notifies the driver task, which does.
 pub(crate) struct Engine<M> {
     runtime: Arc<dyn Runtime>,
     /// `None` once the node has stopped.
@@ -64,10 +64,10 @@ pub(crate) struct Engine<M> {
     queue_changed: Notify,
     /// `None` before the start, and after the end.
     running: Mutex<Option<Running<M>>>,
-    keeper: Notify,
-    /// Whether the keeper waits for the lock of `running`. Callers then leave their mails to the
-    /// keeper, so that it need not wait for long.
-    keeper_waits: AtomicBool,
+    driver_task: Notify,
+    /// Whether the driver task waits for the lock of `running`. Callers then leave their mails to the
+    /// driver task, so that it need not wait for long.
+    driver_task_waits: AtomicBool,
 }
 
 /// The mails to handle: first the urgent ones, and then the others, each oldest first.
@@ -78,7 +78,7 @@ struct Queue<M> {
 
 struct Running<M> {
     handler: Box<dyn MailHandler<M>>,
-    /// When the timer of the keeper expires; `None` if the timer is not set.
+    /// When the timer of the driver task expires; `None` if the timer is not set.
     armed: Option<Time>,
     /// The panic that has ended the state machine.
     panic: Option<Box<dyn Any + Send>>,
@@ -93,11 +93,11 @@ impl<M> Running<M> {
         self.panic.is_some() || self.handler.has_ended()
     }
 
-    fn needs_keeper(&self) -> bool {
+    fn needs_driver_task(&self) -> bool {
         self.has_ended() || self.handler.wants_flush() || self.unarmed_timeout().is_some()
     }
 
-    /// Returns when the next timer expires if the keeper would wake too late. Waking too early does
+    /// Returns when the next timer expires if the driver task would wake too late. Waking too early does
     /// no harm, and costs less than a new timer.
     fn unarmed_timeout(&self) -> Option<Time> {
         let next = self.handler.poll_timeout()?;
@@ -114,21 +114,21 @@ impl<M> Engine<M> {
 
     const CALLER_MAILS_MAX: usize = 32;
 
-    /// Maximum number of mails that the keeper handles before it flushes.
-    const KEEPER_MAILS_MAX: usize = 256;
+    /// Maximum number of mails that the driver task handles before it flushes.
+    const DRIVER_TASK_MAILS_MAX: usize = 256;
 
-    /// The time after which the keeper takes no further mail before it flushes and yields.
-    const KEEPER_TURN: Duration = Duration::from_millis(2);
+    /// The time after which the driver task takes no further mail before it flushes and yields.
+    const DRIVER_TASK_TURN: Duration = Duration::from_millis(2);
 
-    /// Maximum number of urgent mails in the queue. The keeper handles more in one turn, so a flood
+    /// Maximum number of urgent mails in the queue. The driver task handles more in one turn, so a flood
     /// of them does not starve the other mails.
     const URGENT_MAX: usize = 64;
 
     /// Creates an engine without a state machine. Mails wait until the [start](Self::start).
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
         let queue = Mutex::new(Some(Queue { mails: VecDeque::new(), urgent: 0 }));
-        let (queue_changed, running, keeper, keeper_waits) = Default::default();
-        Self { runtime, queue, queue_changed, running, keeper, keeper_waits }
+        let (queue_changed, running, driver_task, driver_task_waits) = Default::default();
+        Self { runtime, queue, queue_changed, running, driver_task, driver_task_waits }
     }
 
     /// Like [`Engine::submit`], but first waits while the queue is full.
@@ -152,14 +152,14 @@ impl<M> Engine<M> {
         if self.runtime.is_same_machine() {
             return self.serve();
         }
-        self.keeper.notify_one();
+        self.driver_task.notify_one();
         false
     }
 
     /// Like [`Engine::submit`], but never runs the state machine on this thread.
     pub(crate) fn post(&self, mail: M) {
         if self.push(mail) {
-            self.keeper.notify_one();
+            self.driver_task.notify_one();
         }
     }
 
@@ -172,7 +172,7 @@ impl<M> Engine<M> {
         mails.insert(if overtakes { *urgent } else { mails.len() }, mail);
         *urgent += usize::from(overtakes);
         drop(queue);
-        self.keeper.notify_one();
+        self.driver_task.notify_one();
         overtakes
     }
 
@@ -181,18 +181,18 @@ impl<M> Engine<M> {
     fn serve(&self) -> bool {
         let mut left = Self::CALLER_MAILS_MAX;
         loop {
-            if left == 0 || self.keeper_waits.load(Ordering::Relaxed) {
-                self.keeper.notify_one();
+            if left == 0 || self.driver_task_waits.load(Ordering::Relaxed) {
+                self.driver_task.notify_one();
                 return true;
             }
             let Some(mut guard) = try_lock(&self.running) else { return true };
-            let needs_keeper = guard.as_mut().is_none_or(|running| {
+            let needs_driver_task = guard.as_mut().is_none_or(|running| {
                 self.handle_queue(running, &mut left, || true);
-                running.needs_keeper()
+                running.needs_driver_task()
             });
             drop(guard);
-            if needs_keeper {
-                self.keeper.notify_one();
+            if needs_driver_task {
+                self.driver_task.notify_one();
                 return false;
             }
             // Another caller may have failed to lock the state machine since the last mail.
@@ -203,7 +203,7 @@ impl<M> Engine<M> {
     }
 
     /// Handles up to `left` mails, and subtracts their number from `left`. Stops earlier if the
-    /// keeper waits, or if `has_time` returns `false`.
+    /// driver task waits, or if `has_time` returns `false`.
     fn handle_queue(
         &self,
         running: &mut Running<M>,
@@ -211,7 +211,7 @@ impl<M> Engine<M> {
         has_time: impl Fn() -> bool,
     ) {
         while 0 < *left
-            && !self.keeper_waits.load(Ordering::Relaxed)
+            && !self.driver_task_waits.load(Ordering::Relaxed)
             && !running.has_ended()
             && let Some(mail) = self.pop()
         {
@@ -269,15 +269,16 @@ impl<M> Engine<M> {
         wait_for(&self.queue, &self.queue_changed, is_closed).await;
     }
 
-    /// Does the work of the keeper once, and sets `timer` if the keeper must wake earlier than
-    /// before. `timer` is `None` if it has expired. Returns whether the keeper must continue at
+    /// Does the work of the driver task once, and sets `timer` if the driver task must wake earlier than
+    /// before. `timer` is `None` if it has expired. Returns whether the driver task must continue at
     /// once, or the state machine if it has ended.
     fn keep(&self, timer: &mut Option<BoxFuture<()>>) -> ControlFlow<Running<M>, bool> {
-        self.keeper_waits.store(true, Ordering::Relaxed);
+        self.driver_task_waits.store(true, Ordering::Relaxed);
         let mut guard = lock(&self.running);
-        self.keeper_waits.store(false, Ordering::Relaxed);
-        let running = guard.as_mut().expect("only the keeper removes the state machine");
-        let (mut left, end) = (Self::KEEPER_MAILS_MAX, self.runtime.now() + Self::KEEPER_TURN);
+        self.driver_task_waits.store(false, Ordering::Relaxed);
+        let running = guard.as_mut().expect("only the driver task removes the state machine");
+        let (mut left, end) =
+            (Self::DRIVER_TASK_MAILS_MAX, self.runtime.now() + Self::DRIVER_TASK_TURN);
         self.handle_queue(running, &mut left, || self.runtime.now() < end);
         if !running.has_ended() {
             running.run(|handler| handler.keep());
@@ -295,24 +296,24 @@ impl<M> Engine<M> {
             running.armed = Some(at);
             *timer = Some(self.runtime.sleep_until(at));
         }
-        let must_continue = running.needs_keeper();
+        let must_continue = running.needs_driver_task();
         drop(guard);
-        // Callers that could not lock the state machine have left their mails to the keeper.
+        // Callers that could not lock the state machine have left their mails to the driver task.
         ControlFlow::Continue(must_continue || !self.is_queue_empty())
     }
 }
 
 impl<M: Send + 'static> Engine<M> {
-    /// Starts `handler`, and the keeper. Must be called only once.
+    /// Starts `handler`, and the driver task. Must be called only once.
     pub(crate) fn start(self: &Arc<Self>, handler: Box<dyn MailHandler<M>>) {
         *lock(&self.running) = Some(Running { handler, armed: None, panic: None });
-        self.runtime.spawn(Box::pin(Keeper(Arc::clone(self)).run()));
+        self.runtime.spawn(Box::pin(DriverTask(Arc::clone(self)).run()));
     }
 }
 
-struct Keeper<M>(Arc<Engine<M>>);
+struct DriverTask<M>(Arc<Engine<M>>);
 
-impl<M> Keeper<M> {
+impl<M> DriverTask<M> {
     async fn run(self) {
         let engine = &*self.0;
         let mut timer = None;
@@ -324,7 +325,7 @@ impl<M> Keeper<M> {
                     let expired = OptionFuture::from(timer.as_mut());
                     select! {
                         biased;
-                        () = engine.keeper.notified() => (),
+                        () = engine.driver_task.notified() => (),
                         Some(()) = expired => timer = None,
                     }
                 }
@@ -341,8 +342,8 @@ impl<M> Keeper<M> {
     }
 }
 
-impl<M> Drop for Keeper<M> {
-    /// Ends the engine, even if the runtime drops the keeper.
+impl<M> Drop for DriverTask<M> {
+    /// Ends the engine, even if the runtime drops the driver task.
     fn drop(&mut self) {
         self.0.close();
         let running = lock(&self.0.running).take();
@@ -357,7 +358,7 @@ impl<M> Engine<M> {
         loop {
             match self.pop() {
                 Some(mail) => return mail,
-                None => self.keeper.notified().await,
+                None => self.driver_task.notified().await,
             }
         }
     }

@@ -14,7 +14,7 @@ use super::*;
 use crate::node::testing::{SECOND, assert_at, at, test_runtime};
 
 /// How long a caller waits for the state machine. A mail that is left behind is never handled.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 
@@ -27,8 +27,8 @@ struct Worker {
     /// A job that another caller submits when the queue was found empty, but the state machine is
     /// still locked.
     late: Cell<Option<(Arc<Engine<Job>>, Job)>>,
-    /// Like `late`, for the next time that the keeper has locked the state machine.
-    late_for_keeper: Option<(Arc<Engine<Job>>, Job)>,
+    /// Like `late`, for the next time that the driver task has locked the state machine.
+    late_for_driver_task: Option<(Arc<Engine<Job>>, Job)>,
     /// Receives the time when a timer expires, and [`Time::ZERO`] at the end.
     expired: mpsc::UnboundedSender<Time>,
 }
@@ -45,7 +45,7 @@ impl MailHandler<Job> for Worker {
             self.expired.send(now).unwrap();
         }
         self.wants_flush = false;
-        self.late.set(self.late_for_keeper.take());
+        self.late.set(self.late_for_driver_task.take());
     }
 
     fn wants_flush(&self) -> bool {
@@ -68,7 +68,7 @@ impl MailHandler<Job> for Worker {
     }
 }
 
-/// Starts an engine, and returns the receiver of [`Worker::expired`]. The keeper is idle.
+/// Starts an engine, and returns the receiver of [`Worker::expired`]. The driver task is idle.
 async fn start() -> (Arc<Engine<Job>>, mpsc::UnboundedReceiver<Time>) {
     let runtime = test_runtime();
     let engine = Arc::new(Engine::new(Arc::clone(&runtime)));
@@ -80,7 +80,7 @@ async fn start() -> (Arc<Engine<Job>>, mpsc::UnboundedReceiver<Time>) {
         wants_flush: false,
         has_ended: false,
         late: Cell::new(None),
-        late_for_keeper: None,
+        late_for_driver_task: None,
         expired,
     }));
     sleep(Duration::from_millis(50)).await;
@@ -94,7 +94,7 @@ async fn run<T: Send + 'static>(
 ) -> Option<T> {
     let (answer, answered) = oneshot::channel();
     engine.send(Box::new(|worker: &mut Worker| drop(answer.send(job(worker))))).await;
-    timeout(PATIENCE, answered).await.expect("the mail is handled or dropped").ok()
+    timeout(TIMEOUT, answered).await.expect("the mail is handled or dropped").ok()
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,25 +105,28 @@ async fn mail_is_handled_at_once_by_its_caller() {
     assert_eq!(handler, Some(Some(caller)));
 }
 
-/// The thread that holds the lock must look at the queue again, both a caller and the keeper.
+/// The thread that holds the lock must look at the queue again, both a caller and the driver task.
 #[tokio::test(start_paused = true)]
 async fn mail_that_arrives_before_the_unlock_is_handled() {
-    for in_keeper in [false, true] {
+    for in_driver_task in [false, true] {
         let (engine, _expiries) = start().await;
         let (answer, answered) = oneshot::channel();
         let late: Job = Box::new(|_| answer.send(()).unwrap());
         let late = (Arc::clone(&engine), late);
         let set_late = run(&engine, move |worker| {
-            if in_keeper {
-                worker.late_for_keeper = Some(late);
+            if in_driver_task {
+                worker.late_for_driver_task = Some(late);
                 worker.wants_flush = true;
             } else {
                 worker.late.set(Some(late));
             }
         });
         set_late.await.unwrap();
-        let handled = timeout(PATIENCE, answered).await;
-        assert!(handled.is_ok_and(|handled| handled.is_ok()), "in the keeper: {in_keeper}");
+        let handled = timeout(TIMEOUT, answered).await;
+        assert!(
+            handled.is_ok_and(|handled| handled.is_ok()),
+            "in the driver task: {in_driver_task}"
+        );
     }
 }
 
@@ -167,7 +170,7 @@ async fn no_concurrent_mail_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keeper_fires_the_earliest_timer_once() {
+async fn driver_task_fires_the_earliest_timer_once() {
     let (engine, mut expiries) = start().await;
     let set = async |second| run(&engine, move |worker| worker.timeout = Some(at(second))).await;
     set(60).await;
@@ -191,7 +194,7 @@ async fn ended_state_machine_handles_no_mails() {
     assert_eq!(run(&engine, |_| ()).await, None);
     assert_eq!(expiries.recv().await, Some(Time::ZERO));
     assert_eq!(expiries.recv().await, None, "the state machine is dropped");
-    assert_eq!(Arc::strong_count(&engine), 1, "the keeper has ended");
+    assert_eq!(Arc::strong_count(&engine), 1, "the driver task has ended");
 }
 
 #[tokio::test(start_paused = true)]
@@ -222,13 +225,13 @@ async fn a_limited_number_of_urgent_mails_overtakes() {
 
 /// The clock is real, because a job cannot advance a paused one. A slower machine changes nothing.
 #[tokio::test]
-async fn keeper_lets_other_tasks_run_after_a_slow_mail() {
+async fn driver_task_lets_other_tasks_run_after_a_slow_mail() {
     let (engine, _expiries) = start().await;
     let (answer, answered) = oneshot::channel();
     let (other_task, mut has_run) = oneshot::channel();
     engine.post(Box::new(|worker: &mut Worker| {
         worker.runtime.spawn(Box::pin(async { other_task.send(()).unwrap() }));
-        let end = worker.runtime.now() + Engine::<Job>::KEEPER_TURN;
+        let end = worker.runtime.now() + Engine::<Job>::DRIVER_TASK_TURN;
         while worker.runtime.now() <= end {
             spin_loop();
         }

@@ -67,7 +67,7 @@ pub struct EntityView {
 pub(crate) struct EntitySettings {
     pub(crate) shards: u32,
     pub(crate) sleep_after: Duration,
-    pub(crate) awake_bytes_max: usize,
+    pub(crate) max_awake_bytes: usize,
 }
 
 /// The entities of a node that has not started yet.
@@ -81,8 +81,8 @@ pub(crate) struct EntitySetup {
 
 impl EntitySetup {
     pub(crate) fn new() -> Self {
-        let (sleep_after, awake_bytes_max) = (Duration::from_secs(60), 256 << 20);
-        let settings = EntitySettings { shards: 64, sleep_after, awake_bytes_max };
+        let (sleep_after, max_awake_bytes) = (Duration::from_secs(60), 256 << 20);
+        let settings = EntitySettings { shards: 64, sleep_after, max_awake_bytes };
         Self { settings, store: None, store_id: Arc::default(), sites: Vec::new() }
     }
 

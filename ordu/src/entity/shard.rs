@@ -117,7 +117,7 @@ async fn run(site: Arc<Site>, load: Load, local: LocalProcess) -> ProcessEvent {
             settings,
             store_id,
             roster: Mutex::new(Roster::new()),
-            bytes_max: AtomicUsize::new(settings.awake_bytes_max / settings.shards as usize),
+            bytes_max: AtomicUsize::new(settings.max_awake_bytes / settings.shards as usize),
         }));
         node.entity_store().gauges().add_shard(instance.id().number);
         let mut random = [0];
@@ -206,7 +206,7 @@ impl Owner {
         if let Action::List { after, limit } = request.action {
             return self.tenure.spawn(Arc::clone(self).list(after, limit.min(KEYS_MAX), cell));
         }
-        let (key, max) = (Key::of(request.key.as_bytes()), node.messages_max());
+        let (key, max) = (Key::new(request.key.as_bytes()), node.mailbox_capacity());
         if key.shard(self.settings.shards) != self.tenure.shard().number() {
             return cell.reply(Box::new(Verdict::Shards(self.settings.shards)));
         }
@@ -223,7 +223,7 @@ impl Owner {
         let Ok(_permit) = self.site.scans.try_acquire() else {
             return cell.fail(CallFailure::Overloaded);
         };
-        let after = after.map(|after| Key::of(after.as_bytes()));
+        let after = after.map(|after| Key::new(after.as_bytes()));
         let kind = self.site.methods.name();
         let scan = self.lanes.persist(|store| store.scan(kind, after.as_ref(), limit));
         let until = cell.deadline().unwrap_or_default();
@@ -347,7 +347,7 @@ impl Owner {
             let report =
                 ShardReport { awake, awake_bytes, overdue: tenure.agenda().overdue(self.wall()) };
             let shards = node.entity_store().gauges().update_shard(instance.id().number, report);
-            self.bytes_max.store(self.settings.awake_bytes_max / shards, Ordering::Relaxed);
+            self.bytes_max.store(self.settings.max_awake_bytes / shards, Ordering::Relaxed);
             self.put_to_sleep(SLEEPS_MAX);
             if let Some(reason) = node.entity_store().gauges().store_trouble(tenure.now()) {
                 self.tell_callers(&reason);

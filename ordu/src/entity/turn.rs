@@ -282,7 +282,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
     /// Discards a turn with outputs if the unsent ones would fill so many `mailboxes`.
     fn check_unsent(&mut self, mailboxes: usize) -> Result<(), CallError> {
         if self.gate.is_empty()
-            || self.tenure.unsent(self.key) / mailboxes < self.tenure.node().messages_max()
+            || self.tenure.unsent(self.key) / mailboxes < self.tenure.node().mailbox_capacity()
         {
             return Ok(());
         }

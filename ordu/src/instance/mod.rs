@@ -3,10 +3,10 @@
 pub(crate) mod current;
 pub(crate) mod delivery;
 pub(crate) mod gate;
+pub(crate) mod handover_payload;
 pub(crate) mod inspection;
 pub(crate) mod kind;
 mod lease_guard;
-pub(crate) mod luggage;
 pub(crate) mod processes;
 pub(crate) mod watchers;
 
@@ -27,10 +27,10 @@ use ordu_core::{
 use tokio::sync::Notify;
 
 use crate::instance::delivery::{Delivery, Rejected};
+use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, NoState, WaitingSenders};
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
-use crate::instance::luggage::Luggage;
 use crate::instance::watchers::{Watcher, Watchers};
 use crate::links::Link;
 use crate::telemetry::repeats::{Repeats, counted};
@@ -60,7 +60,7 @@ pub(crate) struct Ending {
 /// waiting, and the process takes them from the inbox.
 pub(crate) struct Instance {
     runtime: Arc<dyn Runtime>,
-    messages_max: usize,
+    mailbox_capacity: usize,
     process: ProcessId,
     /// It contains no state.
     start: Option<Start>,
@@ -109,7 +109,7 @@ struct InstanceState {
     has_state: bool,
     /// What an earlier process has passed on. This process takes the state, and receives the
     /// messages once it has started.
-    luggage: Luggage,
+    handover: HandoverPayload,
     /// Set if the last request to stop was for a move.
     departure: Option<Departure>,
     loser_states: VecDeque<Blob>,
@@ -131,7 +131,7 @@ struct Departure {
     /// Whether the node leaves, so that it cannot undo the move.
     is_final: bool,
     grace: Duration,
-    /// How many more bytes of messages fit into the luggage, once the size of the state is known.
+    /// How many more bytes of messages fit into the handover payload, once the size of the state is known.
     room: Option<usize>,
     /// Whether the process is handling a one-way message that did not fit.
     handles_excess: bool,
@@ -155,19 +155,19 @@ impl Instance {
 
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
-        messages_max: usize,
+        mailbox_capacity: usize,
         process: ProcessId,
         kind: Arc<Kind>,
         mut start: Option<Start>,
         name: Option<Name>,
     ) -> Arc<Self> {
-        assert!(0 < messages_max, "the capacity of an inbox must not be zero");
+        assert!(0 < mailbox_capacity, "the capacity of an inbox must not be zero");
         let mut state = InstanceState::default();
         if let Some(start) = &mut start {
             state.start_by = Some(runtime.now() + start.timeout);
             state.lease = Expiry(start.lease.map(|lease| lease.until));
             state.saved_state.clone_from(&start.state);
-            state.luggage = start.state.take().map(Luggage::decode).unwrap_or_default();
+            state.handover = start.state.take().map(HandoverPayload::decode).unwrap_or_default();
         }
         let is_limited = AtomicBool::new(start.is_some());
 
@@ -175,7 +175,7 @@ impl Instance {
             name,
             is_stopping: AtomicBool::new(false),
             runtime,
-            messages_max,
+            mailbox_capacity,
             process,
             start,
             kind,
@@ -263,13 +263,13 @@ impl Instance {
         if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
             (departure, &mut event)
         {
-            let mut luggage = Luggage::new(state.take(), unread.iter());
+            let mut handover = HandoverPayload::new(state.take(), unread.iter());
             // The saved state lacks the effect of a message that was cut off.
             dropped = usize::from(departure.handles_excess);
             if departure.is_final {
-                dropped += luggage.drop_excess();
+                dropped += handover.drop_excess();
             }
-            *state = luggage.encode();
+            *state = handover.encode();
             // The messages are a part of the state. The node itself reports an oversized state.
             let fits = state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX);
             *is_state_lost |= 0 < dropped && fits;
@@ -315,7 +315,7 @@ impl Instance {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
-        let (state, mut is_state_lost) = (last.saved_state.or(last.luggage.take_state()), false);
+        let (state, mut is_state_lost) = (last.saved_state.or(last.handover.take_state()), false);
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
             counted!(repeats, warn, "a process failed while it stopped", %process, reason);
             is_state_lost = last.has_state && state.is_none();
@@ -334,7 +334,7 @@ impl Instance {
         (state.phase, state.saved_state) = (ProcessPhase::Running, None);
         let has_limit = state.stop_by.is_some() || state.lease.0.is_some();
         self.is_limited.store(has_limit, Ordering::Release);
-        let moved = state.luggage.take_messages(&self.kind).into_iter();
+        let moved = state.handover.take_messages(&self.kind).into_iter();
         for message in moved.rev() {
             match message {
                 Ok(delivery) => state.messages.push_front(delivery.since(self.runtime().now())),
@@ -375,23 +375,23 @@ impl Instance {
                 if !is_rejected
                     && let Some(Departure { room: Some(room), .. }) = &mut state.departure
                 {
-                    match room.checked_sub(Luggage::bytes_of(&delivery)) {
+                    match room.checked_sub(HandoverPayload::bytes_of(&delivery)) {
                         Some(rest) => *room = rest,
                         None => state.rejects_messages = true,
                     }
                 }
-                if self.messages_max <= state.messages.len() && self.kind.is_subscriber() {
+                if self.mailbox_capacity <= state.messages.len() && self.kind.is_subscriber() {
                     state.has_overflowed = true;
                     state.messages.pop_front();
                 }
-                let excess = state.messages.len().checked_sub(self.messages_max);
+                let excess = state.messages.len().checked_sub(self.mailbox_capacity);
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
                 } else if excess.is_some_and(|excess| excess_max() <= excess) {
                     CallFailure::Overloaded
                 } else {
                     state.messages.push_back(delivery);
-                    let is_filling = self.messages_max / 2 < state.messages.len();
+                    let is_filling = self.mailbox_capacity / 2 < state.messages.len();
                     let reader = state.reader.take();
                     drop(state);
                     reader.into_iter().for_each(Waker::wake);
@@ -426,7 +426,7 @@ impl Instance {
         }
         if question.message.bytes() == ASK_ROOM {
             let Some(cell) = question.reply.filter(|_| !self.is_stopping()) else { return };
-            let excess = state.messages.len().saturating_sub(self.messages_max / 8);
+            let excess = state.messages.len().saturating_sub(self.mailbox_capacity / 8);
             return state.senders.push(excess, cell);
         }
         let Some(questions) = &mut state.questions else {
@@ -458,10 +458,10 @@ impl Instance {
     /// Adds to the inbox the state of a process that lost a conflict. Returns `false` if this
     /// process has ended. `count_dropped` gets the number of messages that came with the state.
     pub(crate) fn merge(&self, loser: Blob, count_dropped: impl FnOnce(usize)) -> bool {
-        let mut luggage = Luggage::decode(loser);
+        let mut handover = HandoverPayload::decode(loser);
         // Messages that come with a late state would arrive out of order.
-        count_dropped(luggage.take_messages(&self.kind).len());
-        let Some(loser) = luggage.take_state() else { return true };
+        count_dropped(handover.take_messages(&self.kind).len());
+        let Some(loser) = handover.take_state() else { return true };
         let mut state = lock(&self.state);
         // A running process without a state has nothing to merge it into.
         if state.phase == ProcessPhase::Ended
@@ -549,7 +549,7 @@ impl Instance {
     }
 
     /// Takes the next message of a moving process if the unread messages do not fit into its
-    /// luggage, beside the saved state. From now on, the inbox accepts only messages that fit.
+    /// handover payload, beside the saved state. From now on, the inbox accepts only messages that fit.
     ///
     /// Each such message restarts the grace period.
     pub(crate) fn take_excess_message(&self) -> Option<Delivery> {
@@ -560,7 +560,7 @@ impl Instance {
         departure.handles_excess = false;
         let saved = state.saved_state.as_ref().map_or(0, |saved| saved.len());
         let unread = state.messages.iter().filter(|unread| unread.outlives_process());
-        let bytes = unread.map(Luggage::bytes_of).sum();
+        let bytes = unread.map(HandoverPayload::bytes_of).sum();
         departure.room = STATE_BYTES_MAX.checked_sub(saved)?.checked_sub(bytes);
         if departure.room.is_some() || is_closed {
             return None;
@@ -574,7 +574,7 @@ impl Instance {
     }
 
     pub(crate) fn take_initial_state(&self) -> Option<Blob> {
-        lock(&self.state).luggage.take_state()
+        lock(&self.state).handover.take_state()
     }
 
     /// Waits for the next message or instruction. Only one task can wait at a time. Never completes

@@ -34,8 +34,8 @@ fn deliver(instance: &Instance, number: u8) -> Result<(), CallFailure> {
     instance.deliver(delivery).map(drop).map_err(|rejected| rejected.0)
 }
 
-fn running(messages_max: usize) -> Arc<Instance> {
-    let instance = instance(&test_runtime(), messages_max, start());
+fn running(mailbox_capacity: usize) -> Arc<Instance> {
+    let instance = instance(&test_runtime(), mailbox_capacity, start());
     instance.declare_state();
     instance.set_running();
     instance

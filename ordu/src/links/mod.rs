@@ -1,7 +1,7 @@
 //! The messages between this node and its peers.
 
 pub(crate) mod credit;
-mod farewell;
+mod go_away;
 pub(crate) mod open_calls;
 pub(crate) mod publications;
 
@@ -34,7 +34,7 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Calls to this process, which never exists, go to the [embedded](crate::store::Embedded) store.
-pub(crate) const STORE_NUMBER: u64 = farewell::NUMBER - 1;
+pub(crate) const STORE_NUMBER: u64 = go_away::NUMBER - 1;
 
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
@@ -231,10 +231,10 @@ struct LinkState {
     dropped: u64,
     /// The number of [`Waiter::Call`]s in `peer`.
     calls: usize,
-    /// Whether a [`farewell`] of either node has closed this session to new calls and sends.
+    /// Whether a [`go_away`] of either node has closed this session to new calls and sends.
     is_closing: bool,
-    /// The farewell of the peer, until it is answered.
-    farewell: Option<RemoteCall>,
+    /// The `GoAway` of the peer, until it is answered.
+    go_away: Option<RemoteCall>,
     member: PeerStanding,
     /// Whether a message waits while there is no session.
     awaits_session: bool,
@@ -267,7 +267,7 @@ impl LinkState {
 pub(crate) enum Waiter {
     Call(oneshot::Sender<Answer>),
     /// Does not count as a call, so that two leaving nodes do not wait for each other.
-    Farewell(oneshot::Sender<Answer>),
+    GoAway(oneshot::Sender<Answer>),
     Monitor(oneshot::Sender<EndReason>),
 }
 
@@ -276,9 +276,7 @@ impl Waiter {
     pub(crate) fn end(self) {
         // The send fails if the task no longer waits.
         match self {
-            Self::Call(caller) | Self::Farewell(caller) => {
-                drop(caller.send(Err(CallFailure::Ended)))
-            }
+            Self::Call(caller) | Self::GoAway(caller) => drop(caller.send(Err(CallFailure::Ended))),
             Self::Monitor(owner) => drop(owner.send(EndReason::NodeDown)),
         }
     }
@@ -487,7 +485,7 @@ impl Link {
         let unsent = mem::take(&mut state.unsent);
         state.dropped += unsent;
         (state.bundle, state.held, state.held_bytes) = Default::default();
-        (state.calls, state.is_closing, state.farewell) = (0, false, None);
+        (state.calls, state.is_closing, state.go_away) = (0, false, None);
         drop(state);
         calls.into_iter().for_each(Waiter::end);
         unsent
@@ -526,9 +524,9 @@ impl Link {
             self.send_all(&mut state, [frame]);
             return Ok(Arrival::Nothing);
         }
-        if let Arrival::Message { number: farewell::NUMBER, call: Some((call, ..)), .. } = arrival {
-            (state.is_closing, state.farewell) = (true, Some(call));
-            self.answer_farewell(&mut state);
+        if let Arrival::Message { number: go_away::NUMBER, call: Some((call, ..)), .. } = arrival {
+            (state.is_closing, state.go_away) = (true, Some(call));
+            self.answer_go_away(&mut state);
             return Ok(Arrival::Nothing);
         }
         if let Arrival::Reply { tag, .. } = &arrival {

@@ -23,30 +23,36 @@ pub(crate) struct PublicationStamp {
 /// The child that publishes, or zeros.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Author {
-    /// Identifies the life of the child. A collision can only add a gap.
-    pub(crate) life: u64,
+    /// Identifies the generation of the child. A collision can only add a gap.
+    pub(crate) generation: u64,
     /// Rises when the child moves.
     pub(crate) claimed: u64,
 }
 
 impl Author {
-    pub(crate) fn of(Start { life, claimed, .. }: &Start) -> Self {
-        Self { life: life.creator().0 ^ life.stamp().as_u64(), claimed: claimed.as_u64() }
+    pub(crate) fn of(Start { generation, claimed, .. }: &Start) -> Self {
+        Self {
+            generation: generation.creator().0 ^ generation.stamp().as_u64(),
+            claimed: claimed.as_u64(),
+        }
     }
 }
 
 impl PublicationStamp {
     pub(crate) fn read(message: &[u8]) -> Option<Self> {
         let numbers = message.get(2..PUBLICATION_HEADER_BYTES)?.as_chunks().0.first_chunk()?;
-        let [publisher, number, previous, pause, life, claimed] = numbers.map(u64::from_le_bytes);
-        let author = Author { life, claimed };
+        let [publisher, number, previous, pause, generation, claimed] =
+            numbers.map(u64::from_le_bytes);
+        let author = Author { generation, claimed };
         Some(Self { publisher, number, previous, pause: Duration::from_micros(pause), author })
     }
 
     pub(crate) fn write(&self, message: &mut [u8]) {
         let pause = u64::try_from(self.pause.as_micros()).unwrap_or(u64::MAX);
-        let Self { publisher, number, previous, author: Author { life, claimed }, .. } = *self;
-        let numbers = [publisher, number, previous, pause, life, claimed].map(u64::to_le_bytes);
+        let Self { publisher, number, previous, author: Author { generation, claimed }, .. } =
+            *self;
+        let numbers =
+            [publisher, number, previous, pause, generation, claimed].map(u64::to_le_bytes);
         message[2..PUBLICATION_HEADER_BYTES].copy_from_slice(numbers.as_flattened());
     }
 }

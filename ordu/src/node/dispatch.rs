@@ -39,7 +39,7 @@ pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<b
     let mut inbound = Inbound { node, link, now: None, last: None, is_filling: false };
     match routing::dispatch(arrival, &mut inbound) {
         // The sends fail if the task no longer waits.
-        Some(Arrival::Reply { tag: Waiter::Call(to) | Waiter::Farewell(to), result }) => {
+        Some(Arrival::Reply { tag: Waiter::Call(to) | Waiter::GoAway(to), result }) => {
             drop(to.send(result));
         }
         Some(Arrival::Ended { tag: Waiter::Monitor(owner), reason }) => drop(owner.send(reason)),

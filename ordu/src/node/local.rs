@@ -24,7 +24,10 @@ impl LocalProcess {
     pub(crate) fn new(node: Node, id: ProcessId, kind: Arc<Kind>, start: Option<Start>) -> Self {
         let child = start.as_ref().and_then(|of| node.view().child(of.scope, of.child));
         let (runtime, name) = (Arc::clone(node.runtime()), child.and_then(|child| child.name));
-        Self { instance: Instance::new(runtime, node.messages_max(), id, kind, start, name), node }
+        Self {
+            instance: Instance::new(runtime, node.mailbox_capacity(), id, kind, start, name),
+            node,
+        }
     }
 
     #[inline]

@@ -80,7 +80,7 @@ pub(crate) struct NodeSetup {
     pub(crate) entity_store: EntityStore,
     /// The default transport, if the node runs it.
     pub(crate) tcp: Weak<Tcp<TokioNet>>,
-    pub(crate) messages_max: usize,
+    pub(crate) mailbox_capacity: usize,
     /// Whether the values of local calls pass through their encoding.
     pub(crate) always_encodes: bool,
     pub(crate) observer: Option<Arc<dyn Observer>>,
@@ -256,8 +256,8 @@ impl Node {
         self.parts.setup.tcp.upgrade()
     }
 
-    pub(crate) fn messages_max(&self) -> usize {
-        self.parts.setup.messages_max
+    pub(crate) fn mailbox_capacity(&self) -> usize {
+        self.parts.setup.mailbox_capacity
     }
 
     #[inline]

@@ -107,11 +107,11 @@ pub enum StoreErrorKind {
 impl StoreError {
     /// `reason` says what is wrong and what to do. Callers and health reports show it.
     pub fn new(reason: impl Into<String>) -> Self {
-        Self::of(StoreErrorKind::Other, reason)
+        Self::with_kind(StoreErrorKind::Other, reason)
     }
 
     /// Like [`StoreError::new`], for an error that a program can tell apart.
-    pub fn of(kind: StoreErrorKind, reason: impl Into<String>) -> Self {
+    pub fn with_kind(kind: StoreErrorKind, reason: impl Into<String>) -> Self {
         Self { kind, reason: reason.into() }
     }
 
@@ -147,7 +147,7 @@ impl Manifest {
         } else {
             return Ok(());
         };
-        Err(StoreError::of(StoreErrorKind::Mismatch, reason))
+        Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason))
     }
 }
 
@@ -208,7 +208,7 @@ pub struct Key {
 
 impl Key {
     /// Returns the key of the entity `name`.
-    pub fn of(name: impl AsRef<[u8]>) -> Self {
+    pub fn new(name: impl AsRef<[u8]>) -> Self {
         Self::from_parts((hash64(name.as_ref()) >> 32) as u32, name.into())
     }
 

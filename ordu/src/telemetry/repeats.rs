@@ -101,7 +101,7 @@ impl Repeats {
         }
     }
 
-    /// Writes the counts of the periods that have ended. The keeper calls this in each turn.
+    /// Writes the counts of the periods that have ended. The driver task calls this in each turn.
     pub(crate) fn flush(&self, now: Time) {
         let mut ended = Vec::new();
         lock(&self.0).open.retain(|_, period| {

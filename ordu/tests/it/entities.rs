@@ -149,7 +149,7 @@ impl World {
     }
 
     async fn record(&self, key: &str) -> Option<Blob> {
-        self.store.load(&[(Shard::new("tally", 0, 1), Key::of(key))]).await.unwrap().remove(0).1
+        self.store.load(&[(Shard::new("tally", 0, 1), Key::new(key))]).await.unwrap().remove(0).1
     }
 }
 
@@ -193,7 +193,7 @@ async fn metrics_count_entities_and_their_errors() {
 #[tokio::test(start_paused = true)]
 async fn no_call_is_lost_if_entities_sleep_at_once() {
     let world = World::new();
-    let node = started(world.node("a").awake_bytes_max(0)).await;
+    let node = started(world.node("a").max_awake_bytes(0)).await;
     world.set_fault(Fault::Delay(SECOND / 100));
     let calls = (0..200).map(async |number: u32| {
         tokio::time::sleep(number * SECOND / 140).await;
@@ -237,7 +237,9 @@ async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
         let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
         let client = started(world.network.node("c").role(Role::Client).seeds(["a"])).await;
         world.set_fault(fault);
-        let tell = || client.entity::<Tally>("7").tell(process.clone(), String::new()).id("once");
+        let tell = || {
+            client.entity::<Tally>("7").tell(process.clone(), String::new()).idempotency_key("once")
+        };
         let error = tell().await.unwrap_err();
         assert!(matches!(error, CallError::StoreUnavailable { .. }), "{error}");
         assert!(tally.sum().await.is_err() && tally.ask(process.clone()).await.is_err());
@@ -351,7 +353,7 @@ async fn undecodable_record_fails_its_own_calls_and_stays() {
         let shard = Shard::new("tally", 0, 1);
         let epoch = world.store.open(&shard).await.unwrap();
         let record = Record { bytes: bytes.clone(), due: None, is_listed: true };
-        let writes = vec![(Key::of("7"), Some(record))];
+        let writes = vec![(Key::new("7"), Some(record))];
         world.store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
         node.entity::<Tally>("8").add(1).await.unwrap();
         let error = tally.add(1).await.unwrap_err();
@@ -460,7 +462,7 @@ async fn start_hook_does_not_postpone_the_timer_that_wakes_its_entity() {
 #[tokio::test(start_paused = true)]
 async fn receivers_can_call_a_sender_with_many_unsent_messages() {
     let world = World::new();
-    let node = started(world.node("a").messages_max(4)).await;
+    let node = started(world.node("a").mailbox_capacity(4)).await;
     node.entity::<Tally>("7").scatter(20).await.unwrap();
     pass(1).await;
     assert_eq!(world.outside().wakes, 21);

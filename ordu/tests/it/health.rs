@@ -222,7 +222,7 @@ async fn clocks_are_reported_while_they_differ() {
 async fn split_lacks_quorums() {
     let network = Network::new();
     let configure = |node: NodeBuilder| {
-        let tills = SupervisorConfig::stopping("tills", Quorum::Voters);
+        let tills = SupervisorConfig::with_quorum("tills", Quorum::Voters);
         node.voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay")).supervisor(tills)
     };
     let [a, b] = network.pair(configure).await;

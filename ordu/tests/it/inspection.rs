@@ -39,7 +39,7 @@ async fn state_is_shown_only_within_its_rules() {
 
 #[tokio::test(start_paused = true)]
 async fn stuck_process_shows_its_mailbox() {
-    let [a, b] = Network::new().pair(|node| node.messages_max(2)).await;
+    let [a, b] = Network::new().pair(|node| node.mailbox_capacity(2)).await;
     let puppet = a.spawn::<Puppet>((), ()).await.unwrap().as_handle().process_id().unwrap();
     a.handle::<Puppet>(&puppet).show("7".into()).await.unwrap();
     for _ in 0..3 {

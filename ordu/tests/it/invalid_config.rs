@@ -34,7 +34,7 @@ async fn error_names_the_invalid_setting() {
         (Node::builder("a\n").cluster("x".repeat(64)), "invalid node name"),
         (Node::builder("a").cluster(""), "cluster name has 0 bytes, expected 1 to 64"),
         (Node::builder("a").cluster("x".repeat(65)), "cluster name has 65 bytes, expected 1 to 64"),
-        (node().messages_max(0), "messages_max must not be zero"),
+        (node().mailbox_capacity(0), "mailbox_capacity must not be zero"),
         (node().seeds(["b:1", ""]), r#"invalid seed address """#),
         (kind(kind(node())), r#"duplicate process kind "x""#),
         (node().label("", "eu"), "invalid label"),
@@ -79,7 +79,7 @@ async fn inconsistent_settings_are_refused() {
 
 #[tokio::test]
 async fn invalid_voters_and_lease_settings_are_refused() {
-    let tills = || SupervisorConfig::stopping("tills", Quorum::Voters);
+    let tills = || SupervisorConfig::with_quorum("tills", Quorum::Voters);
     let error = config_error(isolated_node().supervisor(tills())).await;
     assert!(matches!(error, ConfigError::NoVoters { .. }), "{error:?}");
     let aborting = tills().on_lease_expiry(OnLeaseExpiry::Abort);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use ordu::admin::ChangeVotersError;
-use ordu::config::{FileStore, RecordStore, Voters};
+use ordu::config::{VoterFile, VoterStorage, Voters};
 use ordu::placement::Rebalance;
 use ordu::{Context, Event, Node, NodeBuilder, ProcessId, SupervisorConfig};
 use tempfile::{TempDir, tempdir};
@@ -21,10 +21,10 @@ use crate::harness::{Network, cluster, node_id, pass, started};
 type Holder = (ProcessId, u64);
 
 /// A file for a voter. Virtual time stands still during a blocking task, and so waits for the disk.
-struct Disk(FileStore);
+struct Disk(VoterFile);
 
 #[async_trait]
-impl RecordStore for Disk {
+impl VoterStorage for Disk {
     async fn load(&self) -> io::Result<Option<Vec<u8>>> {
         let file = self.0.clone();
         spawn_blocking(move || Handle::current().block_on(file.load())).await?
@@ -63,7 +63,7 @@ impl Bank {
             .node(name)
             .kind_fn("ledger", move |cx| work(Arc::clone(&polls), cx))
             .voters(voters)
-            .voter_store(Disk(FileStore::new(self.disks.path().join(name))))
+            .voter_store(Disk(VoterFile::new(self.disks.path().join(name))))
             .supervisor(SupervisorConfig::exclusive("pay"))
             .rebalance(Rebalance::Passive)
     }

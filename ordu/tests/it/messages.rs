@@ -28,7 +28,7 @@ impl Changed {
 async fn two_nodes() -> [Node; 2] {
     let node = |name: &str| match name {
         "a" => Node::builder(name),
-        _ => Node::builder(name).kind::<Counter>(()).messages_max(4),
+        _ => Node::builder(name).kind::<Counter>(()).mailbox_capacity(4),
     };
     cluster(node).await
 }

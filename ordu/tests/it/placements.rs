@@ -108,7 +108,7 @@ async fn children_move_to_a_new_node_as_planned() {
     let node = |name| network.node(name).kind::<Counter>(()).rebalance(rebalance);
     let a = started(node("a")).await;
     let supervisor = a.supervisor("default");
-    let staying = start_all(10, || supervisor.start::<Counter>(()).stays()).await;
+    let staying = start_all(10, || supervisor.start::<Counter>(()).pinned()).await;
     let children = start_all(20, || supervisor.start::<Counter>(())).await;
     supervisor.pause_moves().await.unwrap();
     let b = started(node("b").seeds(["a"])).await;

@@ -71,13 +71,13 @@ async fn calls_and_frames_are_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn life_of_a_child_is_counted() {
+async fn generation_of_a_child_is_counted() {
     let network = Network::new();
     let [a, b] = network.pair(|node| node).await;
     a.admin().cordon(a.id()).await.unwrap();
     pass(1).await;
     let start = a.supervisor("default").ensure::<Puppet>("p", ());
-    let child = start.stays().await.unwrap();
+    let child = start.pinned().await.unwrap();
     child.fail().await.unwrap();
     pass(2).await;
     a.registry("default").register("alias", &child).await.unwrap();
@@ -122,7 +122,7 @@ async fn leases_are_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_leaves_the_state_machine_to_the_keeper() {
+async fn snapshot_leaves_the_state_machine_to_the_driver_task() {
     let node = started(Network::new().node("a")).await;
     assert_eq!([node.stats().machine.journals, node.stats().machine.journals], [0, 0]);
     pass(1).await;
@@ -272,7 +272,7 @@ async fn requests_starts_and_moves_have_spans() {
     let _subscriber = tracing::subscriber::set_default(spans.clone());
     let network = Network::new();
     let a = started(network.node("a").kind::<Puppet>(())).await;
-    a.supervisor("default").start::<Puppet>(()).stays().await.unwrap();
+    a.supervisor("default").start::<Puppet>(()).pinned().await.unwrap();
     started(network.node("b").kind::<Puppet>(()).seeds(["a"])).await;
     pass(1).await;
     a.admin().drain(a.id()).await.unwrap();

@@ -46,7 +46,7 @@ async fn stream_continues_when_the_publisher_moves() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_reader_wrong_type_and_crash_are_gaps() {
-    let [a, b] = Network::new().pair(|node| node.messages_max(2)).await;
+    let [a, b] = Network::new().pair(|node| node.mailbox_capacity(2)).await;
     let mut ticks = a.groups("default").subscribe::<u64>("ticks").await.unwrap();
     for tick in 1..=5 {
         b.groups("default").publish("ticks", &tick).await.unwrap();

@@ -101,7 +101,8 @@ async fn only_a_restarted_voter_waits_and_it_needs_no_majority() {
 /// B124. Children stop when the second voter is lost, and start again when it returns.
 #[tokio::test(start_paused = true)]
 async fn children_run_while_enough_nodes_are_up() {
-    let (network, mode) = (Network::new(), || SupervisorConfig::stopping("carts", Quorum::Voters));
+    let (network, mode) =
+        (Network::new(), || SupervisorConfig::with_quorum("carts", Quorum::Voters));
     let node = |name| network.node(name).kind::<Counter>(()).voters(["a", "b"]).supervisor(mode());
     let a = started(node("a")).await;
     let carts = a.supervisor("carts");

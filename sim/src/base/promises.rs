@@ -155,8 +155,8 @@ const PROMISES: &[Promise] = &[
         .says("a moved state arrives unchanged, or the node reports why it is lost"),
     promise("S50", Safety, "ordu_core::Output::Merge")
         .says("a state is applied at most once, unless the cluster has split"),
-    promise("S51", Safety, "ordu_core::Life")
-        .says("a new life of a child inherits no state, and no end of another life"),
+    promise("S51", Safety, "ordu_core::Generation")
+        .says("a new generation of a child inherits no state, and no end of another generation"),
     promise("S53", Safety, "ordu_core::CallError::is_safe_to_retry")
         .says("no process handles a message that has failed as safe to retry"),
 ];

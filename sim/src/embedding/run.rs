@@ -132,7 +132,7 @@ impl EmbeddedRun<'_> {
     async fn form(&mut self) -> Result<(), Violation> {
         self.plan.hosts().for_each(|host| self.boot(host));
         for child in CHILDREN {
-            let spec = ChildSpec { stays: false, ..spec(child) };
+            let spec = ChildSpec { pinned: false, ..spec(child) };
             self.demand("L6", N1, command(Command::Start { scope: key(child).0, spec })).await?;
         }
         self.converge().await

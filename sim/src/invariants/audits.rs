@@ -90,14 +90,14 @@ pub(super) fn equal_journals_show_equal_names(world: &WorldState) -> CheckResult
     Ok(())
 }
 
-/// Compares the processes of the children that have the same lives on both nodes. The journal of a
-/// member that is down can add or end a life.
+/// Compares the processes of the children that have the same generations on both nodes. The journal of a
+/// member that is down can add or end a generation.
 fn compare_children(world: &WorldState, twin: Host, host: Host) -> CheckResult {
     for (&(scope, child), ours) in &world.view(twin).children {
-        let lives = |host| world.node(host).map(|node| node.lives(scope, child));
+        let generations = |host| world.node(host).map(|node| node.generations(scope, child));
         if let Some(theirs) = world.view(host).children.get(&(scope, child))
             && ours.process != theirs.process
-            && lives(twin) == lives(host)
+            && generations(twin) == generations(host)
         {
             return Err(format!("child {child} is {:?} and {:?}", ours.process, theirs.process));
         }

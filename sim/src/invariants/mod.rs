@@ -138,7 +138,7 @@ fn all_invariants() -> Vec<Watch> {
         watch::<children::s39_restart_budgets_are_kept::RestartBudgetsAreKept>("S39"),
         watch::<children::s40_max_children_is_respected::MaxChildrenIsRespected>("S40"),
         watch::<children::s48_moved_states_arrive::MovedStatesArrive>("S48"),
-        watch::<children::s51_lives_stay_apart::LivesStayApart>("S51"),
+        watch::<children::s51_generations_stay_apart::GenerationsStayApart>("S51"),
     ]
 }
 

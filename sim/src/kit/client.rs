@@ -65,7 +65,7 @@ impl Client {
         &self.node
     }
 
-    /// Returns a text that no other run of a client has, for [`Call::id`](ordu::Call::id).
+    /// Returns a text that no other run of a client has, for [`Call::idempotency_key`](ordu::Call::idempotency_key).
     pub fn id(&self) -> String {
         format!("{:x}", self.seed)
     }

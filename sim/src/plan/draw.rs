@@ -87,7 +87,7 @@ pub(super) fn draw(seed: u64, profile: Option<Profile>) -> Plan {
         drawing.draw_voter_changes();
     }
     let ending = drawing.draw_ending();
-    drawing.draw_lives();
+    drawing.draw_generations();
     drawing.draw_rivals();
     let mut steps = drawing.steps;
     steps.sort_by_key(|step| step.at_ms);
@@ -178,7 +178,7 @@ struct PlanBuilder {
 
 impl PlanBuilder {
     /// Draws bursts in which several nodes terminate, start and call one named child.
-    fn draw_lives(&mut self) {
+    fn draw_generations(&mut self) {
         let gap_ms = log_uniform(BURST_GAP_MS, &mut self.random);
         let (mut at_ms, mut child) = (0, RECREATED_FROM);
         let mut started = [const { Vec::new() }; RECREATED.len()];

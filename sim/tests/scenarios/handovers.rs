@@ -145,7 +145,7 @@ fn failing_counter(seed: u64, last_failure: u64, budget: Option<Budget>) -> (Wor
     (world, child)
 }
 
-fn keepers(world: &World) -> Vec<Host> {
+fn holders(world: &World) -> Vec<Host> {
     let keeps = |host: &Host| world.node(*host).is_some_and(|of| 0 < of.kept_states().count());
     world.up().into_iter().filter(keeps).collect()
 }
@@ -156,12 +156,12 @@ fn unread_state_of_a_failing_child_moves_with_a_leave_and_a_drain() {
         let (mut world, child) = failing_counter(seed, 14, None);
         let source = home(&world, child);
         assert_eq!(leave(&mut world, source), Ok(()));
-        let [keeper] = keepers(&world)[..] else { panic!("not one keeper") };
+        let [holder] = holders(&world)[..] else { panic!("not one holder") };
         let cordon = Some(Cordon::Drained);
-        world.request(keeper, Command::SetCordon { node: keeper.id(), cordon });
+        world.request(holder, Command::SetCordon { node: holder.id(), cordon });
         world.run_for(secs(4));
         assert_eq!(world.running_child(child), []);
-        assert_eq!(keepers(&world), others(&world, keeper));
+        assert_eq!(holders(&world), others(&world, holder));
         wait(&mut world, 20 * LONG, |world| !world.running_child(child).is_empty());
         world.run_until_converged(CONVERGENCE);
         assert_eq!((total(&world, child), losses(&world)), (1, vec![]));

@@ -112,7 +112,7 @@ fn pace_follows_finished_moves() {
 #[test]
 fn children_that_stay_move_only_on_leave() {
     for mut world in clusters_with(5, 3, |builder| rebalancing(builder, 10).absent(N3)) {
-        let pinned = ChildSpec { stays: true, ..spec("ok") };
+        let pinned = ChildSpec { pinned: true, ..spec("ok") };
         let start = |_| world.start_child(N1, pinned.clone()).unwrap().child;
         let children: Vec<ChildId> = (0..20).map(start).collect();
         let before = places(&world, &children);

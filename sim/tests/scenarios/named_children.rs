@@ -77,7 +77,7 @@ fn ensure_waits_for_restarting_child() {
     }
 }
 
-/// The next life starts once the process of the earlier one has stopped.
+/// The next generation starts once the process of the earlier one has stopped.
 #[test]
 fn ensure_replaces_ending_child() {
     for mut world in clusters(10, 3) {
@@ -87,7 +87,7 @@ fn ensure_replaces_ending_child() {
         world.run_for(millis(10));
         let next = world.start_child(N3, named("slow-stop", "cart")).expect("a new child starts");
         assert!(!next.found && next.child == started.child);
-        assert!(started.life.stamp() < next.life.stamp());
+        assert!(started.generation.stamp() < next.generation.stamp());
         assert!(matches!(world.answer(end), Reply::Terminate(Ok(_))));
         world.run_until_converged(CONVERGENCE);
         assert!(!world.runs()[0].overlaps(&world.runs()[1]));

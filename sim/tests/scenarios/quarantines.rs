@@ -105,7 +105,7 @@ fn released_child_restarts_with_a_full_budget() {
 
 /// The records of the quarantine are still in the journals when the child is created again.
 #[test]
-fn next_life_is_not_quarantined() {
+fn next_generation_is_not_quarantined() {
     for (mut world, child) in quarantined(3, named("spent", "poison")) {
         world.request(N1, Command::Terminate { scope: scope(), child });
         world.start_child(N1, named("spent", "poison")).unwrap();

@@ -1,4 +1,4 @@
-//! Member roles (workers, keepers and clients).
+//! Member roles (workers, witnesses and clients).
 
 use ordu_core::{RequestError, Role};
 
@@ -114,13 +114,13 @@ fn client_does_not_count_as_second_copy() {
 }
 
 #[test]
-fn keeper_counts_in_majorities_and_runs_nothing() {
-    for mut world in clusters_with(10, 3, |builder| with_role(builder, &[N3], Role::Keeper)) {
+fn witness_counts_in_majorities_and_runs_nothing() {
+    for mut world in clusters_with(10, 3, |builder| with_role(builder, &[N3], Role::Witness)) {
         let children = populate(&mut world, "ok", 12);
         assert_eq!(world.load(N3), 0);
         assert_eq!(world.load(N1) + world.load(N2), 12);
 
-        // Without the other worker, the keeper completes the majority.
+        // Without the other worker, the witness completes the majority.
         let process = world.spawn(N1);
         lose(&mut world, N2);
         let held = world.register_on(N1, "m", &process, Replicas::Majority);

@@ -118,7 +118,9 @@ fn unreachable_child_survives_younger_one_of_its_name() {
         world.start_child(N2, cart()).unwrap();
         assert_eq!(world.count(N1, "cart", 5), Ok(5));
         world.heal();
-        world.run_until(LONG, |world| world.node(N2).unwrap().lives(scope(), elder).len() == 2);
+        world.run_until(LONG, |world| {
+            world.node(N2).unwrap().generations(scope(), elder).len() == 2
+        });
 
         // The nodes have just met, and are partitioned again for longer than any failure timeout.
         split(&mut world, &[N1], &[N2]);

@@ -9,7 +9,7 @@ use ordu::store::{Key, Manifest, MemoryStore, Shard, Store};
 use ordu::{Node, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 
-use crate::{NO_FSYNC, PATIENCE, Tally, TallyHandle, assert_refused, eventually, node};
+use crate::{NO_FSYNC, TIMEOUT, Tally, TallyHandle, assert_refused, eventually, node};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -25,8 +25,8 @@ async fn filled() -> (MemoryStore, Node) {
     let store = MemoryStore::new();
     let node = node(store.clone()).shards(4).start().await.unwrap();
     for key in 0..20 {
-        tally(&node, key).add(key).id("first").timeout(PATIENCE).await.unwrap();
-        tally(&node, key).arm(DAY).timeout(PATIENCE).await.unwrap();
+        tally(&node, key).add(key).idempotency_key("first").timeout(TIMEOUT).await.unwrap();
+        tally(&node, key).arm(DAY).timeout(TIMEOUT).await.unwrap();
     }
     (store, node)
 }
@@ -39,10 +39,13 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
     assert_eq!(timers, 20);
     let node = node(store).shards(shards).start().await.unwrap();
     for key in 0..20 {
-        assert_eq!(tally(&node, key).add(key).id("first").timeout(PATIENCE).await, Ok(key));
-        let other = tally(&node, key).add(key + 1).id("first").timeout(PATIENCE);
+        assert_eq!(
+            tally(&node, key).add(key).idempotency_key("first").timeout(TIMEOUT).await,
+            Ok(key)
+        );
+        let other = tally(&node, key).add(key + 1).idempotency_key("first").timeout(TIMEOUT);
         assert_eq!(other.await, Err(ordu::CallError::IdReused));
-        assert_eq!(tally(&node, key).add(0).timeout(PATIENCE).await, Ok(key));
+        assert_eq!(tally(&node, key).add(0).timeout(TIMEOUT).await, Ok(key));
     }
     node
 }
@@ -87,7 +90,7 @@ async fn each_new_shard_gets_the_floor_of_removed_records() {
 async fn idle_service_and_interruption_leave_a_target_that_no_node_serves() {
     let ((from, running), to) = (filled().await, MemoryStore::new());
     // The node has opened the shard, then the copy, and then the node again.
-    let keys = [(Shard::new("tally", Key::of("7").shard(4), 4), Key::of("7"))];
+    let keys = [(Shard::new("tally", Key::new("7").shard(4), 4), Key::new("7"))];
     let taken_back = |_| eventually(async || 3 <= from.load(&keys).await.unwrap()[0].0);
     assert_eq!(copy_store(&from, &to, None, taken_back).await, Err(CopyError::SourceInUse));
     assert_refused(node(to.clone()).shards(4), "repeat that copy").await;

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 /// Only a failing test waits for so long.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A slow disk must not make a racing operation reach the lock timeout.
 const NO_FSYNC: &str = "fsync = off";
@@ -63,7 +63,7 @@ async fn opened(url: String) -> Postgres {
 
 async fn commit(store: &Postgres, keys: &[&str]) -> Result<Vec<bool>, StoreError> {
     let record = Record { bytes: "x".into(), due: None, is_listed: true };
-    let writes = keys.iter().map(|key| (Key::of(key), Some(record.clone()))).collect();
+    let writes = keys.iter().map(|key| (Key::new(key), Some(record.clone()))).collect();
     store.commit(&[Commit { shard: shard(), epoch: 1, sequence: 1, writes }]).await
 }
 
@@ -73,7 +73,7 @@ async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap();
+    timeout(TIMEOUT, wait).await.unwrap();
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn golden_database_is_opened_and_written_again() {
         Vec::from_iter(dump.lines().filter(|line| !line.starts_with('\\')).map(String::from))
     };
     let due = Some(WallTime::from_millis(5));
-    let (key, record) = (Key::of("ordu"), Record { bytes: "xyz".into(), due, is_listed: false });
+    let (key, record) = (Key::new("ordu"), Record { bytes: "xyz".into(), due, is_listed: false });
     let writes = vec![(key.clone(), Some(record.clone()))];
     let commit = Commit { shard: shard(), epoch: 1, sequence: 3, writes };
     opened(server.url()).await.commit(&[commit]).await.unwrap();
@@ -129,7 +129,7 @@ async fn copy_of_the_database_is_another_store_and_is_refused_under_the_same_url
         commit(&store, &["7"]).await.unwrap_err().to_string().contains("another store")
     })
     .await;
-    assert!(store.load(&[(shard(), Key::of("7"))]).await.is_err());
+    assert!(store.load(&[(shard(), Key::new("7"))]).await.is_err());
     assert!(store.open(&shard()).await.is_err());
 }
 
@@ -171,7 +171,7 @@ async fn tls_verifies_the_issuer_and_the_name() {
     assert_refused(trusting(&url, issue().cert.pem()), "invalid peer certificate").await;
     assert_refused(trusting(&server.url(), own.cert.pem()), "not valid for name").await;
     let node = trusting(&url, own.cert.pem()).start().await.unwrap();
-    assert_eq!(node.entity::<Tally>("7").add(1).timeout(PATIENCE).await, Ok(1));
+    assert_eq!(node.entity::<Tally>("7").add(1).timeout(TIMEOUT).await, Ok(1));
 }
 
 #[tokio::test]
@@ -182,7 +182,7 @@ async fn commit_survives_a_crash_and_a_standby_never_answers() {
     server.crash();
     server.write("data/standby.signal", "");
     server.resume();
-    let (store, keys) = (Postgres::new(server.url()), [(shard(), Key::of("7"))]);
+    let (store, keys) = (Postgres::new(server.url()), [(shard(), Key::new("7"))]);
     assert_refused(node(Postgres::new(server.url())), "standby; connect to a primary").await;
     assert!(store.load(&keys).await.is_err() && commit(&store, &[]).await.is_err());
     assert!(store.scan("tally", None, 1).await.is_err());
@@ -204,7 +204,8 @@ async fn calls_name_the_trouble_and_continue_after_it() {
         (2, "allows writes", Some(read_only), "rm postgresql.auto.conf"),
         (3, "that PostgreSQL runs", None, ""),
     ] {
-        let add = |timeout| node.entity::<Tally>("7").add(1).id(cause).timeout(timeout);
+        let add =
+            |timeout| node.entity::<Tally>("7").add(1).idempotency_key(cause).timeout(timeout);
         let is_reported = async || format!("{:?}", node.health().await.problems).contains(cause);
         server.stop();
         damage.map(shell).inspect(|_| server.resume());
@@ -217,7 +218,7 @@ async fn calls_name_the_trouble_and_continue_after_it() {
         damage.inspect(|_| server.stop());
         shell(repair);
         server.resume();
-        assert_eq!(add(PATIENCE).await, Ok(sum));
+        assert_eq!(add(TIMEOUT).await, Ok(sum));
         eventually(async || !is_reported().await).await;
     }
 }
@@ -253,7 +254,7 @@ async fn frozen_connection_holds_no_lock_and_is_not_reused() {
         answer = commit(&store, &["7"]) => panic!("{answer:?}"),
         _ = freezes.recv() => assert_eq!(commit(&direct, &["7"]).await, Ok(vec![true])),
     }
-    assert_eq!(timeout(PATIENCE, store.open(&shard())).await, Ok(Ok(2)));
+    assert_eq!(timeout(TIMEOUT, store.open(&shard())).await, Ok(Ok(2)));
 }
 
 /// Forwards all but the last byte of the first commit, and then keeps the connection open.

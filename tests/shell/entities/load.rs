@@ -238,7 +238,10 @@ impl Load {
                 list.as_handle().delete().timeout(timeout).await.map(Outcome::Deleted)
             }
             (Action::AppendWithId, _) => {
-                list.append(request).id(request.number.to_string()).timeout(timeout).await
+                list.append(request)
+                    .idempotency_key(request.number.to_string())
+                    .timeout(timeout)
+                    .await
             }
             _ => list.append(request).timeout(timeout).await,
         };

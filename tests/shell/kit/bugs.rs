@@ -180,7 +180,7 @@ fn retry_without_an_id() {
     });
     let mended = Simulation::new(3).entity::<Account>(|_| ()).client(SECOND, async |client| {
         let account = client.node().entity::<Account>("ann");
-        while account.deposit(10).id(client.id()).await.is_err() {
+        while account.deposit(10).idempotency_key(client.id()).await.is_err() {
             client.sleep(SECOND).await;
         }
         Ok(())

@@ -183,7 +183,7 @@ fn set_with_removals_passes_only_if_it_keeps_them() {
 #[test]
 fn reused_id_and_missing_method_fail() {
     let reused = Simulation::new(2).entity::<Cart>(|_| ()).client(SECOND, async |client| {
-        Ok(client.node().entity::<Cart>("7").add(client.below(100)).id("same").await?)
+        Ok(client.node().entity::<Cart>("7").add(client.below(100)).idempotency_key("same").await?)
     });
     assert_fails(reused.duration(5 * SECOND).faults([]), Class::Safety, "no fault explains");
 

@@ -17,7 +17,7 @@ use crate::secret::Secret;
 use crate::testing::{VirtualNet, pass, soon};
 
 /// The default failure timeout, after which a new node would start its own cluster.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Strangers {
     /// The hosts of the strangers. The member runs on [`HOST`].
@@ -62,7 +62,7 @@ impl Strangers {
             let member = bind(scene.net.host(4), "honest-new", credentials).await;
             member.dial(&slow_link(scene).await);
             let connected = TransportEvent::Connected { peer: node(TARGET) };
-            assert_eq!(timeout(PATIENCE, member.next()).await, Ok(Some(connected)), "{mode:?}");
+            assert_eq!(timeout(TIMEOUT, member.next()).await, Ok(Some(connected)), "{mode:?}");
         })
         .await;
     }

@@ -31,8 +31,8 @@ use crate::resolution::Precedence;
 use crate::spec::{ChildSpec, Voters};
 use crate::types::limits::*;
 use crate::types::{
-    Address, Blob, ChildId, Incarnation, Life, MemberId, MemberKey, Name, NodeId, ProcessId, Scope,
-    Stamp, Time, WallTime,
+    Address, Blob, ChildId, Generation, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId,
+    Scope, Stamp, Time, WallTime,
 };
 use crate::wire::encode_frame;
 use crate::wire::entry::*;
@@ -145,8 +145,8 @@ fn child(key: &str) -> ChildId {
 
 impl Cluster {
     fn write_spec(&mut self, key: &str, spec: ChildSpec) {
-        let entry = SpecEntry { spec, parent_life: None };
-        self.write(&Key::Spec(scope(), child(key), Life::default()), entry.encode());
+        let entry = SpecEntry { spec, parent_generation: None };
+        self.write(&Key::Spec(scope(), child(key), Generation::default()), entry.encode());
     }
 
     fn write_shared(&mut self, key: SharedKey, stamp: u64, write: &Write) {

@@ -28,8 +28,8 @@ fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
 
 fn handover(includes: u64) -> HandoverEntry {
     let includes = Vec::from_iter((0..includes).map(|number| (MemberKey(1), number))).into();
-    let (life, stamp) = (Life::default(), Stamp::default());
-    HandoverEntry { life, stamp, ballot: None, bytes: 1, includes, taken_over: None }
+    let (generation, stamp) = (Generation::default(), Stamp::default());
+    HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None }
 }
 
 fn invented(count: usize) -> impl Iterator<Item = NodeId> {
@@ -41,18 +41,22 @@ fn assert_refused(c: &Cluster, part: &str) {
 }
 
 const CROWDS: &[Row] = &[
-    ("R-5", "5,000 lives of one child", Bounded, |c| {
-        let entry = SpecEntry { spec: ChildSpec::new("cart", ""), parent_life: None }.encode();
-        let life = |creator| Life::new(MemberKey(creator), Stamp::default());
+    ("R-5", "5,000 generations of one child", Bounded, |c| {
+        let entry =
+            SpecEntry { spec: ChildSpec::new("cart", ""), parent_generation: None }.encode();
+        let generation = |creator| Generation::new(MemberKey(creator), Stamp::default());
         write_all(
             c,
-            (0..5_000).map(|of| (Key::Spec(scope(), child("job"), life(of)), entry.clone())),
+            (0..5_000).map(|of| (Key::Spec(scope(), child("job"), generation(of)), entry.clone())),
         );
         c.run_for(SECOND);
-        assert_refused(c, "too many lives");
-        assert_eq!((c.node("a").lives(scope(), child("job")).len(), c.seen.starts), (LIVES_MAX, 1));
+        assert_refused(c, "too many generations");
+        assert_eq!(
+            (c.node("a").generations(scope(), child("job")).len(), c.seen.starts),
+            (GENERATIONS_MAX, 1)
+        );
         for of in 1..5_000 {
-            c.journal.delete(&Key::Spec(scope(), child("job"), life(of)).encode(), 0);
+            c.journal.delete(&Key::Spec(scope(), child("job"), generation(of)).encode(), 0);
         }
         c.push();
     }),
@@ -72,8 +76,9 @@ const CROWDS: &[Row] = &[
         let key = |node| SharedKey::GivenUp(scope(), child("job"), node);
         let incarnation = c.node("b").member_id().unwrap().incarnation();
         c.write_spec("job", ChildSpec::new("unknown", ""));
-        let life = Life::default();
-        let entry = GivenUpEntry { life, incarnation, failures: 1, reason: String::new() }.encode();
+        let generation = Generation::default();
+        let entry =
+            GivenUpEntry { generation, incarnation, failures: 1, reason: String::new() }.encode();
         write_all(c, invented(5_000).map(|node| shared(key(node), 1, entry.clone())));
         write_all(c, [shared(key(id("b")), 1, entry.clone())]);
         assert_eq!(c.node("a").given_up_by(scope(), child("job")).count(), 1);
@@ -131,8 +136,12 @@ const CHURN: &[Row] = &[
         // Node `b` waits for the lease of this child, and so claims no other.
         c.write_spec("first", spec.clone());
         assert_no_leak(c, |c, number| {
-            let key = Key::Spec(scope(), child(&format!("{number}")), Life::default());
-            write_and_delete(c, &key, SpecEntry { spec: spec.clone(), parent_life: None }.encode());
+            let key = Key::Spec(scope(), child(&format!("{number}")), Generation::default());
+            write_and_delete(
+                c,
+                &key,
+                SpecEntry { spec: spec.clone(), parent_generation: None }.encode(),
+            );
         });
     }),
     ("R-5", "ever new incarnations, while the table of journals is full", Bounded, |c| {

@@ -266,18 +266,18 @@ impl Members {
     }
 
     /// Returns whether placement still waits for the journal of `node`, or `None` if it has no
-    /// incarnation. `patience` limits the wait for a member that is up.
+    /// incarnation. `timeout` limits the wait for a member that is up.
     pub(in crate::membership) fn awaits_journal(
         &self,
         now: Time,
         node: &NodeId,
-        patience: Duration,
+        timeout: Duration,
         timeouts: &Timeouts,
     ) -> Option<bool> {
         let record = self.present(node)?;
         Some(match record.state {
             Liveness::Alive | Liveness::Suspect => {
-                !self.is_own(record) && !record.has_published && now.since(record.since) < patience
+                !self.is_own(record) && !record.has_published && now.since(record.since) < timeout
             }
             Liveness::Returning { .. } => now.since(record.since) < timeouts.down_after(),
             Liveness::Down | Liveness::Retired => false,

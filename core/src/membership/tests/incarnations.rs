@@ -262,7 +262,7 @@ fn only_the_latest_incarnation_is_remembered() {
 fn client_is_not_counted_and_gets_no_children() {
     for mut cluster in clusters(20, 3) {
         cluster.publish_entry(3, Presence::Active, Role::Client);
-        cluster.publish_entry(2, Presence::Active, Role::Keeper);
+        cluster.publish_entry(2, Presence::Active, Role::Witness);
         cluster.run_for(ms(2_500));
         for number in 1..=2 {
             let (table, client) = (cluster.of(number).table(), cluster.member_id(3));

@@ -92,7 +92,7 @@ impl Placer {
         self.stranded.remove(key);
     }
 
-    /// Forgets the child `key`, which has no active life.
+    /// Forgets the child `key`, which has no active generation.
     pub(super) fn forget(&mut self, key: ChildKey) {
         self.contention.forget(key);
         self.postponed.remove(&key);
@@ -267,7 +267,7 @@ impl Placer {
                 // Each write causes another call of the strategy, so only the first error counts.
                 if !has_failed_here {
                     let reason = shorten_failure(&reason);
-                    let to = Err(StrategyFailure { life: creation.life(), reason });
+                    let to = Err(StrategyFailure { generation: creation.generation(), reason });
                     let entry = AssignedEntry { stamp: context.clock.stamp(), to };
                     context.effects.push_back(Effect::put(&entry_key, &entry));
                 }

@@ -122,7 +122,7 @@ impl Runs {
         };
         let id = handover.id();
         if must_take_over(context, &self.instances, key, &handover) {
-            let taken_over = Some((id, handover.generation().0.saturating_add(1)));
+            let taken_over = Some((id, handover.succession().0.saturating_add(1)));
             let entry = HandoverEntry { taken_over, ..handover.entry };
             let keep = Output::Keep { child: key.1, state: state.clone() };
             context.effects.push_back(Effect::Emit(keep));

@@ -73,19 +73,19 @@ impl Runs {
     /// requests the lease first, with a ballot above `refused`.
     pub(super) fn claim(&mut self, context: &mut Context<'_>, key: ChildKey, refused: u64) {
         let (child, creation) = context.children.unclaimed_child(&key);
-        let (life, spec) = (creation.life(), creation.spec());
+        let (generation, spec) = (creation.generation(), creation.spec());
         let (reason, takeovers, moves) = child.succession();
         let is_exclusive = context.config.is_exclusive(key.0);
         let (takeovers, moves) = if is_exclusive { (0, 0) } else { (takeovers, moves) };
         let number = context.next_number();
-        let origin = Some(Origin { stamp: life.stamp(), id: key.1 });
+        let origin = Some(Origin { stamp: generation.stamp(), id: key.1 });
         let (stamp, precedence) = (context.clock.stamp(), spec.precedence.clone());
         // `begin_run` replaces this ballot by a higher one.
         let ballot = is_exclusive.then_some(refused);
         let rank_inputs =
             RankInputs { number, stamp, origin, takeovers, ballot, moves, precedence };
         let (epoch, running, failure) = (child.epoch().saturating_add(1), false, None);
-        let (creator, includes) = (life.creator(), ThinList::default());
+        let (creator, includes) = (generation.creator(), ThinList::default());
         let claim = ClaimEntry {
             rank_inputs,
             epoch,
@@ -151,7 +151,7 @@ impl Runs {
             number,
             scope: instance.key.0,
             child: instance.key.1,
-            life: instance.claim.life(),
+            generation: instance.claim.generation(),
             claimed: rank_inputs.stamp,
             parent: instance.spec.parent,
             kind: instance.spec.kind.clone(),
@@ -263,7 +263,7 @@ impl Runs {
         } else if !is_last && context.is_leaving && matches!(end, Outcome::Failed { .. }) {
             self.kept.report_loss(context, key, number, StateLoss::Failed);
         }
-        if is_last && self.instances[number].runs_active_life(context.children) {
+        if is_last && self.instances[number].runs_active_generation(context.children) {
             // Mark the child as ended first. Otherwise, deleting the claim would let another node
             // start the child again.
             context.end(key, &end);

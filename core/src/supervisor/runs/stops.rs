@@ -132,7 +132,7 @@ impl Runs {
             let number = self.instances.process_of(&(key.0, child.settings()?.parent?))?;
             let is_running = self.instances[number].phase == RunPhase::Running;
             let has_parent =
-                context.children.end_by_parent(key.0, child.lives.current()?).is_none();
+                context.children.end_by_parent(key.0, child.generations.current()?).is_none();
             (is_running && has_parent && child.escalates(key.1, context.candidate_set))
                 .then_some(number)
         });
@@ -268,7 +268,7 @@ impl Runs {
         event: ProcessEvent,
     ) {
         let key = self.instances[number].key;
-        let loss = context.children.loss_by_end(&key, self.instances[number].claim.life());
+        let loss = context.children.loss_by_end(&key, self.instances[number].claim.generation());
         let is_active = loss.is_none();
         if matches!(reason, DeletionReason::Moved | DeletionReason::Left | DeletionReason::NoQuorum)
         {
@@ -311,8 +311,10 @@ impl Runs {
         };
         self.oversized.remove(&key);
         if own_state.is_some() {
-            let loss =
-                context.children.loss_by_end(&key, claim.life()).unwrap_or(StateLoss::Interrupted);
+            let loss = context
+                .children
+                .loss_by_end(&key, claim.generation())
+                .unwrap_or(StateLoss::Interrupted);
             self.kept.report_loss(context, key, number, loss);
         }
         context.effects.push_back(Effect::delete(&Key::Claim(key.0, key.1), reason));

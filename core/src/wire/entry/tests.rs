@@ -11,7 +11,7 @@ use crate::types::WallTime;
 use crate::wire::{PROTOCOL_MAX, PROTOCOL_MIN};
 
 const STAMP: Stamp = Stamp::from_u64(300);
-const LIFE: Life = Life::new(MemberKey(9), STAMP);
+const GENERATION: Generation = Generation::new(MemberKey(9), STAMP);
 const CHILD: ChildId = ChildId::from_bytes([7; 16]);
 
 impl MemberEntry {
@@ -77,14 +77,20 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         epoch: 5,
         running: true,
         has_exited: false,
-        creator: LIFE.creator(),
+        creator: GENERATION.creator(),
         failure: Some("x".into()),
         includes: includes.clone(),
     };
-    let failure = StrategyFailure { life: LIFE, reason: "x".into() };
+    let failure = StrategyFailure { generation: GENERATION, reason: "x".into() };
     let (ballot, taken_over) = (Some(1), Some(((MemberKey(8), 5), 2)));
-    let handover =
-        HandoverEntry { life: LIFE, stamp: STAMP, ballot, bytes: 6, includes, taken_over };
+    let handover = HandoverEntry {
+        generation: GENERATION,
+        stamp: STAMP,
+        ballot,
+        bytes: 6,
+        includes,
+        taken_over,
+    };
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
@@ -106,7 +112,7 @@ fn shared_entries() -> Vec<(Key, Blob)> {
         placement_key: Some(Blob::from("k")),
         needs: vec![Requirement::Node(node())],
         placement: Placement::bounded(125),
-        stays: true,
+        pinned: true,
         budget: Some(Budget { failures: 2, within: Duration::from_secs(3), nodes: 4 }),
         parent: Some(CHILD),
         escalates: false,
@@ -123,14 +129,20 @@ fn shared_entries() -> Vec<(Key, Blob)> {
     let eviction =
         EvictionEntry { incarnation: Incarnation { counter: 2, nonce: 3 }, at_once: true };
     let given_up = GivenUpEntry {
-        life: LIFE,
+        generation: GENERATION,
         incarnation: eviction.incarnation,
         failures: 2,
         reason: "x".into(),
     };
     vec![
-        sample(Key::Spec(scope(), CHILD, LIFE), SpecEntry { spec, parent_life: Some(LIFE) }),
-        sample(Key::Ended(scope(), CHILD, LIFE), EndedEntry { stamp: STAMP, outcome, process }),
+        sample(
+            Key::Spec(scope(), CHILD, GENERATION),
+            SpecEntry { spec, parent_generation: Some(GENERATION) },
+        ),
+        sample(
+            Key::Ended(scope(), CHILD, GENERATION),
+            EndedEntry { stamp: STAMP, outcome, process },
+        ),
         write(SharedKey::Meta(scope(), name()), Blob::from("xyz")),
         write(SharedKey::Members, BTreeSet::from([node()]).encode()),
         write(SharedKey::Evicted(node()), eviction.encode()),

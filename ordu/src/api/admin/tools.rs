@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use crate::api::admin::Admin;
 use crate::call::entity::{self, Action};
+use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::route::Route;
-use crate::call::terms::Terms;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own};
 use crate::entity::EntityView;
@@ -151,8 +151,8 @@ async fn ask<T: Data>(
     timeout: Duration,
 ) -> Result<T, CallError> {
     let (node, message) = (route.node(), Message::Encoded(Blob::from(question).into()));
-    let (terms, route) = (Terms::new(node.runtime().now(), timeout), Arc::clone(route));
-    let ask = async move { route.transmit(&mut Some(message), &terms).await.map_err(|of| *of) };
+    let (options, route) = (CallOptions::new(node.runtime().now(), timeout), Arc::clone(route));
+    let ask = async move { route.transmit(&mut Some(message), &options).await.map_err(|of| *of) };
     let answer = node.scheduler().on_machine(ask).await?;
     take_with(node, answer, decode_own)
         .map_err(|error| CallError::MalformedReply { reason: error.to_string() })

@@ -36,7 +36,7 @@ pub struct Subscription<T>(BoxStream<'static, Result<T, Gap>>);
 
 /// A subscriber may have missed values, and should read the current state from its source.
 ///
-/// The reader was slower than its [mailbox](crate::NodeBuilder::messages_max) allows, a value had
+/// The reader was slower than its [mailbox](crate::NodeBuilder::mailbox_capacity) allows, a value had
 /// another type or was overtaken, or a member was out of reach.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the subscription may have missed values; read the current state again")]
@@ -123,12 +123,12 @@ impl GroupReader {
         self.is_in_order(stamp.author) && is_complete
     }
 
-    fn is_in_order(&mut self, Author { life, claimed }: Author) -> bool {
+    fn is_in_order(&mut self, Author { generation, claimed }: Author) -> bool {
         let is_full = AUTHORS_MAX < self.authors.len();
         if is_full {
             self.authors.clear();
         }
-        self.authors.insert(life, claimed) <= Some(claimed) && !is_full
+        self.authors.insert(generation, claimed) <= Some(claimed) && !is_full
     }
 }
 

@@ -151,7 +151,7 @@ fn process_stats(node: &Node, instances: &[Arc<Instance>]) -> BTreeMap<String, P
     kinds
 }
 
-/// Asks the keeper for a new reading of the state machine, unless a request is pending.
+/// Asks the driver task for a new reading of the state machine, unless a request is pending.
 fn request_reading(node: &Node) {
     if node.reporter().counters().machine.request() {
         let own = node.clone();

@@ -18,7 +18,7 @@ use crate::driver::watchdog::Watchdog;
 use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Launch;
 use crate::instance::Instance;
-use crate::instance::luggage::Luggage;
+use crate::instance::handover_payload::HandoverPayload;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::process::runner::Kinds;
@@ -117,7 +117,7 @@ impl Effects {
     }
 
     fn count_moving_messages(&mut self, child: ChildId, state: &[u8]) {
-        if let count @ 1.. = Luggage::count_messages(state) {
+        if let count @ 1.. = HandoverPayload::count_messages(state) {
             self.moving_messages.insert(child, count);
         }
     }

@@ -123,8 +123,8 @@ impl<H> StartChild<H> {
 
     /// Excludes the child from rebalancing: it stays on its node even if it belongs on another node
     /// after members have joined. See [`NodeBuilder::rebalance`](crate::NodeBuilder::rebalance).
-    pub fn stays(self) -> Self {
-        self.with(|spec| spec.stays = true)
+    pub fn pinned(self) -> Self {
+        self.with(|spec| spec.pinned = true)
     }
 
     /// Sets the restart budget: how often the child may fail before a node gives up the child, and

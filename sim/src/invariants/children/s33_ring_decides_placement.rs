@@ -68,7 +68,7 @@ impl Invariant for RingDecidesPlacement {
         if !is_placed || !seen.eq(context.node.members()) {
             return Ok(());
         }
-        if context.node.has_ended(start.scope, start.child, start.life) {
+        if context.node.has_ended(start.scope, start.child, start.generation) {
             // The child ended within the same input, together with its parent.
             return Ok(());
         }

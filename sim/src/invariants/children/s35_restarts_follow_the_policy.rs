@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::{Input, Life, Output, ProcessEvent, Restart, StartReason, StopReason};
+use ordu_core::{Generation, Input, Output, ProcessEvent, Restart, StartReason, StopReason};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 
-/// Records the restart policy of each life of a child, and how its processes ended.
+/// Records the restart policy of each generation of a child, and how its processes ended.
 #[derive(Default)]
 pub(crate) struct RestartsFollowThePolicy {
-    restarts: BTreeMap<Life, Restart>,
+    restarts: BTreeMap<Generation, Restart>,
     nodes: PerIncarnation<Endings>,
 }
 
@@ -18,23 +18,23 @@ struct Endings {
     /// Every process id ever used.
     process_ids: BTreeSet<u64>,
     /// The children of the processes that were not told to stop.
-    children: BTreeMap<u64, Life>,
+    children: BTreeMap<u64, Generation>,
     /// Children with a process that exited normally, and children with a process that failed.
-    succeeded: BTreeSet<Life>,
-    failed: BTreeSet<Life>,
+    succeeded: BTreeSet<Generation>,
+    failed: BTreeSet<Generation>,
     /// Children with a process that was stopped for a restart.
-    restarting: BTreeSet<Life>,
+    restarting: BTreeSet<Generation>,
 }
 
 impl Invariant for RestartsFollowThePolicy {
     fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
         let Input::Process { number, event } = input else { return Ok(()) };
         let node = self.nodes.of(context);
-        let life = node.children.get(number).copied();
+        let generation = node.children.get(number).copied();
         match event {
-            ProcessEvent::Exited { failure: None } => node.succeeded.extend(life),
+            ProcessEvent::Exited { failure: None } => node.succeeded.extend(generation),
             ProcessEvent::Exited { .. } | ProcessEvent::StartFailed { .. } => {
-                node.failed.extend(life);
+                node.failed.extend(generation);
             }
             ProcessEvent::Started | ProcessEvent::Ignored | ProcessEvent::Stopped { .. } => {}
         }
@@ -45,28 +45,31 @@ impl Invariant for RestartsFollowThePolicy {
         let node = self.nodes.of(context);
         // A process that exits after a stop request did not exit by itself.
         if let Output::Stop { number, reason, .. } = output {
-            let life = node.children.remove(number);
-            node.restarting.extend(life.filter(|_| *reason == StopReason::Restarting));
-            node.failed.extend(life.filter(|_| *reason == StopReason::Escalated));
+            let generation = node.children.remove(number);
+            node.restarting.extend(generation.filter(|_| *reason == StopReason::Restarting));
+            node.failed.extend(generation.filter(|_| *reason == StopReason::Escalated));
         }
         let Output::Start(start) = output else { return Ok(()) };
-        let (host, child, life, reason) = (context.host, start.child, start.life, start.reason);
-        let lives = context.node.lives(start.scope, child).into_iter();
-        self.restarts.extend(lives.map(|(life, spec)| (life, spec.restart)));
-        let has_succeeded = node.succeeded.contains(&life);
+        let (host, child, generation, reason) =
+            (context.host, start.child, start.generation, start.reason);
+        let generations = context.node.generations(start.scope, child).into_iter();
+        self.restarts.extend(generations.map(|(generation, spec)| (generation, spec.restart)));
+        let has_succeeded = node.succeeded.contains(&generation);
         let is_again = matches!(reason, StartReason::FailedOver | StartReason::Restarted);
-        let may_start = match self.restarts.get(&life) {
+        let may_start = match self.restarts.get(&generation) {
             None | Some(Restart::Permanent) => true,
             Some(Restart::Transient) => !has_succeeded,
-            Some(Restart::Temporary) => !is_again && !has_succeeded && !node.failed.contains(&life),
+            Some(Restart::Temporary) => {
+                !is_again && !has_succeeded && !node.failed.contains(&generation)
+            }
         };
-        if !node.restarting.remove(&life) && !may_start {
+        if !node.restarting.remove(&generation) && !may_start {
             return Err(format!("{host} restarts child {child} against its policy: {reason:?}"));
         }
         if !node.process_ids.insert(start.number) && reason != StartReason::Resumed {
             return Err(format!("{host} reuses process id {}", start.number));
         }
-        node.children.insert(start.number, life);
+        node.children.insert(start.number, generation);
         Ok(())
     }
 }

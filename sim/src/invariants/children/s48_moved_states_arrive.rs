@@ -7,8 +7,8 @@ use std::time::Duration;
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::wire::message::{ChunkId, Message, StateChunk, StateId};
 use ordu_core::{
-    ChildId, Command, Event, Input, Life, MemberStatus, NodeId, Output, ProcessEvent, Reply, Scope,
-    Start, StateLoss, StopReason, Time, hash64,
+    ChildId, Command, Event, Generation, Input, MemberStatus, NodeId, Output, ProcessEvent, Reply,
+    Scope, Start, StateLoss, StopReason, Time, hash64,
 };
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
@@ -32,7 +32,7 @@ struct NodeRecord {
 
 struct ProcessRecord {
     child: (Scope, ChildId),
-    life: Life,
+    generation: Generation,
     /// Whether the process was told to stop for a move.
     is_moving: bool,
     /// The hash and the length of the state that the process has left, or else has started from.
@@ -48,8 +48,8 @@ impl MovedStatesArrive {
     /// The state need not arrive if the child has ended.
     fn is_open(&self, context: &NodeContext<'_>, run: &ProcessRecord) -> bool {
         let is_needed = || {
-            let mut lives = context.node.lives(run.child.0, run.child.1).into_iter();
-            lives.any(|(life, _)| life == run.life)
+            let mut generations = context.node.generations(run.child.0, run.child.1).into_iter();
+            generations.any(|(generation, _)| generation == run.generation)
         };
         let is_due = |(hash, _)| !self.received.contains(&(run.child.1, hash));
         run.is_moving
@@ -148,7 +148,7 @@ impl Invariant for MovedStatesArrive {
             let state = start.state.as_ref().map(|state| (hash64(state), state.len()));
             let run = ProcessRecord {
                 child,
-                life: start.life,
+                generation: start.generation,
                 is_moving: false,
                 state,
                 has_failed: false,

@@ -132,7 +132,7 @@ impl Invariant for CallersReadTheirWrites {
         let view = context.view.children.get(&(scope, started.child));
         let process = view.and_then(|view| view.process.as_ref());
         // The input that reported the start may also have ended the child.
-        let has_ended = || context.node.has_ended(scope, started.child, started.life);
+        let has_ended = || context.node.has_ended(scope, started.child, started.generation);
         // A short process may have exited. The child must still be visible.
         let has_exited = view.is_some() && self.exited.contains(&started.process);
         if process == Some(&started.process) || has_exited || has_ended() {

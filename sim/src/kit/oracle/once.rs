@@ -36,7 +36,7 @@ fn check_repetitions(
         if let Some((first, first_turn)) = first.filter(|_| has_changed) {
             let claim = format!("a repeated call has changed {} {} twice:", entity.0, entity.1);
             let lines = [first.describe(), first_turn.describe(), call.describe(), turn.describe()];
-            let advice = "In a client, give both attempts the same `.id(..)`. A turn has no safe \
+            let advice = "In a client, give both attempts the same `.idempotency_key(..)`. A turn has no safe \
                           way to change another entity.";
             return Err(Finding::new(turn.began.max(call.began), &claim, lines, advice));
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ordu::{Blob, CallError, ChildId, Handle, Node, Operation, ProcessId};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{ChildSpec, Command, Life, Reply, StartedChild};
+use ordu_core::{ChildSpec, Command, Generation, Reply, StartedChild};
 use tokio::sync::Mutex;
 
 use crate::base::host::Host;
@@ -158,8 +158,8 @@ impl Users {
                 records.children.insert(number, child);
                 StartedChild {
                     child,
-                    // A handle does not show the life, and the oracle does not read it.
-                    life: Life::default(),
+                    // A handle does not show the generation, and the oracle does not read it.
+                    generation: Generation::default(),
                     process: records.last_processes[&child].clone(),
                     replicated: handle.was_replicated() == Some(true),
                     found: handle.was_replicated().is_none(),

@@ -18,7 +18,7 @@ use crate::state::requests::Answered;
 #[derive(Debug, Default)]
 pub(crate) struct ChildOracle {
     accepted: BTreeMap<ChildId, Accepted>,
-    /// Counts the requests to start a child. An event can end only a life that was requested before
+    /// Counts the requests to start a child. An event can end only a generation that was requested before
     /// it, so the following fields contain the count at the last such event.
     starts: u64,
     terminated: BTreeMap<ChildId, u64>,
@@ -96,7 +96,7 @@ impl ChildOracle {
                 | StartChildError::StrategyFailed { child, .. }
                 | StartChildError::Quarantined { child, .. },
             ) => {
-                // The request may have found a life that an earlier event ends.
+                // The request may have found a generation that an earlier event ends.
                 let accepted = Accepted { spec: spec.clone(), origin: Some(host), since: 0 };
                 self.accepted.entry(*child).or_insert(accepted);
             }

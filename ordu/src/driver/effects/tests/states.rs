@@ -10,15 +10,15 @@ async fn unread_one_way_messages_move_and_calls_return() {
     let mut harness = Harness::running(state(40)).await;
     harness.send(Do::Add(2));
     let call = harness.call(Do::Add(100));
-    let luggage = harness.hand_over(StopReason::Moving).await;
+    let handover = harness.hand_over(StopReason::Moving).await;
     assert_eq!(call.await, Err(CallFailure::NoProcess));
 
     // A process that stops during its start passes the messages on.
-    harness.output(Output::Start(puppet(OnStart::Hang, luggage.clone())));
+    harness.output(Output::Start(puppet(OnStart::Hang, handover.clone())));
     let again = harness.hand_over(StopReason::Moving).await;
     assert_eq!(harness.node.dropped_messages(), 0);
-    for luggage in [luggage, again] {
-        assert_eq!(Harness::running(luggage).await.call(Do::Add(0)).await, Ok(42));
+    for handover in [handover, again] {
+        assert_eq!(Harness::running(handover).await.call(Do::Add(0)).await, Ok(42));
     }
 }
 

@@ -17,10 +17,10 @@ pub(super) async fn end_calls(node: Node, until: Time) {
     if let Some(store) = node.entity_store().embedded() {
         node.scheduler().until(deadline, store.hand_over()).await;
     }
-    let farewells = node.links().all().into_iter().map(|link| async move {
+    let go_aways = node.links().all().into_iter().map(|link| async move {
         (!close_link(node, &link, deadline).await).then(|| link.node.clone())
     });
-    let unaware = Vec::from_iter(join_all(farewells).await.into_iter().flatten());
+    let unaware = Vec::from_iter(join_all(go_aways).await.into_iter().flatten());
     if !unaware.is_empty() {
         let loss = LeaveError::TimedOut { remaining: 0, unaware, unshared: Vec::new() };
         // A stopped node has already reported its result.
@@ -30,16 +30,16 @@ pub(super) async fn end_calls(node: Node, until: Time) {
     node.engine().send(Mail::Input(Input::HoldLeave(false))).await;
 }
 
-/// Sends a farewell, and waits for the answer. Returns `false` if the leave cuts off calls or drops
+/// Sends a `GoAway`, and waits for the answer. Returns `false` if the leave cuts off calls or drops
 /// messages.
 async fn close_link(node: &Node, link: &Arc<Link>, deadline: Time) -> bool {
     let timeout = deadline.since(node.runtime().now());
     let (dropped, _) = link.dropped_and_unsent();
     let is_late = loop {
-        let sent = node.links().with_room(deadline, timeout, || link.farewell(timeout)).await;
+        let sent = node.links().with_room(deadline, timeout, || link.go_away(timeout)).await;
         let Ok(mut open) = sent else { break matches!(sent, Err(CallError::TimedOut { .. })) };
         match node.scheduler().until(deadline, &mut open.result).await {
-            // The next session needs a farewell too.
+            // The next session needs a `GoAway` too.
             Some(Ok(Err(CallFailure::Ended))) => (),
             answer => break answer.is_none(),
         }

@@ -1,7 +1,7 @@
 //! The last call of a leaving node to each peer.
 //!
 //! The announcement of a departure can overtake messages, and ends their session. So the node first
-//! sends a farewell. The peer then begins no more calls or sends to the node, and answers once its
+//! sends a `GoAway`. The peer then begins no more calls or sends to the node, and answers once its
 //! open calls have ended. Frames keep their order, so the answer proves that none is in flight.
 
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::encoding::message::Answer;
 use crate::links::{Link, LinkState, Open, Sent, Waiter};
 use crate::util::locks::lock;
 
-/// A farewell calls this process, which never exists. A peer that knows no farewells refuses it.
+/// A `GoAway` calls this process, which never exists. A peer that knows no `GoAway` refuses it.
 pub(super) const NUMBER: u64 = u64::MAX;
 
 impl Link {
-    /// Sends a farewell. Fails unless the peer is up.
-    pub(crate) fn farewell(self: &Arc<Self>, remaining: Duration) -> Sent<Open<Answer>> {
+    /// Sends a `GoAway`. Fails unless the peer is up.
+    pub(crate) fn go_away(self: &Arc<Self>, remaining: Duration) -> Sent<Open<Answer>> {
         let Some(mut state) = self.connected()? else { return Ok(None) };
         state.is_closing = true;
         let flushed = self.send_bundle(&mut state)?;
@@ -30,7 +30,7 @@ impl Link {
         let to = ProcessId { member_id, number: NUMBER };
         let info = CallInfo { remaining, ..CallInfo::default() };
         let (caller, result) = oneshot::channel();
-        let tag = Waiter::Farewell(caller);
+        let tag = Waiter::GoAway(caller);
         let (key, frame) = state.peer.call(&to, &info, AnswerWhen::Handled, &[], tag);
         let sent = self.send(frame);
         drop(state);
@@ -51,11 +51,11 @@ impl Link {
     /// Records that `waiter` no longer waits for the peer.
     pub(super) fn record_end(&self, state: &mut LinkState, waiter: &Waiter) {
         state.calls -= usize::from(matches!(waiter, Waiter::Call(_)));
-        self.answer_farewell(state);
+        self.answer_go_away(state);
     }
 
-    pub(super) fn answer_farewell(&self, state: &mut LinkState) {
-        if let Some(call) = state.farewell.take_if(|_| state.calls == 0) {
+    pub(super) fn answer_go_away(&self, state: &mut LinkState) {
+        if let Some(call) = state.go_away.take_if(|_| state.calls == 0) {
             self.send_reply(state, call, Ok(&[]));
         }
     }

@@ -13,7 +13,7 @@ use crate::types::{Blob, Map, Name, NodeId, Set, Time};
 
 /// What the node has last derived from its membership.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Roster {
+pub(super) struct PlacementView {
     candidates: CandidateSet,
     /// The members as last reported to users through `Output::View`.
     shown: Map<NodeId, MemberView>,
@@ -25,7 +25,7 @@ pub(super) struct Roster {
     min_members_until: Option<Time>,
 }
 
-impl Roster {
+impl PlacementView {
     pub(super) fn new(config: &Config, now: Time) -> Self {
         let min_members_until = Some(now + config.min_members_wait);
         let (candidates, shown) = (CandidateSet::default(), Map::new());

@@ -8,7 +8,7 @@ use ordu_core::{CallError, RequestError, Time};
 use crate::instance::current::current_gate;
 use crate::node::Node;
 
-pub(crate) struct Terms {
+pub(crate) struct CallOptions {
     /// `None` if the sender waits for no answer.
     pub(super) until: Option<AnswerWhen>,
     pub(super) began: Time,
@@ -20,8 +20,8 @@ pub(crate) struct Terms {
     pub(super) is_admitted: bool,
 }
 
-impl Terms {
-    /// Returns the terms of a call that fails fast.
+impl CallOptions {
+    /// Returns the options of a call that fails fast.
     #[inline]
     pub(crate) fn new(began: Time, timeout: Duration) -> Self {
         let (until, deadline) = (Some(AnswerWhen::Handled), began + timeout);

@@ -11,29 +11,29 @@ use crate::encoding::message::Message;
 use crate::instance::delivery::Delivery;
 use crate::instance::kind::Kind;
 
-/// The first byte of luggage with messages. No packed state begins with it.
+/// The first byte of a handover payload with messages. No packed state begins with it.
 const WITH_MESSAGES: u8 = 255;
 
 /// Covers the length of one message, and its share of the other lengths.
 const OVERHEAD_BYTES: usize = 32;
 
 #[derive(Default)]
-pub(crate) struct Luggage {
+pub(crate) struct HandoverPayload {
     state: Option<Blob>,
     messages: Vec<Blob>,
 }
 
-impl Luggage {
+impl HandoverPayload {
     pub(crate) fn new<'a>(state: Option<Blob>, unread: impl Iterator<Item = &'a Delivery>) -> Self {
         Self { state, messages: unread.map(|unread| Blob::from(unread.message.bytes())).collect() }
     }
 
-    /// Returns an upper bound for the bytes that a one-way message adds to the luggage.
+    /// Returns an upper bound for the bytes that a one-way message adds to the handover payload.
     pub(super) fn bytes_of(unread: &Delivery) -> usize {
         unread.message.bytes().len() + OVERHEAD_BYTES
     }
 
-    /// Drops the last messages until the luggage is within the limit of a state, so that they do
+    /// Drops the last messages until the handover payload is within the limit of a state, so that they do
     /// not cost the state. Returns their number.
     pub(super) fn drop_excess(&mut self) -> usize {
         let mut bytes = self.state.as_ref().map_or(0, |state| state.len());
@@ -55,14 +55,14 @@ impl Luggage {
         Some(Blob::from(bytes))
     }
 
-    /// Bytes that are no valid luggage count as a state, which the process then refuses.
+    /// Bytes that are no valid handover payload count as a state, which the process then refuses.
     pub(crate) fn decode(bytes: Blob) -> Self {
         let parts = split(&bytes).and_then(|(_, rest)| decode_state(rest).ok());
         let (state, messages) = parts.unwrap_or((Some(bytes), Vec::new()));
         Self { state, messages }
     }
 
-    /// Returns the number of messages in encoded luggage. Takes O(1) time.
+    /// Returns the number of messages in an encoded handover payload. Takes O(1) time.
     pub(crate) fn count_messages(bytes: &[u8]) -> u64 {
         split(bytes).map_or(0, |(count, _)| count)
     }
@@ -82,7 +82,7 @@ impl Luggage {
     }
 }
 
-/// Returns the number of messages and the remaining bytes, if `bytes` are luggage with messages.
+/// Returns the number of messages and the remaining bytes, if `bytes` are a handover payload with messages.
 fn split(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (count, rest) = bytes.strip_prefix(&[WITH_MESSAGES])?.split_first_chunk()?;
     Some((u64::from_le_bytes(*count), rest))

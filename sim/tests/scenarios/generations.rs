@@ -7,9 +7,9 @@ use super::*;
 use crate::drift::run_until_voters_grant;
 use crate::handovers::losses;
 
-/// The clocks differ by a year, so they cannot order the lives.
+/// The clocks differ by a year, so they cannot order the generations.
 #[test]
-fn next_life_starts_at_once_from_its_own_arguments() {
+fn next_generation_starts_at_once_from_its_own_arguments() {
     const YEAR_MS: i64 = 365 * 24 * 3_600 * 1_000;
     for mut world in clusters(8, 3) {
         world.set_wall_offset_ms(N1, YEAR_MS);
@@ -32,7 +32,7 @@ fn next_life_starts_at_once_from_its_own_arguments() {
 
 /// The first process still runs behind a split, and has the better rank.
 #[test]
-fn earlier_life_behind_a_split_is_not_merged() {
+fn earlier_generation_behind_a_split_is_not_merged() {
     for mut world in clusters(16, 3) {
         let child = world.start_child(N1, cart()).unwrap().child;
         assert_eq!(world.count(N1, "cart", 100), Ok(100));
@@ -51,7 +51,7 @@ fn earlier_life_behind_a_split_is_not_merged() {
 
 /// Both sides of a split create the child. One side then terminates its own, earlier or later.
 #[test]
-fn end_on_one_side_spares_the_life_of_the_other() {
+fn end_on_one_side_spares_the_generation_of_the_other() {
     for seed in seeds(8) {
         for hosts in [[N1, N3], [N3, N1]] {
             let mut world = World::new(seed, 4);
@@ -68,7 +68,7 @@ fn end_on_one_side_spares_the_life_of_the_other() {
 }
 
 #[test]
-fn failed_start_on_one_side_spares_the_life_of_the_other() {
+fn failed_start_on_one_side_spares_the_generation_of_the_other() {
     for seed in seeds(8) {
         let mut world = World::builder(seed, 2).kind("job", Behaviour::fails_on(&[2, 3])).joined();
         split(&mut world, &[N1], &[N2]);
@@ -84,7 +84,7 @@ fn failed_start_on_one_side_spares_the_life_of_the_other() {
 }
 
 #[test]
-fn next_lives_of_both_sides_merge_and_end_together() {
+fn next_generations_of_both_sides_merge_and_end_together() {
     for mut world in clusters(8, 4) {
         let child = world.start_child(N1, cart()).unwrap().child;
         assert_eq!(world.count(N1, "cart", 100), Ok(100));
@@ -107,7 +107,7 @@ fn next_lives_of_both_sides_merge_and_end_together() {
 
 /// States of different kinds cannot merge, so the node reports the loss.
 #[test]
-fn younger_life_of_another_kind_is_superseded() {
+fn younger_generation_of_another_kind_is_superseded() {
     for mut world in clusters(8, 2) {
         split(&mut world, &[N1], &[N2]);
         let elder = world.start_child(N1, named("echo", "cart")).unwrap();
@@ -121,7 +121,7 @@ fn younger_life_of_another_kind_is_superseded() {
 }
 
 #[test]
-fn nested_children_end_with_their_life_of_the_parent() {
+fn nested_children_end_with_their_generation_of_the_parent() {
     for mut world in clusters(8, 3) {
         let (parent, _) = place(&mut world, cart());
         let nested = |spec| ChildSpec { parent: Some(parent), ..spec };
@@ -174,7 +174,7 @@ fn ends_of_one_name_do_not_pile_up() {
 
 /// Two nodes have no link to each other, but both reach the voters. S19 checks the leases.
 #[test]
-fn exclusive_child_never_runs_twice_across_its_lives() {
+fn exclusive_child_never_runs_twice_across_its_generations() {
     for seed in seeds(8) {
         let mut world = run_until_voters_grant(World::builder(seed, 5).exclusive(3));
         world.cut_link(N4, N5);
@@ -193,7 +193,7 @@ fn exclusive_child_never_runs_twice_across_its_lives() {
 
 /// The third node has no link to the node that terminates the child.
 #[test]
-fn end_arrives_before_the_next_life() {
+fn end_arrives_before_the_next_generation() {
     for mut world in clusters(8, 4) {
         let on_n4 = ChildSpec { needs: vec![Requirement::Node(N4.id())], ..cart() };
         let first = world.start_child(N1, on_n4.clone()).unwrap();
@@ -203,8 +203,10 @@ fn end_arrives_before_the_next_life() {
         wait(&mut world, SHORT, |world| world.children(N2).is_empty());
         world.request(N2, start_command(on_n4));
 
-        let lives = |world: &World| world.node(N3).unwrap().lives(scope(), first.child);
-        wait(&mut world, SHORT, |world| lives(world).iter().any(|(life, _)| *life != first.life));
-        assert_eq!(lives(&world).len(), 1);
+        let generations = |world: &World| world.node(N3).unwrap().generations(scope(), first.child);
+        wait(&mut world, SHORT, |world| {
+            generations(world).iter().any(|(generation, _)| *generation != first.generation)
+        });
+        assert_eq!(generations(&world).len(), 1);
     }
 }

@@ -1,0 +1,276 @@
+//! The generations of one child: which starts have created it, and which of them have ended.
+//!
+//! A named child keeps its id when it is created again. Each creation is a [`Generation`], and each
+//! specification, claim, state and record of failures names one. Only the entries of *active*
+//! generations count. A generation is active if a journal has its specification, and no end covers it.
+//!
+//! Nodes that have not heard from each other can create one child at the same time. The child then
+//! has several active generations, but it is still one child: it has one claim key and one lease, and its
+//! processes merge. An end names the generations that its node knows. It therefore never ends a generation on
+//! the other side of a split, whatever the clocks show.
+//!
+//! A member creates a child again only after its own earlier generations of that child have ended. An end
+//! therefore also covers the earlier generations of the same creator, and a journal needs one end for
+//! each creator.
+//!
+//! Source: Bieniusa et al., "An Optimized Conflict-free Replicated Set", arXiv:1210.3368.
+
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::cmp::Ordering;
+
+use serde::{Deserialize, Serialize};
+
+use crate::spec::ChildSpec;
+use crate::types::limits::{ENDS_MAX, GENERATIONS_MAX};
+use crate::types::{Blob, ChildId, Generation, MemberId, Name, ShortList, ThinList};
+use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
+
+/// The settings of recent children. Most children differ only in their names and arguments, so they
+/// share one value.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct RecentSettings(VecDeque<Arc<SpecEntry>>);
+
+impl RecentSettings {
+    const MAX: usize = 32;
+
+    fn share(&mut self, settings: SpecEntry) -> Arc<SpecEntry> {
+        if let Some(known) = self.0.iter().find(|known| ***known == settings) {
+            return Arc::clone(known);
+        }
+        let settings = Arc::new(settings);
+        self.0.push_front(Arc::clone(&settings));
+        self.0.truncate(Self::MAX);
+        settings
+    }
+}
+
+/// The specification of one generation, in one journal.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Creation {
+    generation: Generation,
+    journal: MemberId,
+    /// The entry without the name and the arguments.
+    settings: Arc<SpecEntry>,
+    /// The encoded entry. It shares its memory with the journal.
+    bytes: Blob,
+}
+
+impl Creation {
+    /// Decodes the entry `bytes` of `journal`. Returns `None` if the entry is malformed.
+    pub(crate) fn new(
+        generation: Generation,
+        journal: &MemberId,
+        bytes: &Blob,
+        recent: &mut RecentSettings,
+    ) -> Option<Self> {
+        let mut entry = SpecEntry::decode(bytes)?;
+        (entry.spec.name, entry.spec.args) = (None, Blob::default());
+        let (journal, bytes) = (journal.clone(), bytes.clone());
+        Some(Self { generation, journal, settings: recent.share(entry), bytes })
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub(crate) fn journal(&self) -> &MemberId {
+        &self.journal
+    }
+
+    /// Returns the specification without the name and the arguments.
+    pub(crate) fn settings(&self) -> &ChildSpec {
+        &self.settings.spec
+    }
+
+    pub(crate) fn name(&self) -> Option<Name> {
+        SpecEntry::name_and_args(&self.bytes).0
+    }
+
+    pub(crate) fn spec(&self) -> ChildSpec {
+        let (name, args) = SpecEntry::name_and_args(&self.bytes);
+        ChildSpec { name, args, ..self.settings().clone() }
+    }
+
+    /// Returns the parent, and the generation of the parent with which this generation ends.
+    pub(crate) fn parent(&self) -> Option<(ChildId, Generation)> {
+        self.settings.spec.parent.zip(self.settings.parent_generation)
+    }
+}
+
+/// The end of a generation, and of the earlier generations of the same creator.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct End {
+    generation: Generation,
+    entry: EndedEntry,
+    journals: Vec<MemberId>,
+}
+
+impl End {
+    pub(crate) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub(crate) fn entry(&self) -> &EndedEntry {
+        &self.entry
+    }
+
+    /// Returns the journals that record this end.
+    pub(crate) fn journals(&self) -> &[MemberId] {
+        &self.journals
+    }
+
+    pub(crate) fn covers(&self, generation: Generation) -> bool {
+        self.generation.creator() == generation.creator() && generation <= self.generation
+    }
+}
+
+/// The specifications and the ends of one child, from all journals that this node holds.
+///
+/// Invariants: `ends` is sorted by generation. If a generation is active, the first of `creations` is active.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Generations {
+    creations: ShortList<Creation>,
+    ends: ThinList<End>,
+}
+
+impl Generations {
+    /// Returns the specifications of all generations, including ended ones.
+    pub(crate) fn creations(&self) -> &[Creation] {
+        &self.creations
+    }
+
+    pub(crate) fn ends(&self) -> &[End] {
+        &self.ends
+    }
+
+    /// Iterates over the specifications of the active generations. A generation occurs once for each journal
+    /// that has it.
+    pub(crate) fn active(&self) -> impl Iterator<Item = &Creation> {
+        self.creations.iter().filter(|creation| self.end_of(creation.generation).is_none())
+    }
+
+    /// Returns the specification from which the next process starts.
+    pub(crate) fn current(&self) -> Option<&Creation> {
+        self.active().next()
+    }
+
+    /// Returns the specification of `generation`, if that generation is active.
+    pub(crate) fn get(&self, generation: Generation) -> Option<&Creation> {
+        let creation = self.creations.iter().find(|creation| creation.generation == generation);
+        creation.filter(|_| self.end_of(generation).is_none())
+    }
+
+    pub(crate) fn is_active(&self, generation: Generation) -> bool {
+        self.get(generation).is_some()
+    }
+
+    /// Returns whether this node has the specification or the end of `generation`.
+    pub(crate) fn is_known(&self, generation: Generation) -> bool {
+        self.is_active(generation) || self.end_of(generation).is_some()
+    }
+
+    /// Returns whether a generation has ended, and none is active.
+    pub(crate) fn have_ended(&self) -> bool {
+        !self.ends.is_empty() && self.current().is_none()
+    }
+
+    /// Returns the earliest end that covers `generation`.
+    pub(crate) fn end_of(&self, generation: Generation) -> Option<&End> {
+        let place = self.ends.partition_point(|end| end.generation < generation);
+        self.ends.get(place).filter(|end| end.covers(generation))
+    }
+
+    /// Iterates over the latest end of each creator.
+    pub(crate) fn latest_ends(&self) -> impl Iterator<Item = &End> {
+        self.ends.chunk_by(|end, next| next.covers(end.generation)).filter_map(<[End]>::last)
+    }
+
+    /// Iterates over the generations of the creator of `generation` that `journal` need not record as ended,
+    /// because its latest end of that creator covers them.
+    pub(crate) fn covered_ends(
+        &self,
+        journal: &MemberId,
+        generation: Generation,
+    ) -> impl Iterator<Item = Generation> {
+        let ends =
+            self.ends.iter().filter(move |end| end.generation.creator() == generation.creator());
+        ends.filter(move |end| end.journals.contains(journal)).rev().skip(1).map(End::generation)
+    }
+
+    /// Returns whether the child has so many entries that this node ignores those of `generation`.
+    pub(crate) fn is_full_for(&self, generation: Generation) -> bool {
+        (GENERATIONS_MAX <= self.creations.len() || ENDS_MAX <= self.ends.len())
+            && self.creations.iter().all(|creation| creation.generation != generation)
+    }
+
+    /// Replaces the specification of `generation` in `journal`. Call [`Self::choose`] afterwards.
+    pub(crate) fn set_creation(
+        &mut self,
+        generation: Generation,
+        journal: &MemberId,
+        new: Option<Creation>,
+    ) {
+        self.creations.take(|known| (known.generation, &known.journal) == (generation, journal));
+        if let Some(new) = new {
+            self.creations.insert(self.creations.len(), new);
+        }
+    }
+
+    /// Replaces the end of `generation` in `journal`. Call [`Self::choose`] afterwards. A deleted end
+    /// still counts until [`Self::forget_ends`] removes it.
+    pub(crate) fn set_end(
+        &mut self,
+        generation: Generation,
+        journal: &MemberId,
+        entry: Option<EndedEntry>,
+    ) {
+        self.ends.edit(|ends| {
+            match (ends.binary_search_by_key(&generation, End::generation), entry) {
+                (Ok(place), entry) => {
+                    let end = &mut ends[place];
+                    end.journals.retain(|known| known != journal);
+                    if let Some(entry) = entry {
+                        end.journals.push(journal.clone());
+                        // All nodes keep the earliest entry, so that they report the same outcome.
+                        end.entry = entry.min(end.entry.clone());
+                    }
+                }
+                (Err(place), Some(entry)) => {
+                    ends.insert(
+                        place,
+                        End { generation, entry, journals: Vec::from([journal.clone()]) },
+                    );
+                }
+                (Err(_), None) => (),
+            }
+        });
+    }
+
+    /// Makes the least active generation by `compare` the current one. The result does not depend on the
+    /// order in which the entries arrived, even if `compare` is cyclic.
+    pub(super) fn choose(&mut self, compare: impl Fn(&Creation, &Creation) -> Ordering) {
+        self.creations.sort_by(|a, b| (a.generation, &a.journal).cmp(&(b.generation, &b.journal)));
+        let places = self.creations.iter().enumerate();
+        let active = places.filter(|(_, creation)| self.end_of(creation.generation).is_none());
+        if let Some((place, _)) = active.min_by(|a, b| compare(a.1, b.1)) {
+            self.creations[..=place].rotate_right(1);
+        }
+    }
+
+    /// Forgets the ends that no journal records. An end stays while it covers a specification or
+    /// one of the generations `in_use`, so that its deletion revives nothing.
+    pub(super) fn forget_ends(&mut self, in_use: impl Iterator<Item = Generation>) {
+        if self.ends.iter().all(|end| !end.journals.is_empty()) {
+            return;
+        }
+        let generations = self.creations.iter().map(Creation::generation).chain(in_use);
+        let needed: Vec<Generation> = generations
+            .filter_map(|generation| Some(self.end_of(generation)?.generation))
+            .collect();
+        self.ends.edit(|ends| {
+            ends.retain(|end| !end.journals.is_empty() || needed.contains(&end.generation));
+        });
+    }
+}

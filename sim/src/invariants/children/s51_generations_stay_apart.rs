@@ -1,0 +1,132 @@
+//! S51. A child that is created again inherits nothing, and an end reaches only the generations that its
+//! node knew.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ordu_core::{
+    ChildId, Command, Event, Generation, Input, Output, ProcessEvent, ProcessId, Restart, Scope,
+    Start, StopReason, ViewChange, hash64,
+};
+
+use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};
+
+/// Records the generations that each node has known, and the states that their processes have left.
+#[derive(Default)]
+pub(crate) struct GenerationsStayApart {
+    known: BTreeMap<(HostIncarnation, ChildId), BTreeSet<Generation>>,
+    /// For each generation, the generations that had ended on the node that created it.
+    earlier: BTreeMap<Generation, BTreeSet<Generation>>,
+    /// The generations that a node knew while it had a reason to end their child.
+    may_end: BTreeSet<Generation>,
+    /// The kind of each named child. `None` if a start had another kind, had a parent, or was
+    /// temporary: such a child can end without a request or an exit.
+    plain_kinds: BTreeMap<ChildId, Option<String>>,
+    processes: BTreeMap<ProcessId, (Scope, ChildId, Generation)>,
+    /// The generations that have left a state, by the hash of that state.
+    states: BTreeMap<(ChildId, u64), BTreeSet<Generation>>,
+}
+
+impl GenerationsStayApart {
+    fn process(
+        &self,
+        context: &NodeContext<'_>,
+        number: u64,
+    ) -> Option<(Scope, ChildId, Generation)> {
+        self.processes.get(&context.process(number)?).copied()
+    }
+
+    fn is_before(&self, generation: Generation, later: Generation) -> bool {
+        self.earlier.get(&later).is_some_and(|earlier| earlier.contains(&generation))
+    }
+
+    fn record_generations(&mut self, context: &NodeContext<'_>, scope: Scope, child: ChildId) {
+        let active: BTreeSet<Generation> = generations(context, scope, child).collect();
+        let known = self.known.entry(((context.host, context.incarnation), child)).or_default();
+        let me = context.node.member_id().map(|me| me.key());
+        for generation in active.iter().filter(|generation| Some(generation.creator()) == me) {
+            self.earlier.entry(*generation).or_insert_with(|| &*known - &active);
+        }
+        known.extend(active);
+    }
+
+    fn check_start(&self, start: &Start) -> CheckResult {
+        let state = start.state.as_ref().map(|state| (start.child, hash64(state)));
+        let sources = state.and_then(|state| self.states.get(&state));
+        if sources.is_some_and(|generations| {
+            generations.iter().all(|of| self.is_before(*of, start.generation))
+        }) {
+            return Err(format!("{} starts from the state of an earlier generation", start.child));
+        }
+        Ok(())
+    }
+
+    fn check_conflict(&self, winner: &ProcessId, loser: &ProcessId) -> CheckResult {
+        let generations = self.processes.get(winner).zip(self.processes.get(loser));
+        if generations.is_some_and(|(a, b)| self.is_before(a.2, b.2) || self.is_before(b.2, a.2)) {
+            return Err(format!("{loser} is merged into {winner}, across the end of their child"));
+        }
+        Ok(())
+    }
+}
+
+fn generations(
+    context: &NodeContext<'_>,
+    scope: Scope,
+    child: ChildId,
+) -> impl Iterator<Item = Generation> {
+    context.node.generations(scope, child).into_iter().map(|(generation, _)| generation)
+}
+
+impl Invariant for GenerationsStayApart {
+    fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
+        if let Input::Request { command: Command::Start { spec, .. }, .. } = input
+            && let Some(name) = &spec.name
+        {
+            let is_plain = spec.restart != Restart::Temporary && spec.parent.is_none();
+            let kind = self.plain_kinds.entry(ChildId::of_name(name));
+            kind.or_insert_with(|| Some(spec.kind.clone()))
+                .take_if(|kind| !is_plain || *kind != spec.kind);
+        } else if let Input::Request { command: Command::Terminate { scope, child }, .. } = input {
+            self.may_end.extend(generations(context, *scope, *child));
+        } else if let Input::Process { number, event: ProcessEvent::Stopped { state, .. } } = input
+        {
+            if let Some(((_, child, generation), state)) =
+                self.process(context, *number).zip(state.as_ref())
+            {
+                self.states.entry((child, hash64(state))).or_default().insert(generation);
+            }
+        } else if let Input::Process { number, event } = input
+            && *event != ProcessEvent::Started
+            && let Some((scope, child, generation)) = self.process(context, *number)
+            && generations(context, scope, child).any(|active| active == generation)
+        {
+            self.may_end.extend(generations(context, scope, child));
+        }
+        Ok(())
+    }
+
+    fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        if let Output::View(ViewChange::Child { scope, child, .. }) = output {
+            self.record_generations(context, *scope, *child);
+        } else if let Output::Start(start) = output
+            && let Some(process) = context.process(start.number)
+        {
+            self.processes.insert(process, (start.scope, start.child, start.generation));
+            self.check_start(start)?;
+        } else if let Output::Event(Event::Conflict(conflict)) = output
+            && context.node.member_id() == Some(&conflict.winner.process.member_id)
+        {
+            self.check_conflict(&conflict.winner.process, &conflict.loser.process)?;
+        } else if let Output::Stop { number, reason: StopReason::Terminated, .. } = output
+            && let Some((_, child, generation)) = self.process(context, *number)
+            && self.plain_kinds.get(&child).is_some_and(Option::is_some)
+            && !self.may_end.contains(&generation)
+        {
+            return Err(format!(
+                "{} ends a generation of {child} that no node had to end",
+                context.host
+            ));
+        }
+        Ok(())
+    }
+}
