@@ -30,7 +30,7 @@ const MAX_CONCURRENT: usize = 32;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How long a child may take to answer before it counts as lost.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the process checks its members for changes.
@@ -219,7 +219,7 @@ impl NodeService {
         let calls = stream::iter(places).map(|place| async move {
             (place, self.call_until_answered(&self.names[place], round).await)
         });
-        calls.buffer_unordered(MAX_CONCURRENT).take_until(sleep(CALL_TIMEOUT)).collect().await
+        calls.buffer_unordered(MAX_CONCURRENT).take_until(sleep(ROUND_TIMEOUT)).collect().await
     }
 
     /// Repeats the call until it is answered. The id makes it take effect only once.
