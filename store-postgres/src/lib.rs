@@ -19,7 +19,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use ordu::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError, StoreErrorKind};
+use ordu::store::{
+    Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError, StoreErrorKind,
+};
 use ordu::{Blob, WallTime};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
@@ -63,17 +65,11 @@ impl Postgres {
     }
 
     async fn read(&self, statement: Bound<'_>) -> Result<Vec<SimpleQueryRow>, StoreError> {
-        self.query(ON_PRIMARY, &[statement]).await
+        self.query(Script::reading(&[statement])).await
     }
 
-    async fn query(
-        &self,
-        start: &str,
-        statements: &[Bound<'_>],
-    ) -> Result<Vec<SimpleQueryRow>, StoreError> {
-        self.pool()?
-            .run(async |client, known| self.run(client, known, start, statements).await)
-            .await
+    async fn query(&self, script: Script<'_>) -> Result<Vec<SimpleQueryRow>, StoreError> {
+        self.pool()?.run(async |client, prepared| self.run(client, prepared, script).await).await
     }
 
     /// Runs one transaction in one round trip, and returns the rows of all statements.
@@ -81,27 +77,35 @@ impl Postgres {
         &self,
         client: &Client,
         prepared: &mut Prepared,
-        start: &str,
-        statements: &[Bound<'_>],
+        script: Script<'_>,
     ) -> Result<Vec<SimpleQueryRow>, Error> {
-        let start = [start, self.settings(client).await?].concat();
+        let start = [script.start, self.settings(client).await?].concat();
         let guard = self.id.get().map(|id| (sql::GUARD, &id[..]));
-        let statements = Vec::from_iter(guard.into_iter().chain(statements.iter().copied()));
+        let statements = Vec::from_iter(guard.iter().chain(script.statements).copied());
         if !self.is_pooled.load(Ordering::Relaxed) {
-            let (mut script, known) = (start.clone(), prepared.len());
-            statements.iter().for_each(|of| sql::push_prepared(&mut script, *of, prepared));
-            let result = client.simple_query(&script).await;
-            let Err(error) = &result else { return result.map(rows) };
+            let known = prepared.len();
+            let mut text = start.clone();
+            for statement in &statements {
+                sql::push_prepared(&mut text, *statement, prepared);
+            }
+            text.push_str(script.end);
+            let error = match client.simple_query(&text).await {
+                Ok(messages) => return Ok(rows(messages)),
+                Err(error) => error,
+            };
             prepared.truncate(known);
             let signs = [SqlState::UNDEFINED_PSTATEMENT, SqlState::DUPLICATE_PSTATEMENT];
             if !error.code().is_some_and(|code| signs.contains(code)) {
-                return result.map(rows);
+                return Err(error);
             }
             self.is_pooled.store(true, Ordering::Relaxed);
         }
-        let mut script = start;
-        statements.iter().for_each(|of| sql::push_inline(&mut script, *of));
-        client.simple_query(&script).await.map(rows)
+        let mut text = start;
+        for statement in statements {
+            sql::push_inline(&mut text, statement);
+        }
+        text.push_str(script.end);
+        client.simple_query(&text).await.map(rows)
     }
 
     async fn settings(&self, client: &Client) -> Result<&str, Error> {
@@ -118,6 +122,35 @@ impl Postgres {
 
 /// A standby refuses this statement.
 const ON_PRIMARY: &str = "SET TRANSACTION READ WRITE;";
+
+/// The one message of an operation.
+#[derive(Clone, Copy)]
+struct Script<'a> {
+    /// SQL that precedes the settings.
+    start: &'static str,
+    statements: &'a [Bound<'a>],
+    /// SQL that follows the statements.
+    end: &'static str,
+}
+
+impl<'a> Script<'a> {
+    fn reading(statements: &'a [Bound<'a>]) -> Self {
+        Self { start: ON_PRIMARY, statements, end: "" }
+    }
+
+    fn writing(statements: &'a [Bound<'a>]) -> Self {
+        Self { start: "", statements, end: "" }
+    }
+}
+
+/// One write among those of several commits.
+struct Write<'a> {
+    /// The place of its commit in the batch, from 1.
+    place: usize,
+    key: &'a Key,
+    /// `None` removes the record.
+    record: Option<&'a Record>,
+}
 
 #[async_trait]
 impl Store for Postgres {
@@ -140,9 +173,18 @@ impl Store for Postgres {
         Ok(Manifest { cluster: found.get("cluster"), shards: shards as u32, id: id as u64 })
     }
 
-    async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
-        let values = [text(shard.kind()), number(shard.number())];
-        Ok(unsigned(&self.query("", &[(sql::OPEN, &values)]).await?[0], 0))
+    async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
+        let sorted = in_lock_order(shards);
+        let values = shard_arrays(&sorted);
+        let statements = [(sql::OPEN, &values[..])];
+        let rows = self.query(Script { end: sql::OPENED, ..Script::writing(&statements) }).await?;
+        let epochs = Vec::from_iter(answer(&rows).split_whitespace());
+        assert_eq!(epochs.len(), shards.len(), "each shard has one row");
+        let epoch = |shard| {
+            let place = sorted.binary_search(&shard).expect("both lists have the same shards");
+            epochs[place].parse().expect("an epoch is a number")
+        };
+        Ok(shards.iter().map(epoch).collect())
     }
 
     async fn load(&self, keys: &[(Shard, Key)]) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
@@ -159,63 +201,49 @@ impl Store for Postgres {
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
         let mut writes = Vec::new();
         for (place, commit) in (1..).zip(commits) {
-            writes.extend(commit.writes.iter().map(|(key, record)| (place, key, record.as_ref())));
+            for (key, record) in &commit.writes {
+                writes.push(Write { place, key, record: record.as_ref() });
+            }
         }
-        if writes.is_empty() {
-            let nothing = Key::from_parts(1, Blob::default());
-            let keys = Vec::from_iter(commits.iter().map(|of| (of.shard.clone(), nothing.clone())));
-            let found = self.load(&keys).await?.into_iter().zip(commits);
-            return Ok(found.map(|((epoch, _), of)| 0 < epoch && epoch == of.epoch).collect());
-        }
-        // All nodes lock the shards in one order, which rules out deadlocks.
-        let writing = commits.iter().filter(|of| !of.writes.is_empty());
-        let mut locked = Vec::from_iter(writing.map(|of| &of.shard));
-        locked.sort_unstable();
-        let locks = [
-            array("text", locked.iter().map(|shard| text(shard.kind()))),
-            numbers(locked.iter().map(|shard| Some(shard.number()))),
+        let mut values = vec![
+            array("text", commits.iter().map(|commit| text(commit.shard.kind()))),
+            numbers(commits.iter().map(|commit| Some(commit.shard.number()))),
+            numbers(commits.iter().map(|commit| Some(signed(commit.epoch)))),
         ];
-        let content = |of: Option<&Record>| of.map_or("NULL".into(), |of| bytes(&of.bytes));
-        let values = [
-            array("text", commits.iter().map(|of| text(of.shard.kind()))),
-            numbers(commits.iter().map(|of| Some(of.shard.number()))),
-            numbers(commits.iter().map(|of| Some(signed(of.epoch)))),
-            numbers(commits.iter().map(|of| of.writes.first().map(|_| signed(of.sequence)))),
-            numbers(writes.iter().map(|of| Some(of.0))),
-            numbers(writes.iter().map(|of| Some(of.1.hash()))),
-            array("bytea", writes.iter().map(|of| bytes(of.1.bytes()))),
-            array("bytea", writes.iter().map(|of| content(of.2))),
-            numbers(writes.iter().map(|of| of.2?.due.map(millis))),
-            numbers(writes.iter().map(|of| Some(of.2?.is_listed))),
-            numbers(writes.iter().filter(|of| of.2.is_none()).map(|of| Some(of.1.hash()))),
-        ];
-        let rows = self.query("", &[(sql::LOCK, &locks), (sql::COMMIT, &values)]).await?;
-        let mut accepted = vec![true; commits.len()];
-        for place in rows[1].get(0).expect("the list is never null").split_whitespace() {
-            accepted[place.parse::<usize>().expect("a place is a number") - 1] = false;
-        }
+        let rows = if writes.is_empty() {
+            self.read((sql::CHECK, &values)).await?
+        } else {
+            let writing = commits.iter().filter(|commit| !commit.writes.is_empty());
+            let locks = shard_arrays(&in_lock_order(writing.map(|commit| &commit.shard)));
+            let sequence =
+                |commit: &Commit| (!commit.writes.is_empty()).then(|| signed(commit.sequence));
+            values.push(numbers(commits.iter().map(sequence)));
+            values.extend(write_arrays(&writes));
+            self.query(Script::writing(&[(sql::LOCK, &locks), (sql::COMMIT, &values)])).await?
+        };
+        let accepted = Vec::from_iter(answer(&rows).chars().map(|letter| letter == 't'));
+        assert_eq!(accepted.len(), commits.len(), "each commit has one letter");
         Ok(accepted)
     }
 
-    async fn due(
-        &self,
-        shard: &Shard,
-        after: Option<&(WallTime, Key)>,
-        until: WallTime,
-        limit: usize,
-    ) -> Result<Vec<(WallTime, Key)>, StoreError> {
-        let (hash, key) = cursor(after.map(|(_, key)| key));
+    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError> {
+        let cursors = || queries.iter().map(|query| query.after.as_ref());
         let values = [
-            text(shard.kind()),
-            number(shard.number()),
-            number(after.map_or(-1, |(due, _)| millis(*due))),
-            hash,
-            key,
-            number(millis(until)),
-            number(signed(limit)),
+            array("text", queries.iter().map(|query| text(query.shard.kind()))),
+            numbers(queries.iter().map(|query| Some(query.shard.number()))),
+            numbers(cursors().map(|after| Some(after.map_or(-1, |(due, _)| millis(*due))))),
+            numbers(cursors().map(|after| Some(after.map_or(0, |(_, key)| key.hash())))),
+            array("bytea", cursors().map(|after| bytes(after.map_or(&[], |(_, key)| key.bytes())))),
+            numbers(queries.iter().map(|query| Some(millis(query.until)))),
+            numbers(queries.iter().map(|query| Some(signed(query.limit)))),
         ];
-        let rows = self.read((sql::DUE, &values)).await?;
-        Ok(rows.iter().map(|row| (WallTime::from_millis(unsigned(row, 2)), key_of(row))).collect())
+        let mut pages = vec![Vec::new(); queries.len()];
+        for row in &self.read((sql::DUE, &values)).await? {
+            let due = WallTime::from_millis(unsigned(row, 2));
+            let place = unsigned(row, 3) as usize;
+            pages[place - 1].push((due, key_of(row)));
+        }
+        Ok(pages)
     }
 
     async fn scan(
@@ -236,12 +264,13 @@ impl Store for Postgres {
     ) -> Result<Vec<(String, Key, Record)>, StoreError> {
         let (hash, key) = cursor(after.map(|(_, key)| key));
         let values = [hash, text(after.map_or("", |(kind, _)| kind)), key, number(signed(limit))];
-        let export = async |client: &Client, prepared: &mut Prepared| match self
-            .run(client, prepared, ON_PRIMARY, &[(sql::EXPORT, &values)])
-            .await
-        {
-            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
-            rows => rows,
+        let statements = [(sql::EXPORT, &values[..])];
+        let export = async |client: &Client, prepared: &mut Prepared| {
+            let result = self.run(client, prepared, Script::reading(&statements)).await;
+            match result {
+                Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
+                result => result,
+            }
         };
         let read = |row: &SimpleQueryRow| {
             let record = Record {
@@ -266,6 +295,44 @@ const NOT_NULL: &str = "the column is never null";
 fn rows(messages: Vec<SimpleQueryMessage>) -> Vec<SimpleQueryRow> {
     let row = |of| if let SimpleQueryMessage::Row(row) = of { Some(row) } else { None };
     messages.into_iter().filter_map(row).collect()
+}
+
+/// Returns the single value of the last statement.
+fn answer(rows: &[SimpleQueryRow]) -> &str {
+    rows.last().expect("the statement returns one row").get(0).expect(NOT_NULL)
+}
+
+/// All operations of all nodes lock their shards in this order, which rules out deadlocks.
+fn in_lock_order<'a>(shards: impl IntoIterator<Item = &'a Shard>) -> Vec<&'a Shard> {
+    let mut sorted = Vec::from_iter(shards);
+    sorted.sort_unstable();
+    sorted
+}
+
+/// Returns the parameters of [`sql::OPEN`] and of [`sql::LOCK`].
+fn shard_arrays(shards: &[&Shard]) -> [String; 2] {
+    [
+        array("text", shards.iter().map(|shard| text(shard.kind()))),
+        numbers(shards.iter().map(|shard| Some(shard.number()))),
+    ]
+}
+
+/// Returns the last parameters of [`sql::COMMIT`].
+fn write_arrays(writes: &[Write<'_>]) -> [String; 7] {
+    let content = |write: &Write<'_>| match write.record {
+        Some(record) => bytes(&record.bytes),
+        None => "NULL".to_owned(),
+    };
+    let removals = writes.iter().filter(|write| write.record.is_none());
+    [
+        numbers(writes.iter().map(|write| Some(write.place))),
+        numbers(writes.iter().map(|write| Some(write.key.hash()))),
+        array("bytea", writes.iter().map(|write| bytes(write.key.bytes()))),
+        array("bytea", writes.iter().map(content)),
+        numbers(writes.iter().map(|write| write.record?.due.map(millis))),
+        numbers(writes.iter().map(|write| Some(write.record?.is_listed))),
+        numbers(removals.map(|write| Some(write.key.hash()))),
+    ]
 }
 
 fn cursor(after: Option<&Key>) -> (String, String) {

@@ -144,11 +144,13 @@ impl Drop for Suspicion<'_> {
     }
 }
 
-/// Leaves out the URL, and the details of the server, which can quote a record.
+/// Leaves out the URL, and the details of the server, which can quote a record. So only a failure
+/// of the connection has a source.
 pub(crate) fn explain(error: Error) -> StoreError {
     let Some(error) = error.as_db_error() else {
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        return StoreError::new(format!("{error}{cause}; check the URL, and that PostgreSQL runs"));
+        let reason = format!("{error}{cause}; check the URL, and that PostgreSQL runs");
+        return StoreError::new(reason).with_source(error);
     };
     let advice = match error.code().code() {
         "0A000" => "the server may be a standby; connect to a primary",

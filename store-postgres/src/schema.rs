@@ -61,9 +61,10 @@ mod tests {
     async fn later_step_runs_once_beside_an_older_node_and_a_failed_one_leaves_nothing() {
         let Some(server) = TestServer::start(&["fsync = off"]) else { return };
         let manifest = Manifest { cluster: "ordu".into(), shards: 1, id: 7 };
-        let (old, shard) = (Postgres::new(server.url()), Shard::new("tally", 0, 1));
+        let old = Postgres::new(server.url());
+        let shards = [Shard::new("tally", 0, 1)];
         old.prepare(&manifest).await.unwrap();
-        old.open(&shard).await.unwrap();
+        old.open(&shards).await.unwrap();
         let start = async |later: &[&str]| {
             let (new, steps) = (Postgres::new(server.url()), [STEPS, later].concat());
             new.pool()?.run(async |client, _| migrate(client, &steps, &manifest).await).await
@@ -75,12 +76,12 @@ mod tests {
         ];
         let work = async {
             for epoch in 2..50 {
-                assert_eq!(old.open(&shard).await, Ok(epoch));
+                assert_eq!(old.open(&shards).await, Ok(vec![epoch]));
             }
         };
         tokio::join!(try_join_all((0..8).map(|_| start(&later[..1]))), work).0.unwrap();
         assert!(start(&later).await.unwrap_err().to_string().contains("missing"));
-        assert_eq!(old.open(&shard).await, Ok(50));
+        assert_eq!(old.open(&shards).await, Ok(vec![50]));
         let found = server.sql("SELECT version || ' ' || runs FROM ordu_manifest, ordu_shards");
         assert_eq!(found, format!("{} 1", STEPS.len() + 1));
     }

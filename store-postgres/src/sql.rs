@@ -34,9 +34,26 @@ pub(crate) const GUARD: &str = "
     WHERE id = $1::bigint # (SELECT oid::bigint FROM pg_database WHERE datname = current_database())
     HAVING 1 / count(*) = 0";
 
+/// Locks the shards in the given order, and leaves their epochs in the session for [`OPENED`].
 pub(crate) const OPEN: &str = "
-    INSERT INTO ordu_shards AS s (kind, shard, epoch, sequence) VALUES ($1::text, $2::bigint, 1, 0)
-    ON CONFLICT (shard, kind) DO UPDATE SET epoch = s.epoch + 1, sequence = 0 RETURNING epoch";
+    WITH opened AS (
+        INSERT INTO ordu_shards AS s (kind, shard, epoch, sequence)
+        SELECT kind, shard, 1, 0 FROM unnest($1::text[], $2::bigint[]) AS o(kind, shard)
+        ON CONFLICT (shard, kind) DO UPDATE SET epoch = s.epoch + 1, sequence = 0 RETURNING epoch
+    )
+    SELECT length(set_config('ordu.epochs', coalesce(string_agg(epoch::text, ' '), ''), false))
+    FROM opened";
+
+/// Ends the transaction of [`OPEN`], and then returns its epochs. Such a long answer can wait for
+/// a frozen client, so the locks must be gone. `BEGIN` only makes the transaction explicit.
+pub(crate) const OPENED: &str = "BEGIN; COMMIT; SELECT current_setting('ordu.epochs')";
+
+/// Answers like [`COMMIT`] for commits without writes. It locks no row.
+pub(crate) const CHECK: &str = "
+    SELECT coalesce(string_agg(CASE c.epoch
+        WHEN (SELECT epoch FROM ordu_shards WHERE shard = c.shard AND kind = c.kind)
+        THEN 't' ELSE 'f' END, ''), '')
+    FROM unnest($1::text[], $2::bigint[], $3::bigint[]) AS c(kind, shard, epoch)";
 
 pub(crate) const LOAD: &str = "
     SELECT coalesce((SELECT epoch FROM ordu_shards WHERE shard = k.shard AND kind = k.kind), 0),
@@ -51,7 +68,8 @@ pub(crate) const LOCK: &str = "
 
 /// Four arrays describe the commits. One without writes has no sequence. Six describe the writes,
 /// and the last has the hashes of the removals. A repetition also writes its shard, so that it
-/// waits for the synchronous replicas. The answer is too short to block on a frozen client.
+/// waits for the synchronous replicas. The answer has one letter for each commit: `t` if it is
+/// accepted. That fits the server's buffer of 8 kB, so it does not wait for a frozen client.
 pub(crate) const COMMIT: &str = "
     WITH commits AS MATERIALIZED (
         SELECT c.*, (SELECT sequence FROM ordu_shards
@@ -78,12 +96,18 @@ pub(crate) const COMMIT: &str = "
         ON CONFLICT (hash, kind, key) DO UPDATE
         SET due = excluded.due, is_listed = excluded.is_listed, bytes = excluded.bytes
     )
-    SELECT coalesce(string_agg(place::text, ' '), '') FROM commits WHERE last IS NULL";
+    SELECT string_agg(CASE WHEN last IS NULL THEN 'f' ELSE 't' END, '') FROM commits";
 
+/// Each row ends with the place of its query, from 1.
 pub(crate) const DUE: &str = "
-    SELECT hash, key, due FROM ordu_records WHERE kind = $1::text AND shard = $2::bigint
-        AND (due, hash, key) > ($3::bigint, $4::bigint, $5::bytea) AND due < $6::bigint
-    ORDER BY due, hash, key LIMIT $7::bigint";
+    SELECT page.*, q.place
+    FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::bigint[], $5::bytea[], $6::bigint[],
+        $7::bigint[]) WITH ORDINALITY AS q(kind, shard, due, hash, key, until, size, place),
+    LATERAL (
+        SELECT hash, key, due FROM ordu_records WHERE kind = q.kind AND shard = q.shard
+            AND (due, hash, key) > (q.due, q.hash, q.key) AND due < q.until
+        ORDER BY due, hash, key LIMIT q.size
+    ) AS page";
 
 pub(crate) const SCAN: &str = "
     SELECT hash, key FROM ordu_records WHERE kind = $1::text AND is_listed
@@ -180,7 +204,9 @@ mod tests {
     fn operations_read_few_blocks_among_100_000_timers() {
         let Some(server) = TestServer::start(&["autovacuum = off", "fsync = off"]) else { return };
         let statements = [
-            (DUE, "'a', 63, 5, 90000, '', 9, 10"),
+            (DUE, "'{a,a}', '{63,7}', '{5,-1}', '{90000,-1}', '{k,k}', '{9,5}', '{10,128}'"),
+            (OPEN, "'{b}', '{9000}'"),
+            (CHECK, "'{b,b}', '{9000,7}', '{1,1}'"),
             (SCAN, "'a', 90000, '', 10"),
             (EXPORT, "90000, 'a', '', 10"),
             (LOAD, "'{a}', '{0}', '{90000}', '{k}'"),
@@ -199,6 +225,7 @@ mod tests {
         }
         let plans = server.sql(&format!(
             "{script} {measure} INSERT INTO ordu_shards VALUES (0, 'a', 1, 0);
+             INSERT INTO ordu_shards SELECT n, 'b', 1, 0 FROM generate_series(1, 8192) n;
              INSERT INTO ordu_records
              SELECT n, n % 64, 5, true, 'a', 'k', '' FROM generate_series(1, 100000) n; {measure}"
         ));

@@ -70,6 +70,7 @@ impl Place {
             None => (Damaged, DAMAGE),
         };
         StoreError::with_kind(kind, format!("cannot use {}: {error}; {advice}", self.name()))
+            .with_source(error)
     }
 
     /// Opens or creates the file, and verifies all its checksums.

@@ -85,15 +85,23 @@ impl Machine {
         Ok(answer)
     }
 
+    /// Returns for each commit whether its epoch is the current one, by what has been applied.
+    pub(crate) fn check(&self, commits: &[Commit]) -> Vec<bool> {
+        let shards = &lock(&self.state).head.shards;
+        let is_current = |commit: &Commit| {
+            shards.get(&commit.shard).is_some_and(|(epoch, _)| *epoch == commit.epoch)
+        };
+        commits.iter().map(is_current).collect()
+    }
+
     /// Reads what has been applied so far.
     pub(crate) async fn query(&self, query: Query) -> Result<Answer, StoreError> {
         let shared = Arc::clone(&self.state);
         match query {
-            Query::Check(commits) => Ok(lock(&self.state).execute(Command::Commit(commits))),
+            Query::Check(checks) => Ok(Answer::Accepted(self.check(&checks))),
             Query::Load(keys) => self.disk.run(move |from| load(from, &shared, &keys)).await,
-            Query::Due { shard, after, until, limit } => {
-                let find = move |from: &_| tables::due(from, &shard, after.as_ref(), until, limit);
-                self.read(find).await.map(Answer::Due)
+            Query::Due(queries) => {
+                self.read(move |from| tables::due(from, &queries)).await.map(Answer::Due)
             }
             Query::Scan { kind, after, limit } => {
                 let find = move |from: &_| tables::scan(from, &kind, after.as_ref(), limit);
@@ -228,16 +236,21 @@ impl State {
             Command::Prepare(proposed) => {
                 return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
             }
-            Command::Open(shard) => {
-                let row = head.shards.entry(shard).or_default();
-                *row = (row.0 + 1, 0);
-                return Answer::Epoch(row.0);
+            Command::Open(shards) => {
+                return Answer::Epochs(shards.into_iter().map(|shard| self.open(shard)).collect());
             }
             Command::Commit(commits) => {
                 return Answer::Accepted(commits.into_iter().map(|of| self.commit(of)).collect());
             }
         }
         Answer::Done
+    }
+
+    fn open(&mut self, shard: Shard) -> u64 {
+        let (epoch, sequence) = self.head.shards.entry(shard).or_default();
+        *epoch += 1;
+        *sequence = 0;
+        *epoch
     }
 
     fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {

@@ -9,7 +9,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, EntryPayload};
-use ordu::store::{Commit, Key, Manifest, Record, Shard};
+use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard};
 use ordu::{Blob, NodeId, WallTime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ pub(crate) enum Command {
     Add(NodeId),
     Remove(NodeId),
     Prepare(Manifest),
-    Open(Shard),
+    Open(Vec<Shard>),
     Commit(Vec<Commit>),
 }
 
@@ -58,21 +58,39 @@ impl fmt::Display for Command {
 
 /// Estimates the size of an entry.
 pub(crate) fn weight(entry: &Entry) -> usize {
-    let EntryPayload::Normal(Command::Commit(commits)) = &entry.payload else { return 256 };
-    let size = |(key, record): &(Key, Option<Record>)| {
+    const HEADER: usize = 256;
+    let EntryPayload::Normal(command) = &entry.payload else { return HEADER };
+    let write_size = |(key, record): &(Key, Option<Record>)| {
         64 + key.bytes().len() + record.as_ref().map_or(0, |record| record.bytes.len())
     };
-    256 + commits.iter().flat_map(|commit| &commit.writes).map(size).sum::<usize>()
+    let content = match command {
+        Command::Form(_) | Command::Add(_) | Command::Remove(_) | Command::Prepare(_) => 0,
+        Command::Open(shards) => shards.iter().map(|shard| 8 + shard.kind().len()).sum(),
+        Command::Commit(commits) => {
+            commits.iter().flat_map(|commit| &commit.writes).map(write_size).sum()
+        }
+    };
+    HEADER + content
 }
 
-/// `Check` has commits without writes. The answer to `Load` may cover only the first keys.
+/// A read of the store. It needs no entry in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
+    /// Commits without writes.
     Check(Vec<Commit>),
+    /// A large answer covers only the first keys.
     Load(Vec<(Shard, Key)>),
-    Due { shard: Shard, after: Option<(WallTime, Key)>, until: WallTime, limit: usize },
-    Scan { kind: String, after: Option<Key>, limit: usize },
-    Export { after: Option<(String, Key)>, limit: usize },
+    /// A large answer covers only the first queries.
+    Due(Vec<DueQuery>),
+    Scan {
+        kind: String,
+        after: Option<Key>,
+        limit: usize,
+    },
+    Export {
+        after: Option<(String, Key)>,
+        limit: usize,
+    },
 }
 
 /// What the leader does for any node.
@@ -148,10 +166,10 @@ pub(crate) enum Answer {
     Done,
     Presence(Presence),
     Manifest(Manifest),
-    Epoch(u64),
+    Epochs(Vec<u64>),
     Accepted(Vec<bool>),
     Loaded(Vec<(u64, Option<Blob>)>),
-    Due(Vec<(WallTime, Key)>),
+    Due(Vec<Vec<(WallTime, Key)>>),
     Keys(Vec<Key>),
     Rows(Vec<Row>),
     Head(Box<Head>),

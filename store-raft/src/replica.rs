@@ -8,7 +8,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendError;
 use openraft::{AsyncRuntime, BasicNode, Config, RaftMetrics, ReadPolicy, SnapshotPolicy};
 use ordu::config::Runtime;
-use ordu::store::StoreError;
+use ordu::store::{Commit, StoreError};
 use ordu::{NodeId, Time};
 
 use crate::lock;
@@ -169,6 +169,7 @@ impl Replica {
                 Some(Answer::Status(self.roster()?.status()))
             }
             _ if !is_formed => None,
+            Operation::Write(Command::Commit(commits)) => self.commit(commits).await,
             Operation::Write(command) => {
                 if let Command::Remove(node) = &command
                     && let Err(reason) = self.roster()?.check_removal(node)
@@ -189,6 +190,23 @@ impl Replica {
                 Some(Answer::Head(head))
             }
         }
+    }
+
+    /// Keeps the commits without writes out of the log. Once the entry of the others is applied,
+    /// the machine has each command that was answered before, so it can check their epochs.
+    async fn commit(&self, commits: Vec<Commit>) -> Option<Answer> {
+        let is_check = |commit: &Commit| commit.writes.is_empty();
+        let are_checks = Vec::from_iter(commits.iter().map(is_check));
+        let (checks, writing): (Vec<_>, Vec<_>) = commits.into_iter().partition(is_check);
+        let response = self.engine.client_write(Command::Commit(writing)).await.ok()?;
+        let Answer::Accepted(written) = response.data else {
+            unreachable!("the machine answers each commit")
+        };
+        let mut written = written.into_iter();
+        let mut checked = self.machine.check(&checks).into_iter();
+        let result = |is_check| if is_check { checked.next() } else { written.next() };
+        let accepted: Option<_> = are_checks.into_iter().map(result).collect();
+        Some(Answer::Accepted(accepted.expect("each commit has a result")))
     }
 
     /// Waits until the machine has each command that was answered before. Relies on no clock.

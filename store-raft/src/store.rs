@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ordu::store::{Commit, Embedded, Key, Manifest, Record, Shard, Store, StoreError};
+use ordu::store::{Commit, DueQuery, Embedded, Key, Manifest, Record, Shard, Store, StoreError};
 use ordu::{Blob, WallTime};
 
 use crate::protocol::Operation::{Read, Write};
@@ -28,8 +28,8 @@ macro_rules! impl_store {
                 ask!(self, Write(Command::Prepare(proposed.clone())), Manifest)
             }
 
-            async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
-                ask!(self, Write(Command::Open(shard.clone())), Epoch)
+            async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
+                ask!(self, Write(Command::Open(shards.to_vec())), Epochs)
             }
 
             async fn load(
@@ -53,13 +53,14 @@ macro_rules! impl_store {
 
             async fn due(
                 &self,
-                shard: &Shard,
-                after: Option<&(WallTime, Key)>,
-                until: WallTime,
-                limit: usize,
-            ) -> Result<Vec<(WallTime, Key)>, StoreError> {
-                let (shard, after) = (shard.clone(), after.cloned());
-                ask!(self, Read(Query::Due { shard, after, until, limit }), Due)
+                queries: &[DueQuery],
+            ) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError> {
+                let mut pages = Vec::new();
+                while pages.len() < queries.len() {
+                    let rest = queries[pages.len()..].to_vec();
+                    pages.extend(ask!(self, Read(Query::Due(rest)), Due)?);
+                }
+                Ok(pages)
             }
 
             async fn scan(

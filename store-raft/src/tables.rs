@@ -3,8 +3,8 @@
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use ordu::WallTime;
-use ordu::store::{Key, Record, Shard};
-use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use ordu::store::{DueQuery, Key, Record};
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
 use crate::disk::DiskResult;
 use crate::protocol::Row;
@@ -20,6 +20,9 @@ type TimerKey<'a> = (&'a str, u32, u64, u32, &'a [u8]);
 
 /// A page takes no further record above this size.
 const PAGE_BYTES: usize = 512 << 10;
+
+/// An answer takes no further page of timers above this size.
+const DUE_BYTES: usize = 2 << 20;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Tables {
@@ -81,22 +84,40 @@ pub(crate) fn get(from: &ReadTransaction, kind: &str, key: &Key) -> DiskResult<O
     Ok(found.map(|record| record.value().2.into()))
 }
 
+/// Returns the pages of the first queries: of all, unless they exceed [`DUE_BYTES`].
 pub(crate) fn due(
     from: &ReadTransaction,
-    shard: &Shard,
-    after: Option<&(WallTime, Key)>,
-    until: WallTime,
-    limit: usize,
-) -> DiskResult<Vec<(WallTime, Key)>> {
-    let (kind, number, mut found) = (shard.kind(), shard.number(), Vec::new());
-    let start = after.map_or(Included((kind, number, 0, 0, &[][..])), |(due, key)| {
-        Excluded((kind, number, due.as_millis(), key.hash(), key.bytes().as_bytes()))
-    });
+    queries: &[DueQuery],
+) -> DiskResult<Vec<Vec<(WallTime, Key)>>> {
     let table = from.open_table(CURRENT.timers)?;
-    for row in table.range((start, Unbounded))?.take(limit) {
+    let mut pages = Vec::new();
+    let mut bytes = 0;
+    for query in queries {
+        let page = due_page(&table, query)?;
+        bytes += page.iter().map(|(_, key)| 20 + key.bytes().len()).sum::<usize>();
+        pages.push(page);
+        if DUE_BYTES <= bytes {
+            break;
+        }
+    }
+    Ok(pages)
+}
+
+fn due_page(
+    table: &ReadOnlyTable<TimerKey<'static>, ()>,
+    query: &DueQuery,
+) -> DiskResult<Vec<(WallTime, Key)>> {
+    let kind = query.shard.kind();
+    let number = query.shard.number();
+    let start =
+        query.after.as_ref().map_or(Included((kind, number, 0, 0, &[][..])), |(due, key)| {
+            Excluded((kind, number, due.as_millis(), key.hash(), key.bytes().as_bytes()))
+        });
+    let mut found = Vec::new();
+    for row in table.range((start, Unbounded))?.take(query.limit) {
         let (timer, _) = row?;
-        let (of, shard, due, hash, bytes) = timer.value();
-        if (of, shard) != (kind, number) || until.as_millis() <= due {
+        let (row_kind, row_shard, due, hash, bytes) = timer.value();
+        if row_kind != kind || row_shard != number || query.until.as_millis() <= due {
             break;
         }
         found.push((WallTime::from_millis(due), Key::from_parts(hash, bytes.into())));

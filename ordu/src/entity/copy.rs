@@ -83,7 +83,8 @@ pub async fn copy_store<F: Future<Output = ()>>(
     }
     let mut source = CopyEnd::new(from, old.shards, CopyError::Source, CopyError::SourceInUse);
     // The epoch gives each copy of a source its own id.
-    let epoch = from.open(&mark(old.shards).0).await.map_err(CopyError::Source)?;
+    let (mark_shard, _) = mark(old.shards);
+    let epoch = from.open(&[mark_shard]).await.map_err(CopyError::Source)?[0];
     let (id, shards) = (hash64(&wire::encode(&(old.id, epoch))), shards.unwrap_or(old.shards));
     let proposed = Manifest { cluster: old.cluster, shards, id };
     let manifest = to.prepare(&proposed).await.map_err(CopyError::Target)?;
@@ -185,10 +186,8 @@ impl<'a> CopyEnd<'a> {
 
     async fn fence(&mut self, kind: &str) -> Result<(), CopyError> {
         if self.epochs.get(kind).is_none() {
-            let mut epochs = Vec::new();
-            for shard in Vec::from_iter(self.shards_of(kind)) {
-                epochs.push(self.store.open(&shard).await.map_err(self.failed)?);
-            }
+            let shards = Vec::from_iter(self.shards_of(kind));
+            let epochs = self.store.open(&shards).await.map_err(self.failed)?;
             self.epochs.insert(kind.to_owned(), epochs);
         }
         Ok(())

@@ -25,7 +25,7 @@ use crate::node::decoder::take_with;
 use crate::node::local::LocalProcess;
 use crate::process::Process;
 use crate::process::runner::ProcessFn;
-use crate::store::{Key, Shard};
+use crate::store::{DueQuery, Key, Shard};
 use crate::telemetry::entity_gauges::ShardReport;
 use crate::util::locks::lock;
 
@@ -322,9 +322,9 @@ impl Owner {
                 .for_each(|key| self.push(key, Job::Fire));
             let page = tenure.agenda().poll_page(now);
             if let Some((after, until)) = page {
-                let page =
-                    self.lanes.persist(|of| of.due(tenure.shard(), after.as_ref(), until, PAGE));
-                let page = page.await;
+                let queries =
+                    [DueQuery { shard: tenure.shard().clone(), after, until, limit: PAGE }];
+                let page = self.lanes.persist(|store| store.due(&queries)).await.remove(0);
                 tenure.agenda().handle_page(page);
                 continue;
             }

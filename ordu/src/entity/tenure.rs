@@ -98,7 +98,8 @@ impl Tenure {
 
     /// Takes the shard from its earlier owners. Fails if the shard's own record is damaged.
     pub(super) async fn open(&self) -> Result<(), String> {
-        let epoch = self.lanes.persist(|store| store.open(&self.shard)).await;
+        let epoch =
+            self.lanes.persist(|store| store.open(std::slice::from_ref(&self.shard))).await[0];
         let own = self.lanes.load(self.shard.clone(), self.shard.own_key()).await;
         if let (_, Some(bytes)) = own.ok_or("the node has stopped")? {
             *lock(&self.floor) = decode_floor(&bytes)?;

@@ -5,9 +5,10 @@
 use futures_util::future::{try_join, try_join_all};
 use ordu_core::{Blob, WallTime};
 
-use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
+use crate::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError};
 
 const SHARDS: u32 = 8;
+const BATCH_MAX: u32 = 4_096;
 const RACES: u64 = 40;
 
 type Checked<T = ()> = Result<T, StoreError>;
@@ -30,8 +31,11 @@ pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
     repeated_and_late_commits_change_nothing(a, b).await?;
     records_keep_their_bytes(a, b).await?;
     pages_follow_the_order_of_bytes(a, b).await?;
+    large_pages_of_timers_are_whole(a, b).await?;
     racing_commit_precedes_the_open_or_fails(a, b).await?;
-    racing_batches_end_with_the_higher_sequence(a, b).await
+    racing_batches_end_with_the_higher_sequence(a, b).await?;
+    racing_opens_do_not_deadlock(a, b).await?;
+    largest_batches_keep_their_order(a, b).await
 }
 
 async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
@@ -50,7 +54,7 @@ async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
 async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checked {
     let mut written = Vec::new();
     for shard in [shard("export", 0), shard("export", 7), shard("Export", 0)] {
-        let mut commit = Commit { writes: Vec::new(), ..put(&shard, a.open(&shard).await?, 1) };
+        let mut commit = Commit { writes: Vec::new(), ..put(&shard, open(a, &shard).await?, 1) };
         for (name, size) in [("", 0), ("a", 4 << 20), ("b", 9)] {
             let key = Key::from_parts(shard.own_key().hash(), name.into());
             let due = (size == 9).then_some(WallTime::from_millis(5));
@@ -68,7 +72,7 @@ async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checke
             found.extend_from_slice(page);
             for (kind, key, _) in if removes { page } else { &[] } {
                 let shard = shard(kind, key.shard(SHARDS));
-                let epoch = a.open(&shard).await?;
+                let epoch = open(a, &shard).await?;
                 let writes = vec![(key.clone(), None)];
                 a.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?;
             }
@@ -80,7 +84,7 @@ async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checke
 
 async fn each_open_gets_its_own_epoch(a: &dyn Store, b: &dyn Store) -> Checked {
     let opened = shard("open", 0);
-    let mut epochs = try_join_all([a, b, a, b, a, b].map(|store| store.open(&opened))).await?;
+    let mut epochs = try_join_all([a, b, a, b, a, b].map(|store| open(store, &opened))).await?;
     epochs.sort_unstable();
     assert!(epochs[0] == 1 && epochs.is_sorted_by(|low, high| low < high), "{epochs:?}");
     assert_eq!(read(b, &opened).await?, (epochs[5], None));
@@ -93,7 +97,7 @@ async fn each_open_gets_its_own_epoch(a: &dyn Store, b: &dyn Store) -> Checked {
 
 async fn only_the_current_epoch_commits(a: &dyn Store, b: &dyn Store) -> Checked {
     let (kept, taken) = (shard("fence", 0), shard("fence", 1));
-    let (only, old, new) = (a.open(&kept).await?, a.open(&taken).await?, b.open(&taken).await?);
+    let (only, old, new) = (open(a, &kept).await?, open(a, &taken).await?, open(b, &taken).await?);
     let mut batch =
         [put(&taken, new, 1), put(&taken, old, 2), put(&taken, new + 1, 3), put(&kept, only, 1)];
     for _ in 0..2 {
@@ -109,7 +113,7 @@ async fn repeated_and_late_commits_change_nothing(a: &dyn Store, b: &dyn Store) 
     let shard = shard("repeat", 0);
     // Each epoch counts its sequences anew.
     for _ in 0..2 {
-        let epoch = a.open(&shard).await?;
+        let epoch = open(a, &shard).await?;
         let write = |sequence| put(&shard, epoch, sequence);
         let remove = |sequence| Commit { writes: vec![(shard.own_key(), None)], ..write(sequence) };
         for (commit, stored) in [
@@ -136,7 +140,7 @@ async fn records_keep_their_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
     let bytes = |length| Blob::from(&Vec::from_iter(0..=255).repeat(length / 256 + 1)[..length]);
     let key = |length: usize| Key::from_parts(u32::MAX, bytes(length.min(512)));
     let writes = [0, 1, 4 << 20].map(|length| (key(length), record(bytes(length)))).into();
-    let epoch = a.open(&shard).await?;
+    let epoch = open(a, &shard).await?;
     a.commit(&[Commit { writes, ..put(&shard, epoch, 1) }]).await?;
     let lengths = [1, 4 << 20, 2, 0, 1];
     let found = b.load(&lengths.map(|length| (shard.clone(), key(length)))).await?;
@@ -145,6 +149,7 @@ async fn records_keep_their_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
     let absent = [(other, key(1)), (shard, Key::from_parts(u32::MAX - 1, bytes(1)))];
     assert_eq!(b.load(&absent).await?, [(0, None), (epoch, None)]);
     assert!(b.load(&[]).await?.is_empty() && b.commit(&[]).await?.is_empty());
+    assert!(b.open(&[]).await?.is_empty() && b.due(&[]).await?.is_empty());
     Ok(())
 }
 
@@ -155,6 +160,8 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
     let until = WallTime::from_millis(1 << 41);
     for (kind, round) in [("pages", 0), ("page", 1), ("page", 2)] {
         let mut listed = Vec::new();
+        let mut queries = Vec::new();
+        let mut due_pages = Vec::new();
         for shard in [0, 3, 4, 7].map(|number| shard(kind, number)) {
             let hashes = <[u32; 2]>::from(shard.hashes().into_inner());
             let keys = hashes.map(|hash| names.map(|name| Key::from_parts(hash, name.into())));
@@ -168,15 +175,49 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
             }
             writes.reverse();
             timers.sort();
-            a.commit(&[Commit { writes, ..put(&shard, a.open(&shard).await?, 1) }]).await?;
+            a.commit(&[Commit { writes, ..put(&shard, open(a, &shard).await?, 1) }]).await?;
             for (after, page) in pages(&timers) {
-                assert_eq!(b.due(&shard, after, until, 3).await?, page, "{shard} after {after:?}");
+                queries.push(DueQuery {
+                    shard: shard.clone(),
+                    after: after.cloned(),
+                    until,
+                    limit: 3,
+                });
+                due_pages.push(page.to_vec());
             }
+            queries.push(DueQuery { shard: shard.clone(), after: None, until, limit: 128 });
+            due_pages.push(timers);
+            queries.push(DueQuery {
+                shard,
+                after: None,
+                until: WallTime::from_millis(0),
+                limit: 1,
+            });
+            due_pages.push(Vec::new());
         }
+        assert_eq!(b.due(&queries).await?, due_pages);
         for (after, page) in pages(&listed) {
             assert_eq!(b.scan(kind, after, 3).await?, page, "after {after:?}");
         }
     }
+    Ok(())
+}
+
+/// The answer has about 3 MB.
+async fn large_pages_of_timers_are_whole(a: &dyn Store, b: &dyn Store) -> Checked {
+    let shard = shard("timers", 0);
+    let due = WallTime::from_millis(5);
+    let timer = |hash| (due, Key::from_parts(hash, vec![7; 512].into()));
+    let timers = Vec::from_iter((0..200).map(timer));
+    let record = Record { bytes: "x".into(), due: Some(due), is_listed: true };
+    let writes = timers.iter().map(|(_, key)| (key.clone(), Some(record.clone()))).collect();
+    a.commit(&[Commit { writes, ..put(&shard, open(a, &shard).await?, 1) }]).await?;
+
+    let until = WallTime::from_millis(6);
+    let query =
+        |hash| DueQuery { shard: shard.clone(), after: Some(timer(hash)), until, limit: 128 };
+    let pages = b.due(&Vec::from_iter((0..40).map(query))).await?;
+    assert!(pages.iter().eq(timers[1..].windows(128).take(40)), "no page may be short or missing");
     Ok(())
 }
 
@@ -190,7 +231,7 @@ async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) 
     let key = |hash| Key::from_parts(hash, Blob::default());
     let keys: Vec<_> = (0..100).map(|hash| (shard.clone(), key(hash))).collect();
     for race in 0..RACES {
-        let epoch = a.open(&shard).await?;
+        let epoch = open(a, &shard).await?;
         let old_owner = async {
             for sequence in 1..=3 {
                 let writes = (0..100).map(|of| (key(of), record(mark(epoch, sequence)))).collect();
@@ -204,7 +245,7 @@ async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) 
             for _ in 0..race % 4 {
                 read(b, &shard).await?;
             }
-            Ok((b.open(&shard).await?, b.load(&keys).await?))
+            Ok((open(b, &shard).await?, b.load(&keys).await?))
         };
         let ((), (new, first_read)) = try_join(old_owner, new_owner).await?;
         for found in [first_read, b.load(&keys).await?].concat() {
@@ -217,7 +258,7 @@ async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) 
 /// An abandoned attempt can run beside the next commit, with its shards in another order.
 async fn racing_batches_end_with_the_higher_sequence(a: &dyn Store, b: &dyn Store) -> Checked {
     let shards: Vec<_> = (0..SHARDS).map(|number| shard("batch", number)).collect();
-    try_join_all(shards.iter().map(|shard| a.open(shard))).await?;
+    a.open(&shards).await?;
     for race in 1..RACES {
         let late: Vec<_> = shards.iter().map(|shard| put(shard, 1, 2 * race)).collect();
         let mut next: Vec<_> = shards.iter().rev().map(|of| put(of, 1, 2 * race + 1)).collect();
@@ -228,6 +269,63 @@ async fn racing_batches_end_with_the_higher_sequence(a: &dyn Store, b: &dyn Stor
         assert_eq!(read(a, &shards[0]).await?, (1, Some(mark(1, 2 * race + 1))));
     }
     Ok(())
+}
+
+/// The first race creates the shards.
+async fn racing_opens_do_not_deadlock(a: &dyn Store, b: &dyn Store) -> Checked {
+    let rising = many_shards("deadlock", 256);
+    let falling = Vec::from_iter(rising.iter().rev().cloned());
+    let mut commits = Vec::new();
+    for _ in 0..8 {
+        let opens = try_join(a.open(&rising), b.open(&falling));
+        let ((first, second), _) = try_join(opens, a.commit(&commits)).await?;
+        commits.clear();
+        for ((shard, first), second) in falling.iter().zip(first.into_iter().rev()).zip(second) {
+            assert_ne!(first, second, "two owners of {shard} have one epoch");
+            commits.push(put(shard, first.max(second), 1));
+        }
+    }
+    Ok(())
+}
+
+/// Each third shard has a second epoch, and each hundredth tries to write a timer in the first.
+async fn largest_batches_keep_their_order(a: &dyn Store, b: &dyn Store) -> Checked {
+    let shards = many_shards("large", BATCH_MAX);
+    a.open(&Vec::from_iter(shards.iter().step_by(3).cloned())).await?;
+    let epochs = Vec::from_iter([2, 1, 1].into_iter().cycle().take(shards.len()));
+    assert!(b.open(&shards).await? == epochs, "the epochs must have the order of the shards");
+
+    let accepted = Vec::from_iter(epochs.iter().map(|epoch| *epoch == 1));
+    let check = |shard| Commit { shard, epoch: 1, sequence: 1, writes: Vec::new() };
+    let mut commits = Vec::from_iter(shards.iter().cloned().map(check));
+    assert!(a.commit(&commits).await? == accepted, "each check must get its own result");
+
+    let due = WallTime::from_millis(5);
+    let mut pages = vec![Vec::new(); shards.len()];
+    for (index, commit) in commits.iter_mut().enumerate().step_by(100) {
+        let key = commit.shard.own_key();
+        let record = Record { bytes: "x".into(), due: Some(due), is_listed: true };
+        commit.writes.push((key.clone(), Some(record)));
+        if accepted[index] {
+            pages[index].push((due, key));
+        }
+    }
+    assert!(a.commit(&commits).await? == accepted, "checks and writes must keep their order");
+
+    let query =
+        |shard| DueQuery { shard, after: None, until: WallTime::from_millis(6), limit: 128 };
+    let queries = Vec::from_iter(shards.into_iter().map(query));
+    assert!(b.due(&queries).await? == pages, "the pages must have the order of the queries");
+    Ok(())
+}
+
+/// Returns shards of several kinds. They are not sorted, because "10" precedes "2".
+fn many_shards(prefix: &str, count: u32) -> Vec<Shard> {
+    (0..count).map(|index| shard(&format!("{prefix}{}", index / SHARDS), index % SHARDS)).collect()
+}
+
+async fn open(store: &dyn Store, shard: &Shard) -> Checked<u64> {
+    Ok(store.open(std::slice::from_ref(shard)).await?[0])
 }
 
 fn shard(kind: &str, number: u32) -> Shard {

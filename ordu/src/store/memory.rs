@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use ordu_core::transport::Runtime;
 use ordu_core::{Blob, Map, WallTime};
 
-use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
+use crate::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError};
 use crate::util::locks::lock;
 
 /// A [`Store`] in the memory of one program. Clones share their records, so give each node of a
@@ -37,10 +37,9 @@ pub enum Fault {
 #[derive(Default)]
 struct MemoryTables {
     manifest: Option<Manifest>,
-    /// The epoch of each shard, and the last sequence in it.
-    shards: Map<Shard, (u64, u64)>,
-    /// The last sequence in each earlier epoch.
-    past: Map<(Shard, u64), u64>,
+    /// For each shard, the last sequence of each epoch. The length is the current epoch.
+    sequences: Map<Shard, Vec<u64>>,
+    /// The records of each kind.
     kinds: Map<String, BTreeMap<Key, Record>>,
 }
 
@@ -64,8 +63,8 @@ impl MemoryStore {
     #[doc(hidden)]
     pub fn has_committed(&self, shard: &Shard, epoch: u64, sequence: u64) -> bool {
         let content = lock(&self.content);
-        let current = content.shards.get(shard).filter(|(open, _)| *open == epoch);
-        let last = current.map(|(_, last)| last).or(content.past.get(&(shard.clone(), epoch)));
+        let sequences = content.sequences.get(shard);
+        let last = sequences.and_then(|sequences| sequences.get(epoch.checked_sub(1)? as usize));
         last.is_some_and(|last| sequence <= *last)
     }
 
@@ -78,7 +77,8 @@ impl MemoryStore {
         let (Fault::Delay(delay) | Fault::LoseAnswer(delay)) = fault else {
             return Err(StoreError::new("the test has refused the operation"));
         };
-        let (content, (answer, answered)) = (Arc::clone(&self.content), oneshot::async_channel());
+        let content = Arc::clone(&self.content);
+        let (answer, answered) = oneshot::async_channel();
         let arrival = runtime.sleep_until(runtime.now() + delay);
         runtime.spawn(Box::pin(async move {
             arrival.await;
@@ -99,14 +99,38 @@ impl MemoryTables {
         self.kinds.get_or_default(kind.to_owned())
     }
 
+    fn open(&mut self, shard: Shard) -> u64 {
+        let sequences = self.sequences.get_or_default(shard);
+        sequences.push(0);
+        sequences.len() as u64
+    }
+
+    fn due(&mut self, query: &DueQuery) -> Vec<(WallTime, Key)> {
+        let hashes = query.shard.hashes();
+        let mut page: Vec<_> = self
+            .records(query.shard.kind())
+            .range(Key::from_parts(*hashes.start(), Blob::default())..)
+            .take_while(|(key, _)| hashes.contains(&key.hash()))
+            .filter_map(|(key, record)| Some((record.due?, key.clone())))
+            .filter(|(due, _)| *due < query.until)
+            .filter(|timer| query.after.as_ref().is_none_or(|after| after < timer))
+            .collect();
+        page.sort();
+        page.truncate(query.limit);
+        page
+    }
+
     fn load(&mut self, (shard, key): &(Shard, Key)) -> (u64, Option<Blob>) {
-        let epoch = self.shards.get(shard).map_or(0, |(epoch, _)| *epoch);
+        let epoch = self.sequences.get(shard).map_or(0, Vec::len) as u64;
         (epoch, self.records(shard.kind()).get(key).map(|record| record.bytes.clone()))
     }
 
     fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
-        let current = self.shards.get_mut(&shard).filter(|(current, _)| *current == epoch);
-        let Some((_, last)) = current else { return false };
+        let Some(sequences) = self.sequences.get_mut(&shard) else { return false };
+        if epoch != sequences.len() as u64 {
+            return false;
+        }
+        let last = sequences.last_mut().expect("an opened shard has an epoch");
         if *last < sequence && !writes.is_empty() {
             *last = sequence;
             let records = self.records(shard.kind());
@@ -128,15 +152,9 @@ impl Store for MemoryStore {
         self.run(|content| content.manifest.get_or_insert(proposed).clone()).await
     }
 
-    async fn open(&self, shard: &Shard) -> Result<u64, StoreError> {
-        let shard = shard.clone();
-        let open = |content: &mut MemoryTables| {
-            let row = content.shards.get_or_default(shard.clone());
-            content.past.insert((shard, row.0), row.1);
-            *row = (row.0 + 1, 0);
-            row.0
-        };
-        self.run(open).await
+    async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
+        let shards = shards.to_vec();
+        self.run(|content| shards.into_iter().map(|shard| content.open(shard)).collect()).await
     }
 
     async fn load(&self, keys: &[(Shard, Key)]) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
@@ -149,28 +167,9 @@ impl Store for MemoryStore {
         self.run(|content| commits.into_iter().map(|commit| content.commit(commit)).collect()).await
     }
 
-    async fn due(
-        &self,
-        shard: &Shard,
-        after: Option<&(WallTime, Key)>,
-        until: WallTime,
-        limit: usize,
-    ) -> Result<Vec<(WallTime, Key)>, StoreError> {
-        let (shard, after) = (shard.clone(), after.cloned());
-        let find = move |content: &mut MemoryTables| {
-            let (first, last) = shard.hashes().into_inner();
-            let mut due: Vec<_> = content
-                .records(shard.kind())
-                .range(Key::from_parts(first, Blob::default())..)
-                .take_while(|(key, _)| key.hash() <= last)
-                .filter_map(|(key, record)| Some((record.due?, key.clone())))
-                .filter(|found| found.0 < until && after.as_ref() < Some(found))
-                .collect();
-            due.sort();
-            due.truncate(limit);
-            due
-        };
-        self.run(find).await
+    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError> {
+        let queries = queries.to_vec();
+        self.run(move |content| queries.iter().map(|query| content.due(query)).collect()).await
     }
 
     async fn scan(

@@ -8,6 +8,7 @@ pub mod conformance;
 mod embedded;
 mod memory;
 
+use std::error::Error;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -21,17 +22,21 @@ pub use crate::store::memory::{Fault, MemoryStore};
 
 /// Durable records, which only the latest owner of their shard can change.
 ///
-/// Each operation must be linearizable. It can fail or hang at any point, and can still take effect
-/// after its future was dropped. The node repeats it until it succeeds.
+/// Each operation must be linearizable for each shard. It can fail or hang at any point, and can
+/// still take effect after its future was dropped. The node repeats it until it succeeds.
+///
+/// A batch has up to 4,096 items, and should cost one round trip. Batches of several nodes can name
+/// the same shards in any order, and must not deadlock.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Creates or migrates the store. A new store keeps `proposed` forever. Returns what the store
     /// keeps. Many nodes can do this at the same moment.
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError>;
 
-    /// Raises the epoch of `shard` durably, and returns it. The first epoch is 1. Each commit of an
-    /// older epoch takes effect before this operation returns, or never.
-    async fn open(&self, shard: &Shard) -> Result<u64, StoreError>;
+    /// Raises the epoch of each shard durably, and returns the new epochs in order. Each shard
+    /// occurs once. The first epoch is 1. Each commit of an older epoch takes effect before this
+    /// operation returns, or never.
+    async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError>;
 
     /// Returns for each key, in order, the epoch of its shard and the bytes of its record. Both are
     /// of one moment. A shard that was never opened has the epoch 0.
@@ -42,17 +47,14 @@ pub trait Store: Send + Sync + 'static {
     /// If so, its writes are durable. They take effect all at once, and only if no commit with
     /// writes, the same epoch and the same or a higher sequence has taken effect. So a commit can
     /// be repeated. A shard can occur several times, with different epochs.
+    ///
+    /// An idle node checks all its epochs by commits without writes. Such a commit should write
+    /// nothing, and wait for no lock.
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError>;
 
-    /// Returns the first `limit` records of `shard` that are [due](Record::due) before `until` and
-    /// follow `after`, in the order of the pairs.
-    async fn due(
-        &self,
-        shard: &Shard,
-        after: Option<&(WallTime, Key)>,
-        until: WallTime,
-        limit: usize,
-    ) -> Result<Vec<(WallTime, Key)>, StoreError>;
+    /// Returns for each query, in order, a page of keys with their [due times](Record::due). A page
+    /// is sorted, and is shorter than its limit only if no further record matches.
+    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError>;
 
     /// Returns the first `limit` keys of `kind` that [are listed](Record::is_listed) and follow
     /// `after`, in their order.
@@ -81,11 +83,13 @@ pub trait Store: Send + Sync + 'static {
 }
 
 /// An operation of a [`Store`] has failed, and may have taken effect.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{reason}")]
+///
+/// Errors are equal if their kinds and their texts are.
+#[derive(Clone, Debug)]
 pub struct StoreError {
     kind: StoreErrorKind,
     reason: String,
+    source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
 /// The class of a [`StoreError`].
@@ -112,7 +116,14 @@ impl StoreError {
 
     /// Like [`StoreError::new`], for an error that a program can tell apart.
     pub fn with_kind(kind: StoreErrorKind, reason: impl Into<String>) -> Self {
-        Self { kind, reason: reason.into() }
+        Self { kind, reason: reason.into(), source: None }
+    }
+
+    /// Attaches the cause, which [`Error::source`] returns. Callers and health reports do not show
+    /// it, so the reason must be complete without it.
+    #[must_use]
+    pub fn with_source(self, source: impl Error + Send + Sync + 'static) -> Self {
+        Self { source: Some(Arc::new(source)), ..self }
     }
 
     /// Returns the class of the error.
@@ -120,6 +131,26 @@ impl StoreError {
         self.kind
     }
 }
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)
+    }
+}
+
+impl Error for StoreError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(self.source.as_deref()?)
+    }
+}
+
+impl PartialEq for StoreError {
+    fn eq(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.reason == other.reason
+    }
+}
+
+impl Eq for StoreError {}
 
 /// What all users of a store must agree on.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -255,4 +286,17 @@ pub struct Commit {
     pub sequence: u64,
     /// Each key occurs once. `None` removes its record.
     pub writes: Vec<(Key, Option<Record>)>,
+}
+
+/// Asks for one page of the [due](Record::due) records of a shard, ordered by due time and key.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct DueQuery {
+    /// The shard of all keys in the page.
+    pub shard: Shard,
+    /// The last item of the previous page; `None` for the first page.
+    pub after: Option<(WallTime, Key)>,
+    /// The page has only records that are due before this time.
+    pub until: WallTime,
+    /// The largest number of items in the page: up to 128.
+    pub limit: usize,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::admin::{Copied, CopyError, copy_store};
-use ordu::store::{Key, Manifest, MemoryStore, Shard, Store};
+use ordu::store::{DueQuery, Key, Manifest, MemoryStore, Shard, Store};
 use ordu::{Node, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 
@@ -34,7 +34,9 @@ async fn filled() -> (MemoryStore, Node) {
 async fn assert_whole(store: impl Store, shards: u32) -> Node {
     let mut timers = 0;
     for shard in (0..shards).map(|number| Shard::new("tally", number, shards)) {
-        timers += store.due(&shard, None, WallTime::from_millis(1 << 60), 99).await.unwrap().len();
+        let query =
+            DueQuery { shard, after: None, until: WallTime::from_millis(1 << 60), limit: 99 };
+        timers += store.due(&[query]).await.unwrap()[0].len();
     }
     assert_eq!(timers, 20);
     let node = node(store).shards(shards).start().await.unwrap();
@@ -77,7 +79,7 @@ async fn each_new_shard_gets_the_floor_of_removed_records() {
     // The record of a deleted entity has the format of a floor.
     let mut gone = from.export(None, 99).await.unwrap().into_iter().filter(|of| !of.2.is_listed);
     let writes = vec![(own(shard.clone()), Some(gone.next().unwrap().2))];
-    let epoch = from.open(&shard).await.unwrap();
+    let epoch = from.open(std::slice::from_ref(&shard)).await.unwrap()[0];
     from.commit(&[ordu::store::Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
     copy_now(&from, &to, 3).await.unwrap();
     let (keys, records): (Vec<_>, Vec<_>) = floors(&to).await.into_iter().unzip();

@@ -8,7 +8,7 @@ mod copy;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use ordu::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError, conformance};
+use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError, conformance};
 use ordu::{CallError, Context, Node, NodeBuilder, StartNodeError, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -57,7 +57,7 @@ fn manifest(id: u64) -> Manifest {
 async fn opened(url: String) -> Postgres {
     let store = Postgres::new(url);
     store.prepare(&manifest(7)).await.unwrap();
-    store.open(&shard()).await.unwrap();
+    store.open(&[shard()]).await.unwrap();
     store
 }
 
@@ -130,7 +130,7 @@ async fn copy_of_the_database_is_another_store_and_is_refused_under_the_same_url
     })
     .await;
     assert!(store.load(&[(shard(), Key::new("7"))]).await.is_err());
-    assert!(store.open(&shard()).await.is_err());
+    assert!(store.open(&[shard()]).await.is_err());
 }
 
 #[tokio::test]
@@ -186,7 +186,8 @@ async fn commit_survives_a_crash_and_a_standby_never_answers() {
     assert_refused(node(Postgres::new(server.url())), "standby; connect to a primary").await;
     assert!(store.load(&keys).await.is_err() && commit(&store, &[]).await.is_err());
     assert!(store.scan("tally", None, 1).await.is_err());
-    assert!(store.due(&shard(), None, WallTime::default(), 1).await.is_err());
+    let query = DueQuery { shard: shard(), after: None, until: WallTime::default(), limit: 1 };
+    assert!(store.due(&[query]).await.is_err());
     server.sql("SELECT pg_promote()");
     assert_eq!(store.load(&keys).await, Ok(vec![(1, Some("x".into()))]));
 }
@@ -233,6 +234,13 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
     let before = transaction();
     assert_eq!(commit(&store, &[]).await, Ok(vec![true]));
     assert_eq!(transaction(), before + 1, "a check needs no id, and so no flush");
+
+    let other = Shard::new("other", 0, 1);
+    store.open(std::slice::from_ref(&other)).await.unwrap();
+    let check = Commit { shard: shard(), epoch: 1, sequence: 1, writes: Vec::new() };
+    let write = Commit { shard: other, epoch: 1, sequence: 1, writes: vec![(Key::new("7"), None)] };
+    assert_eq!(store.commit(&[check, write]).await, Ok(vec![true, true]));
+
     drop(timeout(Duration::from_millis(100), commit(&store, &["7"])).await);
     let backends = "SELECT pid FROM pg_stat_activity WHERE application_name = 'ordu'";
     eventually(async || server.sql(backends).is_empty()).await;
@@ -254,7 +262,64 @@ async fn frozen_connection_holds_no_lock_and_is_not_reused() {
         answer = commit(&store, &["7"]) => panic!("{answer:?}"),
         _ = freezes.recv() => assert_eq!(commit(&direct, &["7"]).await, Ok(vec![true])),
     }
-    assert_eq!(timeout(TIMEOUT, store.open(&shard())).await, Ok(Ok(2)));
+    assert_eq!(timeout(TIMEOUT, store.open(&[shard()])).await, Ok(Ok(vec![2])));
+}
+
+/// The server sends a part of an answer once it has 8 kB, and a frozen client can block that. Here
+/// a trigger fails each transaction at its very end, so the client gets only what precedes it.
+#[tokio::test]
+async fn largest_batches_fill_no_buffer_while_they_hold_locks() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let store = Postgres::new(server.url_at(&proxy.local_addr().unwrap().to_string()));
+    let shards = Vec::from_iter((0..4_096).map(|kind| Shard::new(&kind.to_string(), 0, 1)));
+    opened(server.url()).await.open(&shards).await.unwrap();
+    server.sql(
+        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'the end'; END$$;
+         CREATE CONSTRAINT TRIGGER fail AFTER UPDATE ON ordu_shards INITIALLY DEFERRED
+         FOR EACH ROW EXECUTE FUNCTION fail()",
+    );
+    // A failure closes the connection.
+    let count_bytes = async || {
+        let (mut client, _) = proxy.accept().await.unwrap();
+        let mut backend = TcpStream::connect(("127.0.0.1", server.port())).await.unwrap();
+        let (mut requests, mut to_client) = client.split();
+        let (mut answers, mut to_backend) = backend.split();
+        let mut received = Vec::new();
+        let forward_answers = async {
+            let mut forwarded = 0;
+            while 0 < answers.read_buf(&mut received).await? {
+                to_client.write_all(&received[forwarded..]).await?;
+                forwarded = received.len();
+            }
+            std::io::Result::Ok(())
+        };
+        tokio::select! {
+            _ = tokio::io::copy(&mut requests, &mut to_backend) => (),
+            _ = forward_answers => (),
+        }
+        received.len()
+    };
+    // The first operation also reads the settings of the server.
+    drop(tokio::join!(store.open(&shards[..1]), count_bytes()));
+
+    let (result, received) = tokio::join!(store.open(&shards), count_bytes());
+    assert!(result.unwrap_err().to_string().contains("the end"));
+    assert!(received < 8_192, "{received}");
+
+    let refused =
+        |shard| Commit { shard, epoch: 9, sequence: 1, writes: vec![(Key::new("7"), None)] };
+    let mut commits = Vec::from_iter(shards.into_iter().map(refused));
+    commits[0].epoch = 1;
+    let (result, received) = tokio::join!(store.commit(&commits), count_bytes());
+    assert!(result.unwrap_err().to_string().contains("the end"));
+    assert!(received < 8_192, "{received}");
+}
+
+#[tokio::test]
+async fn failed_connection_is_the_source_of_the_error() {
+    let error = Postgres::new("postgres://guest@127.0.0.1:1/shop").open(&[]).await.unwrap_err();
+    assert!(std::error::Error::source(&error).unwrap().is::<tokio_postgres::Error>());
 }
 
 /// Forwards all but the last byte of the first commit, and then keeps the connection open.
