@@ -153,6 +153,7 @@ pub mod inspect {
     pub use crate::telemetry::entity_gauges::EntityStats;
     pub use crate::telemetry::events::{Events, Missed};
     pub use crate::telemetry::problem::{Problem, Seed, SeedFailure};
+    pub use crate::telemetry::queues::QueueView;
 }
 
 /// The traits behind [`macro@process`], for a generic process or one without the attribute.

@@ -263,6 +263,7 @@ impl Source for Live {
                 "discovery-fails",
                 "members-down",
                 "shared-connection",
+                "slow-queues",
             ];
             let is_early =
                 matches!(problem, ordu::inspect::Problem::CertificateExpires { hours_left: 1.. });

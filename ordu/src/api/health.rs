@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::engine::lifecycle::Phase;
 use crate::node::Node;
 use crate::telemetry::problem::{LASTING_DELAYS, Problem, Seed, SeedFailure};
+use crate::telemetry::queues::QueueView;
 
 /// The maximum number of children that a problem lists.
 const CHILDREN_MAX: usize = 16;
@@ -54,6 +55,9 @@ impl Health {
         }
         problems.extend(found);
         problems.extend(node.entity_store().problems(now));
+        let mut queues = node.queues().into_longest();
+        queues.retain(QueueView::is_slow);
+        problems.extend((!queues.is_empty()).then_some(Problem::SlowQueues { queues }));
         let down = node.members().into_iter().filter(|member| member.status == MemberStatus::Down);
         let nodes: Vec<_> = down.map(|member| member.node).collect();
         problems.extend((!nodes.is_empty()).then_some(Problem::MembersDown { nodes }));

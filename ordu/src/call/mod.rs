@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, CallFailure, Name, NameError, RequestError};
+use ordu_core::{Blob, CallError, Name, NameError, RequestError};
 
 use crate::call::entity::Action;
 use crate::call::options::CallOptions;
@@ -26,9 +26,10 @@ use crate::encoding::{Data, EncodingError, encode};
 use crate::instance::current::{current_call, current_gate};
 use crate::node::Node;
 use crate::node::decoder::{decode_on, take_on};
+use crate::node::local::LocalProcess;
 use crate::node::operation::TIMEOUT;
+use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, Watch};
-use crate::telemetry::repeats::counted;
 
 /// How long a periodic timer waits for a busy process, before it sends the next message.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -176,12 +177,10 @@ impl Call<()> {
         let options =
             CallOptions { is_admitted: true, ..self.options(Some(AnswerWhen::Delivered)) };
         if let Err(error) = self.transmit_encoded(&options).await {
-            let repeats = self.route.node().reporter().repeats();
-            counted!(
-                repeats, warn, "a message of an entity has failed",
-                %error, to = ?self.route.to()
-            );
-            self.route.node().reporter().record_dropped_message(0, CallFailure::NoProcess);
+            let reporter = self.route.node().reporter();
+            let kind = self.message.header().map_or("", |((kind, _), _)| kind);
+            let cause = format!("an entity could not send it: {error}");
+            reporter.record_drop(Dropped::Message, kind, &self.route.to().describe(), &cause, 1);
         }
     }
 
@@ -210,17 +209,23 @@ impl Call<()> {
     }
 
     /// Calls the method once in each `period`, and never twice at a time.
-    pub(crate) async fn repeat(self, period: Duration) -> Result<(), CallError> {
+    pub(crate) async fn repeat(
+        self,
+        period: Duration,
+        owner: LocalProcess,
+    ) -> Result<(), CallError> {
         let (message, route) = (self.message.encode()?, Arc::clone(&self.route));
         let call = Self { message: Message::Encoded(message), ..self };
         let (mut call, runtime) = (call.timeout(TICK_TIMEOUT), route.node().runtime());
         let mut next = runtime.now();
         loop {
+            let skipped = runtime.now().since(next + period).div_duration_f64(period) as u64;
+            owner.report_drop(Dropped::Tick, &"the previous tick had not ended", skipped);
             next = runtime.now().max(next + period);
             runtime.sleep_until(next).await;
             let options = call.options(Some(AnswerWhen::Handled));
             if let Err(error) = call.transmit_encoded(&options).await {
-                tracing::debug!(%error, "a timer has skipped a message");
+                owner.report_drop(Dropped::Tick, &error, 1);
             }
         }
     }

@@ -7,6 +7,7 @@ pub(crate) mod copy;
 mod lanes;
 mod ledger;
 mod peers;
+mod placement;
 mod record;
 mod roster;
 mod shard;
@@ -17,14 +18,13 @@ mod turn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join, join_all};
-use ordu_core::placement::Placement;
+use futures_util::future::{OptionFuture, join};
 use ordu_core::transport::Runtime;
 use ordu_core::{Blob, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
-use crate::call::entity::{SHARD_METHOD, SHARDS};
+use crate::call::entity::SHARD_METHOD;
 use crate::encoding::EncodingError;
 use crate::entity::copy::is_unfinished_copy;
 use crate::entity::lanes::Lanes;
@@ -36,13 +36,11 @@ use crate::node::Node;
 use crate::node::entity_store::EntityStore;
 use crate::process::Process;
 use crate::process::runner::ProcessFn;
-use crate::process::supervisor::Supervisor;
-use crate::store::{Manifest, Shard, Store, StoreError};
+use crate::store::{Manifest, Store, StoreError};
+
+pub(crate) use crate::entity::placement::shard_kind;
 
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often a node creates the shards that are missing.
-const ENSURE_PERIOD: Duration = Duration::from_secs(2);
 
 /// An entity as operators see it, from
 /// [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity).
@@ -168,45 +166,16 @@ impl EntitySetup {
                     let proposed = self.propose(node.cluster(), &**node.runtime());
                     lanes.persist(|store| self.admit(store, &proposed)).await;
                 }
-                self.ensure_shards(&node).await;
+                let kinds = Vec::from_iter(self.sites.iter().map(|site| site.methods.name()));
+                let store_id = *self.store_id.wait().await;
+                placement::ensure_shards(&node, &kinds, self.settings.shards, store_id).await;
             };
             node.until_stopped(join(OptionFuture::from(run_store), run_shards)).await;
         }));
-    }
-
-    /// Keeps all shards running. A shard without callers must still fire its timers.
-    async fn ensure_shards(&self, node: &Node) {
-        let (supervisor, runtime) = (Supervisor::new(node, SHARDS), node.runtime());
-        let count = self.settings.shards;
-        loop {
-            while node.lifecycle().ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
-                runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
-            }
-            let mut starts = Vec::new();
-            for site in &self.sites {
-                let (kind, store_id) = (site.methods.name(), *self.store_id.wait().await);
-                for number in 0..count {
-                    let name = Shard::new(kind, number, count).to_string();
-                    if supervisor.lookup(name.as_str()).is_none() {
-                        let (args, even) = ((number, store_id), Placement::Even { number, count });
-                        let start = supervisor.ensure_fn(name, &shard_kind(kind), args);
-                        starts.push(start.placement(even).into_future());
-                    }
-                }
-            }
-            if let Some(error) = join_all(starts).await.into_iter().find_map(Result::err) {
-                tracing::warn!(%error, "a shard has not started");
-            }
-            runtime.sleep_until(runtime.now() + ENSURE_PERIOD).await;
-        }
     }
 }
 
 /// Returns the packed state in the record of an entity; `None` if the entity is deleted.
 pub fn state_in_record(record: &[u8]) -> Option<Blob> {
     record::Stored::decode(record).ok()?.state
-}
-
-pub(crate) fn shard_kind(kind: &str) -> String {
-    format!("{kind}/shard")
 }

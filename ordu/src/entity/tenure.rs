@@ -265,8 +265,11 @@ impl Committer for Tenure {
             self.end();
             let (void, node) = (lock(&self.ledger).withdraw(|_| true), self.node());
             if was_repeated && !void.is_empty() {
-                node.reporter()
-                    .record_dropped_messages(self.instance().id().number, void.len() as u64);
+                node.reporter().record_unread_messages(
+                    &self.instance().label(),
+                    "the shard was fenced",
+                    void.len() as u64,
+                );
                 node.links().interrupt();
             }
             return discard(void);

@@ -64,7 +64,8 @@ impl HandoverPayload {
 
     /// Returns the number of messages in an encoded handover payload. Takes O(1) time.
     pub(crate) fn count_messages(bytes: &[u8]) -> u64 {
-        split(bytes).map_or(0, |(count, _)| count)
+        // The count can come from a faulty peer. Each message has at least one byte.
+        split(bytes).map_or(0, |(count, rest)| count.min(rest.len() as u64))
     }
 
     pub(super) fn take_state(&mut self) -> Option<Blob> {

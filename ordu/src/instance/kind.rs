@@ -42,6 +42,10 @@ impl Kind {
         &self.name
     }
 
+    pub(super) fn method_name(&self, index: usize) -> &'static str {
+        self.methods[index]
+    }
+
     pub(crate) fn env<E: 'static>(&self) -> &E {
         self.env.downcast_ref().expect("a kind has the environment of its type")
     }

@@ -33,6 +33,8 @@ use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
 use crate::instance::watchers::{Watcher, Watchers};
 use crate::links::Link;
+use crate::telemetry::counters::Counters;
+use crate::telemetry::drops::{Dropped, ProcessLabel};
 use crate::telemetry::repeats::{Repeats, counted};
 use crate::util::locks::{lock, wait_for};
 use crate::util::panics::catch;
@@ -51,6 +53,8 @@ pub(crate) struct Ending {
     pub(crate) event: ProcessEvent,
     /// The number of one-way messages that no process will read.
     pub(crate) dropped: usize,
+    /// The code that has not run to its end, and the cause.
+    pub(crate) interrupted: Option<(Dropped, String)>,
     /// The number of states of losers that the process has not merged.
     pub(crate) unmerged: usize,
     pub(crate) watchers: Watchers,
@@ -60,6 +64,7 @@ pub(crate) struct Ending {
 /// waiting, and the process takes them from the inbox.
 pub(crate) struct Instance {
     runtime: Arc<dyn Runtime>,
+    counters: Arc<Counters>,
     mailbox_capacity: usize,
     process: ProcessId,
     /// It contains no state.
@@ -92,6 +97,7 @@ struct InstanceState {
     /// How many items the process has taken since it last waited.
     streak: u32,
     phase: ProcessPhase,
+    code: UserCode,
     start_by: Option<Time>,
     lease: Expiry,
     /// The reason to stop, if the process has not taken it from the inbox yet.
@@ -113,7 +119,8 @@ struct InstanceState {
     /// Set if the last request to stop was for a move.
     departure: Option<Departure>,
     loser_states: VecDeque<Blob>,
-    has_overflowed: bool,
+    /// How many publications a full mailbox has dropped, and the subscriber does not know of yet.
+    overflow: u64,
     /// The inspections that wait for the state; `None` if the process answers none.
     questions: Option<VecDeque<Delivery>>,
     senders: WaitingSenders,
@@ -145,6 +152,24 @@ enum ProcessPhase {
     Ended,
 }
 
+/// The code of the application that a process runs at the moment.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum UserCode {
+    /// The process has not been polled yet, or only forwards its messages, as a shard does.
+    #[default]
+    Absent,
+    /// The process is an `async fn`.
+    Function,
+    /// The constructor or the start hook.
+    Start,
+    /// The process is between two methods.
+    Idle,
+    /// The method with this index.
+    Method(usize),
+    /// The stop hook.
+    Stop,
+}
+
 impl Instance {
     /// Maximum number of items that a process takes before it yields to the runtime.
     const STREAK_MAX: u32 = 64;
@@ -155,6 +180,7 @@ impl Instance {
 
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
+        counters: Arc<Counters>,
         mailbox_capacity: usize,
         process: ProcessId,
         kind: Arc<Kind>,
@@ -175,6 +201,7 @@ impl Instance {
             name,
             is_stopping: AtomicBool::new(false),
             runtime,
+            counters,
             mailbox_capacity,
             process,
             start,
@@ -223,9 +250,23 @@ impl Instance {
         }
     }
 
-    /// Returns whether the mailbox of a subscriber has dropped a message since the last call.
-    pub(crate) fn take_overflow(&self) -> bool {
-        std::mem::take(&mut lock(&self.state).has_overflowed)
+    pub(crate) fn label(&self) -> ProcessLabel {
+        let key = match (self.name(), self.child()) {
+            (Some(name), _) => name.to_string(),
+            (None, Some((_, child))) => child.to_string(),
+            (None, None) => self.process.to_string(),
+        };
+        ProcessLabel { number: self.process.number, kind: self.kind.name().to_owned(), key }
+    }
+
+    /// Returns how many messages the mailbox of a subscriber has dropped since the last call.
+    pub(crate) fn take_overflow(&self) -> u64 {
+        std::mem::take(&mut lock(&self.state).overflow)
+    }
+
+    /// Records the code that the process runs from now on. The inbox records the methods itself.
+    pub(crate) fn set_code(&self, code: UserCode) {
+        lock(&self.state).code = code;
     }
 
     pub(crate) fn parent(&self) -> Option<(Scope, ChildId)> {
@@ -249,6 +290,7 @@ impl Instance {
         repeats: &Repeats,
     ) -> Ending {
         let mut last = self.close();
+        let interrupted = self.interrupted_code(&last, outcome.as_ref());
         let unmerged = last.loser_states.len();
         let (mut unread, calls): (Vec<_>, Vec<_>) =
             std::mem::take(&mut last.messages).into_iter().partition(Delivery::outlives_process);
@@ -274,7 +316,33 @@ impl Instance {
             let fits = state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX);
             *is_state_lost |= 0 < dropped && fits;
         }
-        Ending { event, dropped, unmerged, watchers }
+        Ending { event, dropped, interrupted, unmerged, watchers }
+    }
+
+    /// Returns what the end of the process has interrupted, and the cause.
+    fn interrupted_code(
+        &self,
+        last: &InstanceState,
+        outcome: Option<&Result<ProcessEvent, String>>,
+    ) -> Option<(Dropped, String)> {
+        let fate = match outcome {
+            Some(Ok(_)) => return None,
+            Some(Err(text)) => &format!("panicked: {text}"),
+            None if last.lease == Expiry::PASSED => "was cut off at the end of the lease",
+            None if last.stop_by.is_some() => "was cut off, because the process had to stop",
+            None => "was cut off at its timeout",
+        };
+        let (what, code) = match last.code {
+            UserCode::Absent | UserCode::Idle => return None,
+            UserCode::Function if outcome.is_none() => (Dropped::BoundTask, "function".into()),
+            UserCode::Function => (Dropped::Task, "function".into()),
+            UserCode::Start => (Dropped::Turn, "start".into()),
+            UserCode::Method(index) => {
+                (Dropped::Turn, format!("method {:?}", self.kind.method_name(index)))
+            }
+            UserCode::Stop => (Dropped::Turn, "stop hook".into()),
+        };
+        Some((what, format!("the {code} {fate}")))
     }
 
     fn final_event(
@@ -381,7 +449,7 @@ impl Instance {
                     }
                 }
                 if self.mailbox_capacity <= state.messages.len() && self.kind.is_subscriber() {
-                    state.has_overflowed = true;
+                    state.overflow += 1;
                     state.messages.pop_front();
                 }
                 let excess = state.messages.len().checked_sub(self.mailbox_capacity);
@@ -399,6 +467,9 @@ impl Instance {
                 }
             }
         };
+        if failure == CallFailure::Overloaded && delivery.reply.is_some() {
+            self.counters.count_overloaded_call();
+        }
         Err(Box::new((failure, delivery)))
     }
 
@@ -456,12 +527,9 @@ impl Instance {
     }
 
     /// Adds to the inbox the state of a process that lost a conflict. Returns `false` if this
-    /// process has ended. `count_dropped` gets the number of messages that came with the state.
-    pub(crate) fn merge(&self, loser: Blob, count_dropped: impl FnOnce(usize)) -> bool {
-        let mut handover = HandoverPayload::decode(loser);
-        // Messages that come with a late state would arrive out of order.
-        count_dropped(handover.take_messages(&self.kind).len());
-        let Some(loser) = handover.take_state() else { return true };
+    /// process has ended. Drops the messages that come with the state: they would be out of order.
+    pub(crate) fn merge(&self, loser: Blob) -> bool {
+        let Some(loser) = HandoverPayload::decode(loser).take_state() else { return true };
         let mut state = lock(&self.state);
         // A running process without a state has nothing to merge it into.
         if state.phase == ProcessPhase::Ended
@@ -567,6 +635,7 @@ impl Instance {
         }
         let next = state.messages.pop_front()?;
         departure.handles_excess = next.outlives_process();
+        state.code = UserCode::Method(next.method.0);
         state.stop_by = Some(self.runtime().now() + departure.grace);
         state.rejects_messages = true;
 
@@ -590,6 +659,9 @@ impl Instance {
     pub(crate) fn next(&self) -> impl Future<Output = Result<Incoming, ProcessEvent>> {
         poll_fn(|context| {
             let mut state = lock(&self.state);
+            if let UserCode::Method(_) = state.code {
+                state.code = UserCode::Idle;
+            }
             if state.streak == Self::STREAK_MAX {
                 state.streak = 0;
                 drop(state);
@@ -627,6 +699,9 @@ impl Instance {
             Incoming::Question(question)
         } else if let Some(delivery) = state.messages.pop_front() {
             state.senders.count_message();
+            if state.code == UserCode::Idle {
+                state.code = UserCode::Method(delivery.method.0);
+            }
             Incoming::Message(delivery)
         } else {
             state.streak = 0;

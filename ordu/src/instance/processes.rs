@@ -1,12 +1,20 @@
 //! The processes of a node.
 
-use std::sync::{Arc, Weak};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, Weak};
 
-use ordu_core::{Name, Scope};
+use ordu_core::{Name, Scope, Time};
 use papaya::HashMap;
 
 use crate::engine::view::NameKey;
 use crate::instance::Instance;
+use crate::telemetry::drops::ProcessLabel;
+use crate::telemetry::queues::{QueueView, Queues};
+use crate::telemetry::symptoms::push_recent;
+use crate::util::locks::lock;
+
+/// How many ended processes keep their label.
+const ENDED_MAX: usize = 1_024;
 
 /// The processes that run on a node, by their numbers. Lookups take no lock.
 ///
@@ -17,6 +25,8 @@ pub(crate) struct Processes {
     by_number: HashMap<u64, Weak<Instance>>,
     /// The processes of named children, once they have started.
     by_name: HashMap<NameKey<Name>, Weak<Instance>>,
+    /// The processes that have ended last. Messages to them can still be on their way.
+    ended: Mutex<VecDeque<ProcessLabel>>,
 }
 
 impl Processes {
@@ -59,6 +69,31 @@ impl Processes {
         all
     }
 
+    /// Adds the mailboxes that are not empty to `queues`.
+    pub(crate) fn add_queues(&self, now: Time, queues: &mut Queues) {
+        for instance in self.by_number.pin().values().filter_map(Weak::upgrade) {
+            let (length, waited) = instance.mailbox(now);
+            if 0 < length {
+                let ProcessLabel { kind, key, .. } = instance.label();
+                queues.add_to_total(&kind, length);
+                queues.offer(QueueView { kind, key, length, waited });
+            }
+        }
+    }
+
+    pub(crate) fn remember_ended(&self, process: ProcessLabel) {
+        push_recent(&mut lock(&self.ended), ENDED_MAX, process);
+    }
+
+    /// Returns the label of the process `number`, which may have ended.
+    pub(crate) fn label(&self, number: u64) -> ProcessLabel {
+        if let Some(instance) = self.get(number) {
+            return instance.label();
+        }
+        let ended = lock(&self.ended).iter().rfind(|label| label.number == number).cloned();
+        ended.unwrap_or_else(|| ProcessLabel::unknown(number))
+    }
+
     pub(crate) fn clear(&self) {
         self.by_number.pin().clear();
     }
@@ -70,6 +105,16 @@ mod tests {
 
     use super::*;
     use crate::node::testing::{instance, start, test_runtime};
+
+    #[test]
+    fn only_the_last_ended_processes_keep_their_labels() {
+        let processes = Processes::default();
+        for number in 0..=ENDED_MAX as u64 {
+            processes.remember_ended(ProcessLabel { number, kind: "cart".into(), key: "7".into() });
+        }
+        assert_eq!(processes.label(0).kind, "(unknown)");
+        assert_eq!(processes.label(1).kind, "cart");
+    }
 
     #[test]
     fn processes_are_listed_in_order_and_freed_at_once() {

@@ -58,7 +58,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
     deliver(&instance, 1).unwrap();
     instance.stop(StopReason::Terminated, at(60));
     instance.stop(StopReason::NodeDown, at(60));
-    assert!(instance.merge(Blob::from("theirs"), drop));
+    assert!(instance.merge(Blob::from("theirs")));
 
     assert_eq!(next(&instance).await, Next::Merge(Blob::from("theirs")));
     assert_eq!(next(&instance).await, Next::Stop(StopReason::Terminated));
@@ -69,7 +69,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
     assert!(last.stop_by.is_some());
     assert!(last.messages.iter().map(argument).eq([1]));
     assert_eq!(deliver(&instance, 2), Err(CallFailure::NoProcess));
-    assert!(!instance.merge(Blob::from("too late"), drop));
+    assert!(!instance.merge(Blob::from("too late")));
 }
 
 /// The process completes its start just after it was told to stop, so it can have state to save.

@@ -134,7 +134,8 @@ impl Mailboxes for Inbound<'_> {
     }
 
     fn count_dropped(&mut self, number: u64, failure: CallFailure) {
-        self.node.reporter().record_dropped_message(number, failure);
+        let process = self.node.processes().label(number);
+        self.node.reporter().record_refused_message(&process, failure);
     }
 
     fn report_out_of_order(&mut self) {

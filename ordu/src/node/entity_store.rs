@@ -10,6 +10,7 @@ use tokio::sync::SetOnce;
 use crate::store::Embedded;
 use crate::telemetry::entity_gauges::EntityGauges;
 use crate::telemetry::problem::Problem;
+use crate::telemetry::queues::Queues;
 
 /// The store to which the entities of this node belong, and the entities that the node calls.
 pub(crate) struct EntityStore {
@@ -74,6 +75,11 @@ impl EntityStore {
             let is_unchecked = self.has_entities && !self.id.initialized();
             is_unchecked.then(|| trouble().unwrap_or_else(|| "this node still checks it".into()))
         })
+    }
+
+    /// Returns the requests that wait for the entities of this node.
+    pub(crate) fn queues(&self, _now: Time) -> Queues {
+        Queues::default()
     }
 
     pub(crate) fn problems(&self, now: Time) -> impl Iterator<Item = Problem> {

@@ -1,5 +1,6 @@
 //! The life of a process on its node.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use ordu_core::transport::BoxFuture;
@@ -10,6 +11,7 @@ use crate::instance::delivery::Delivery;
 use crate::instance::kind::Kind;
 use crate::instance::{Ending, Instance};
 use crate::node::Node;
+use crate::telemetry::drops::Dropped;
 
 /// A process with the node on which it runs. It enters the process into the node's table, and
 /// reports its start and its end to the state machine.
@@ -22,12 +24,12 @@ pub(crate) struct LocalProcess {
 impl LocalProcess {
     /// Creates a process that has not started yet. `start` is `None` if it is unsupervised.
     pub(crate) fn new(node: Node, id: ProcessId, kind: Arc<Kind>, start: Option<Start>) -> Self {
-        let child = start.as_ref().and_then(|of| node.view().child(of.scope, of.child));
-        let (runtime, name) = (Arc::clone(node.runtime()), child.and_then(|child| child.name));
-        Self {
-            instance: Instance::new(runtime, node.mailbox_capacity(), id, kind, start, name),
-            node,
-        }
+        let child = start.as_ref().and_then(|start| node.view().child(start.scope, start.child));
+        let name = child.and_then(|child| child.name);
+        let runtime = Arc::clone(node.runtime());
+        let counters = Arc::clone(node.reporter().counters());
+        let capacity = node.mailbox_capacity();
+        Self { instance: Instance::new(runtime, counters, capacity, id, kind, start, name), node }
     }
 
     #[inline]
@@ -49,11 +51,14 @@ impl LocalProcess {
     /// Runs `body`, the code of the process, and reports how the process ended.
     pub(crate) async fn run(self, body: BoxFuture<ProcessEvent>) {
         let outcome = self.instance.guarded(body).await;
-        let Ending { event, dropped, unmerged, watchers } =
+        let Ending { event, dropped, interrupted, unmerged, watchers } =
             self.instance.finish(outcome, self.node.reporter().repeats());
         self.node.processes().remove_name(&self.instance);
         (0..unmerged).for_each(|_| self.report_unmerged());
-        self.node.reporter().record_dropped_messages(self.number(), dropped as u64);
+        if let Some((what, cause)) = interrupted {
+            self.report_drop(what, &cause, 1);
+        }
+        self.report_unread(dropped as u64);
         let reason = event.end_reason().expect("the last event of a process is its end");
         self.report(event).await;
         if !watchers.is_empty() {
@@ -65,7 +70,7 @@ impl LocalProcess {
 
     pub(crate) async fn report_started(&self) {
         for failure in self.instance.set_running() {
-            self.report_dropped(failure);
+            self.report_refused(failure);
         }
         if self.instance.start().is_some() {
             self.report(ProcessEvent::Started).await;
@@ -73,8 +78,41 @@ impl LocalProcess {
         }
     }
 
-    pub(crate) fn report_dropped(&self, failure: CallFailure) {
-        self.node.reporter().record_dropped_message(self.number(), failure);
+    /// Runs `task` until the process ends, and then reports it as `unfinished`. A panic of the task
+    /// fails the process.
+    pub(crate) fn spawn(&self, task: BoxFuture<()>, unfinished: Dropped) {
+        let local = self.clone();
+        self.node.runtime().spawn(Box::pin(async move {
+            match local.instance.guarded(task).await {
+                Some(Ok(())) => (),
+                Some(Err(text)) => {
+                    local.report_drop(Dropped::Task, &format!("it panicked: {text}"), 1);
+                    local.instance.end(Some(format!("a task of the process panicked: {text}")));
+                }
+                None => local.report_drop(unfinished, &"its process has ended", 1),
+            }
+        }));
+    }
+
+    /// Logs and counts `count` equal drops of this process.
+    pub(crate) fn report_drop(&self, what: Dropped, cause: &dyn Display, count: u64) {
+        if 0 < count {
+            let label = self.instance.label();
+            self.node.reporter().record_drop(what, &label.kind, &label.key, cause, count);
+        }
+    }
+
+    /// Reports a one-way message that the process cannot handle.
+    pub(crate) fn report_refused(&self, failure: CallFailure) {
+        self.node.reporter().record_refused_message(&self.instance.label(), failure);
+    }
+
+    /// Reports the messages that the ended process has left, and keeps its label for later ones.
+    fn report_unread(&self, count: u64) {
+        let label = self.instance.label();
+        let cause = "the process ended before it handled the message";
+        self.node.reporter().record_unread_messages(&label, cause, count);
+        self.node.processes().remember_ended(label);
     }
 
     pub(crate) fn report_unmerged(&self) {

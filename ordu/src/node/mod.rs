@@ -34,6 +34,7 @@ use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
 use crate::telemetry::problem::Problem;
+use crate::telemetry::queues::Queues;
 use crate::telemetry::repeats::{Repeats, counted};
 use crate::telemetry::reporter::Reporter;
 use crate::util::locks::lock;
@@ -146,9 +147,10 @@ impl Node {
     /// state. [`MessageDropped`](crate::Event::MessageDropped) contains the reason.
     ///
     /// The count also includes one-way messages to a peer that had not reached the transport when
-    /// their session ended. They cause a warning in the log, and no event.
+    /// their session ended, the failed messages of timers and entities, and the publications that a
+    /// subscription has skipped. They cause a warning in the log, and no event.
     pub fn dropped_messages(&self) -> u64 {
-        self.reporter().dropped_messages() + self.links().dropped_messages()
+        self.reporter().counters().dropped_messages() + self.links().dropped_messages()
     }
 }
 
@@ -286,6 +288,14 @@ impl Node {
         if let Some(observer) = self.observer() {
             observer.note(None, fact());
         }
+    }
+
+    /// Returns the queues of all processes and entities. Takes time in proportion to the processes.
+    pub(crate) fn queues(&self) -> Queues {
+        let now = self.runtime().now();
+        let mut queues = self.entity_store().queues(now);
+        self.processes().add_queues(now, &mut queues);
+        queues
     }
 
     /// Shows in the health that a value cannot be decoded. Returns `reason`.

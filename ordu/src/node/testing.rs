@@ -209,7 +209,15 @@ pub(crate) fn lease(until: Time) -> Option<Lease> {
 
 /// Returns a process of [`kind`] that is starting. Its mailbox holds `room` messages.
 pub(crate) fn instance(runtime: &Arc<dyn Runtime>, room: usize, start: Start) -> Arc<Instance> {
-    Instance::new(Arc::clone(runtime), room, process(start.number), kind(), Some(start), None)
+    Instance::new(
+        Arc::clone(runtime),
+        Arc::default(),
+        room,
+        process(start.number),
+        kind(),
+        Some(start),
+        None,
+    )
 }
 
 /// Returns process 1, which has an hour for its start, and a lease until `until`.

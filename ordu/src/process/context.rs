@@ -26,6 +26,7 @@ use crate::node::local::LocalProcess;
 use crate::process::Process;
 use crate::process::durable::{Durable, DurableTimer, TurnEnd};
 use crate::process::handle::Handle;
+use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, Observer, Reading, Watch};
 use crate::telemetry::repeats::counted;
 use crate::util::panics::catch_future;
@@ -320,17 +321,18 @@ impl<P> Context<P> {
     /// ```
     pub fn send_after<R: Data>(&self, delay: Duration, call: Call<R>) -> Timer {
         let (expiry, activity) = (self.sleep(delay), self.timer_activity(delay, &call));
-        let node = self.node().clone();
+        let local = self.local.clone();
         let (timer, registration) = AbortHandle::new_pair();
         self.spawn(async move {
             // The task of an entity begins only if its turn commits.
-            let watch = Watch::begin(node.observer(), || activity.map(|activity| *activity));
+            let watch =
+                Watch::begin(local.node().observer(), || activity.map(|activity| *activity));
             let delivery = async {
                 expiry.await;
                 watch.note(|| Fact::Settled);
                 call.timeout(TIMER_TIMEOUT).deliver().await
             };
-            report_timer(&node, Abortable::new(delivery, registration).await);
+            report_timer(&local, Abortable::new(delivery, registration).await);
             watch.note(|| Fact::Settled);
         });
         Timer(timer)
@@ -351,9 +353,10 @@ impl<P> Context<P> {
     /// The next call waits for the previous one, so a slow process skips calls. It also skips one
     /// if its mailbox is full.
     pub fn send_every<R: Data>(&self, period: Duration, call: Call<R>) -> Timer {
-        let (timer, handle) = abortable(call.untyped().repeat(period.max(PERIOD_MIN)));
-        let node = self.node().clone();
-        self.spawn(async move { report_timer(&node, timer.await) });
+        let (timer, handle) =
+            abortable(call.untyped().repeat(period.max(PERIOD_MIN), self.local.clone()));
+        let local = self.local.clone();
+        self.spawn(async move { report_timer(&local, timer.await) });
         Timer(handle)
     }
 
@@ -393,17 +396,12 @@ fn spawn(local: &LocalProcess, durable: Option<&Durable>, task: BoxFuture<()>) {
         let runtime = Arc::clone(local.node().runtime());
         return gate.hold(async move { runtime.spawn(task) });
     }
-    let instance = Arc::clone(local.instance());
-    local.node().runtime().spawn(Box::pin(async move {
-        if let Some(Err(text)) = instance.guarded(task).await {
-            instance.end(Some(format!("a task of the process panicked: {text}")));
-        }
-    }));
+    local.spawn(task, Dropped::BoundTask);
 }
 
-fn report_timer(node: &Node, outcome: Result<Result<(), CallError>, Aborted>) {
+fn report_timer(local: &LocalProcess, outcome: Result<Result<(), CallError>, Aborted>) {
     if let Ok(Err(error)) = outcome {
-        counted!(node.reporter().repeats(), warn, "a timer could not send its message", %error);
+        local.report_drop(Dropped::Message, &format!("a timer could not send it: {error}"), 1);
     }
 }
 

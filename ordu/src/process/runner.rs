@@ -10,15 +10,16 @@ use tokio::select;
 use tracing::Instrument as _;
 
 use crate::encoding::EncodingError;
-use crate::instance::Incoming;
 use crate::instance::current::{Caller, run_as};
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::instance::inspection::shown_state;
 use crate::instance::kind::Kind;
+use crate::instance::{Incoming, UserCode};
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::context::Context;
 use crate::process::{Process, StartError, Termination};
+use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, Watch, Work};
 use crate::telemetry::spans;
 use crate::util::panics::Contained;
@@ -50,6 +51,7 @@ where
 
 pub(crate) async fn run_process<P: Process>(local: LocalProcess, args: Blob) -> ProcessEvent {
     let instance = local.instance();
+    instance.set_code(UserCode::Start);
     let span = spans::start(instance.id(), P::KIND, instance.start());
     // Box the rare futures, so that an idle process stays small.
     let start = || Box::pin(Runner::<P>::start(&local, args).instrument(span));
@@ -63,6 +65,7 @@ pub(crate) async fn run_process<P: Process>(local: LocalProcess, args: Blob) -> 
         instance.declare_state();
     }
     instance.accept_questions();
+    instance.set_code(UserCode::Idle);
     local.report_started().await;
     let failed = |error| ProcessEvent::Exited { failure: Some(format!("cannot encode {error}")) };
     runner.run().await.unwrap_or_else(failed)
@@ -154,7 +157,7 @@ impl<'a, P: Process> Runner<'a, P> {
                 let failure = CallFailure::Malformed { reason };
                 return match reply {
                     Some(cell) => cell.fail(failure),
-                    None => self.local.report_dropped(failure),
+                    None => self.local.report_refused(failure),
                 };
             }
         };
@@ -165,7 +168,9 @@ impl<'a, P: Process> Runner<'a, P> {
         };
         match result.into_inner().into_inner() {
             Either::Left(value) => answer(value),
-            Either::Right(later) => self.cx.spawn(async move { answer(later.await) }),
+            Either::Right(later) => {
+                self.local.spawn(Box::pin(async move { answer(later.await) }), Dropped::Task);
+            }
         }
     }
 
@@ -179,6 +184,7 @@ impl<'a, P: Process> Runner<'a, P> {
                 self.save_state()?;
             }
         }
+        self.local.instance().set_code(UserCode::Stop);
         let caller = Caller::new(self.local.instance().id(), None);
         run_as(caller, pin!(self.process.stop(reason, &mut self.cx))).await;
         let state = self.cx.pack(&self.process, false)?;
@@ -203,6 +209,7 @@ where
     Fut: Future<Output: Termination>,
 {
     local.report_started().await;
+    local.instance().set_code(UserCode::Function);
     let running = run(Context::new(local.clone()));
     select! {
         biased;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ordu_core::{CallError, CallFailure, Event, StartReason, Time};
 use tokio::sync::Notify;
 
+use crate::telemetry::drops::Dropped;
 use crate::util::locks::lock;
 use crate::util::striped::Striped;
 
@@ -38,6 +39,14 @@ pub struct Totals {
     pub lost_states: u64,
     /// Leases of this node that have expired.
     pub expired_leases: u64,
+    /// Calls that the processes and entities of this node have refused as overloaded.
+    pub overloaded_calls: u64,
+    /// Tasks that have not run to their end. This includes those that end with their process.
+    pub dropped_tasks: u64,
+    /// Methods and hooks that were cut off or have panicked, and discarded turns of entities.
+    pub dropped_turns: u64,
+    /// Periods in which a periodic timer has not run its method to the end.
+    pub skipped_ticks: u64,
     /// Failed calls by reason, such as `timed_out`. Contains only reasons that have occurred.
     pub call_errors: BTreeMap<&'static str, u64>,
 }
@@ -125,6 +134,8 @@ pub(crate) struct Counters {
     calls: Striped<AtomicU64>,
     call_latency: Mutex<Histogram>,
     totals: Mutex<Totals>,
+    /// The messages that were dropped without notice to the sender.
+    dropped_messages: AtomicU64,
     /// The last result of [`Peak::add`], in microseconds.
     longest_input: AtomicU64,
     pub(crate) machine: MachineReading,
@@ -144,6 +155,26 @@ impl Counters {
         if let Some(error) = error {
             *lock(&self.totals).call_errors.entry(reason_of(error)).or_default() += 1;
         }
+    }
+
+    /// Counts a call that a process or an entity of this node has refused as overloaded.
+    pub(crate) fn count_overloaded_call(&self) {
+        lock(&self.totals).overloaded_calls += 1;
+    }
+
+    pub(super) fn count_drops(&self, what: Dropped, count: u64) {
+        match what {
+            Dropped::Message => {
+                self.dropped_messages.fetch_add(count, Ordering::Relaxed);
+            }
+            Dropped::Task | Dropped::BoundTask => lock(&self.totals).dropped_tasks += count,
+            Dropped::Tick => lock(&self.totals).skipped_ticks += count,
+            Dropped::Turn => lock(&self.totals).dropped_turns += count,
+        }
+    }
+
+    pub(crate) fn dropped_messages(&self) -> u64 {
+        self.dropped_messages.load(Ordering::Relaxed)
     }
 
     pub(crate) fn count_start(&self, reason: StartReason) {

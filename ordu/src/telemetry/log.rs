@@ -1,8 +1,9 @@
 //! Logs the events of a node.
 
-use ordu_core::{CallFailure, Conflict, Event};
+use ordu_core::{Conflict, Event, hash64};
 use tracing::{debug, info, warn};
 
+use crate::telemetry::drops::Dropped;
 use crate::telemetry::repeats::{Repeats, counted};
 
 pub(crate) fn event(repeats: &Repeats, event: &Event) {
@@ -85,14 +86,37 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
         Event::Refused { peer, reason } => {
             counted!(repeats, warn, "refused data of a peer", %peer, ?reason);
         }
-        Event::MessageDropped { number, failure } => dropped(repeats, *number, failure, 1),
         Event::DutyMissed { duty, detail } => warn!(%duty, detail, "the shell has missed a duty"),
         // `Event` is non-exhaustive: later variants are logged in their debug format.
         other => counted!(repeats, info, "event", event = ?other),
     }
 }
 
-/// Logs that `count` messages to the process `number` were dropped.
-pub(crate) fn dropped(repeats: &Repeats, number: u64, failure: &CallFailure, count: u64) {
-    counted!(repeats, times = count, warn, "dropped a message to a process", number, ?failure);
+/// Logs `count` equal drops.
+pub(crate) fn dropped(
+    repeats: &Repeats,
+    what: Dropped,
+    kind: &str,
+    key: &str,
+    cause: &str,
+    count: u64,
+) {
+    let topic = || hash64([kind, key, cause].join("\n").as_bytes());
+    match what {
+        Dropped::Message => counted!(
+            repeats, times = count, topic = topic(), warn, "dropped a message",
+            kind, %key, %cause
+        ),
+        Dropped::Task => counted!(
+            repeats, times = count, topic = topic(), warn, "dropped a task",
+            kind, %key, %cause
+        ),
+        Dropped::Turn => counted!(
+            repeats, times = count, topic = topic(), warn,
+            "dropped a turn, whose own I/O may have run",
+            kind, %key, %cause
+        ),
+        Dropped::BoundTask => debug!(kind, %key, %cause, count, "dropped a task"),
+        Dropped::Tick => debug!(kind, %key, %cause, count, "skipped a tick of a timer"),
+    }
 }

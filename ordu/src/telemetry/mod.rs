@@ -2,6 +2,7 @@
 
 pub(crate) mod callbacks;
 pub(crate) mod counters;
+pub(crate) mod drops;
 pub(crate) mod entity_gauges;
 pub(crate) mod events;
 #[cfg(feature = "flight")]
@@ -12,6 +13,7 @@ pub(crate) mod flight;
 pub(crate) mod log;
 pub(crate) mod observer;
 pub(crate) mod problem;
+pub(crate) mod queues;
 pub(crate) mod repeats;
 pub(crate) mod reporter;
 pub(crate) mod spans;

@@ -5,6 +5,8 @@ use std::fmt;
 use ordu_core::{Address, BootstrapProgress, ChildId, Delay, ExitReason, NodeId};
 use serde::Serialize;
 
+use crate::telemetry::queues::QueueView;
+
 /// Something that needs the attention of an operator, from [`Node::health`](crate::Node::health).
 ///
 /// The text says what is wrong and what to do. The serialized form contains the fields, and the
@@ -209,6 +211,15 @@ pub enum Problem {
     /// Timers of entities on this node keep failing, or are more than 10 s late.
     #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
     TimersOverdue { count: usize, reason: String },
+    /// Messages have waited for at least 1 s for processes or entities on this node.
+    #[error(
+        "messages wait: {}; look for a slow method, or spread the load over more keys",
+        .queues.iter().map(QueueView::to_string).collect::<Vec<_>>().join("; ")
+    )]
+    SlowQueues {
+        /// Up to 8 of these queues, the longest first.
+        queues: Vec<QueueView>,
+    },
     /// The wall clock of a peer differs by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance).
     #[error(
@@ -270,6 +281,7 @@ impl Problem {
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
             Self::TimersOverdue { .. } => "timers-overdue",
+            Self::SlowQueues { .. } => "slow-queues",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::JournalFull { .. } => "journal-full",
             Self::MembersDown { .. } => "members-down",

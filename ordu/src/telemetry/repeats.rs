@@ -3,32 +3,43 @@
 //! The first lines with one text are written in full. The rest of a period becomes one line, with
 //! the same text and level, and with their number in the field `omitted`. The omitted lines
 //! themselves sink to the level `DEBUG`.
+//!
+//! A line can have a topic, such as one entity. The first line of each topic is written in full
+//! too, so that a flood on one topic does not hide the others.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu_core::{Map, Time};
+use ordu_core::{Map, Set, Time};
 
 use crate::util::locks::lock;
 
 /// How many lines with one text are written in full in each period.
 const LINES_MAX: u64 = 10;
+
+/// How many topics of one text get their own line in each period.
+const TOPICS_MAX: usize = 100;
+
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// Logs like the macro `$level` of `tracing`, unless `$repeats` counts the line instead. The text
 /// comes before the fields. With `times`, the line stands for that many equal ones.
 macro_rules! counted {
-    ($repeats:expr, times = $times:expr, $level:ident, $text:literal, $($fields:tt)+) => {
+    (
+        $repeats:expr, times = $times:expr, topic = $topic:expr,
+        $level:ident, $text:literal, $($fields:tt)+
+    ) => {
         $repeats.record(
             $text,
             $times,
+            $topic,
             &|| tracing::$level!($($fields)+, $text),
             &|| tracing::debug!($($fields)+, $text),
             |omitted| tracing::$level!(omitted, $text),
         )
     };
     ($repeats:expr, $level:ident, $text:literal, $($fields:tt)+) => {
-        counted!($repeats, times = 1, $level, $text, $($fields)+)
+        counted!($repeats, times = 1, topic = 0, $level, $text, $($fields)+)
     };
 }
 
@@ -48,7 +59,7 @@ struct Periods {
     is_closed: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Period {
     /// Set by the first [`Repeats::flush`], so that a line needs no clock.
     end: Option<Time>,
@@ -56,6 +67,8 @@ struct Period {
     written: u64,
     /// The number of the other lines.
     omitted: u64,
+    /// The hashes of the topics that have a full line.
+    topics: Set<u64>,
     /// Writes the line that stands for the omitted ones.
     write_count: fn(u64),
 }
@@ -74,6 +87,7 @@ impl Repeats {
         &self,
         text: &'static str,
         times: u64,
+        topic: u64,
         write: &dyn Fn(),
         write_omitted: &dyn Fn(),
         write_count: fn(u64),
@@ -81,7 +95,7 @@ impl Repeats {
         if times == 0 {
             return;
         }
-        let empty = Period { end: None, written: 0, omitted: 0, write_count };
+        let empty = Period { end: None, written: 0, omitted: 0, topics: Set::new(), write_count };
         let mut periods = lock(&self.0);
         if periods.is_closed {
             drop(periods);
@@ -89,7 +103,8 @@ impl Repeats {
             return Period { omitted: times - 1, ..empty }.finish();
         }
         let period = periods.open.get_or_insert_with(text, || empty);
-        if period.written < LINES_MAX {
+        let is_new_topic = period.topics.len() < TOPICS_MAX && period.topics.insert(topic);
+        if period.written < LINES_MAX || is_new_topic {
             period.written += 1;
             period.omitted += times - 1;
             drop(periods);
@@ -107,7 +122,7 @@ impl Repeats {
         lock(&self.0).open.retain(|_, period| {
             let has_ended = *period.end.get_or_insert(now + PERIOD) <= now;
             if has_ended {
-                ended.push(*period);
+                ended.push(period.clone());
             }
             !has_ended
         });
@@ -118,6 +133,6 @@ impl Repeats {
     pub(crate) fn close(&self) {
         let closed = Periods { open: Map::new(), is_closed: true };
         let last = std::mem::replace(&mut *lock(&self.0), closed);
-        last.open.values().copied().for_each(Period::finish);
+        last.open.values().cloned().for_each(Period::finish);
     }
 }

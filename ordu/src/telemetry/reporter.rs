@@ -1,12 +1,13 @@
 //! Brings what happens on a node to its log, its subscribers, its counters and its health.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::fmt::Display;
+use std::sync::{Arc, Mutex};
 
 use ordu_core::{CallFailure, ChildId, Config, Conflict, Event, StateLoss, Time};
 
 use crate::telemetry::counters::Counters;
+use crate::telemetry::drops::{Dropped, ProcessLabel};
 use crate::telemetry::events::{Broadcast, Events};
 use crate::telemetry::log;
 use crate::telemetry::repeats::Repeats;
@@ -19,21 +20,24 @@ const CONFLICTS_MAX: usize = 256;
 pub(crate) struct Reporter {
     events: Broadcast<Event>,
     conflicts: Mutex<VecDeque<Conflict>>,
-    /// Number of messages that were dropped without notice to the sender.
-    dropped: AtomicU64,
-    counters: Counters,
+    counters: Arc<Counters>,
     symptoms: Symptoms,
     repeats: Repeats,
 }
 
 impl Reporter {
     pub(crate) fn new(config: &Config, repeats: Repeats) -> Self {
-        let (events, conflicts, dropped, counters) = Default::default();
-        Self { events, conflicts, dropped, counters, repeats, symptoms: Symptoms::new(config) }
+        Self {
+            events: Broadcast::default(),
+            conflicts: Mutex::default(),
+            counters: Arc::default(),
+            symptoms: Symptoms::new(config),
+            repeats,
+        }
     }
 
     #[inline]
-    pub(crate) fn counters(&self) -> &Counters {
+    pub(crate) fn counters(&self) -> &Arc<Counters> {
         &self.counters
     }
 
@@ -53,10 +57,6 @@ impl Reporter {
         lock(&self.conflicts).iter().cloned().collect()
     }
 
-    pub(crate) fn dropped_messages(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn record_event(&self, now: Time, event: Event) {
         self.counters.count_event(&event);
         self.symptoms.handle_event(now, &event);
@@ -66,20 +66,35 @@ impl Reporter {
         self.publish(event);
     }
 
-    pub(crate) fn record_dropped_message(&self, number: u64, failure: CallFailure) {
-        self.record_dropped(number, &failure, 1);
+    /// Logs and counts `count` equal drops of the process or entity `key`.
+    pub(crate) fn record_drop(
+        &self,
+        what: Dropped,
+        kind: &str,
+        key: &dyn Display,
+        cause: &dyn Display,
+        count: u64,
+    ) {
+        if count == 0 {
+            return;
+        }
+        self.counters.count_drops(what, count);
+        log::dropped(&self.repeats, what, kind, &key.to_string(), &cause.to_string(), count);
     }
 
-    /// Counts `count` messages that the process `number` will never read.
-    pub(crate) fn record_dropped_messages(&self, number: u64, count: u64) {
-        self.record_dropped(number, &CallFailure::NoProcess, count);
+    /// Records a one-way message that `process` has refused.
+    pub(crate) fn record_refused_message(&self, process: &ProcessLabel, failure: CallFailure) {
+        let cause = format!("the process {failure}");
+        self.record_drop(Dropped::Message, &process.kind, &process.key, &cause, 1);
+        self.events.send(|| Event::MessageDropped { number: process.number, failure });
     }
 
-    fn record_dropped(&self, number: u64, failure: &CallFailure, count: u64) {
-        self.dropped.fetch_add(count, Ordering::Relaxed);
-        log::dropped(&self.repeats, number, failure, count);
+    /// Records `count` one-way messages that a mailbox has accepted, and no process will read.
+    pub(crate) fn record_unread_messages(&self, process: &ProcessLabel, cause: &str, count: u64) {
+        self.record_drop(Dropped::Message, &process.kind, &process.key, &cause, count);
+        let number = process.number;
         for _ in 0..count {
-            self.events.send(|| Event::MessageDropped { number, failure: failure.clone() });
+            self.events.send(|| Event::MessageDropped { number, failure: CallFailure::NoProcess });
         }
     }
 

@@ -269,7 +269,7 @@ fn expiry(validity: &Range<WallTime>, now: WallTime) -> Option<Problem> {
     (left(now) <= margin).then_some(Problem::CertificateExpires { hours_left })
 }
 
-pub(super) fn push_recent<T>(recent: &mut VecDeque<T>, max: usize, latest: T) {
+pub(crate) fn push_recent<T>(recent: &mut VecDeque<T>, max: usize, latest: T) {
     if recent.len() == max {
         recent.pop_front();
     }

@@ -1,15 +1,18 @@
-//! Lines that repeat in the log are counted.
+//! Lines that repeat in the log are counted, and dropped work has a line.
 
 use std::fs;
+use std::future::pending;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::test::Network;
-use ordu::{Event, Node};
+use ordu::{Context, Event, Later, Node};
 use tempfile::NamedTempFile;
 use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber, set_default};
 
 use crate::harness::{Counter, Puppet, lone_node, pass};
+use crate::stats::check;
 
 const CONFLICT: &str = "two processes claim one child or name";
 const FAILURE: &str = "a child failed and will be restarted";
@@ -124,4 +127,68 @@ async fn log_accounts_for_each_dropped_message() {
     pass(1).await;
     assert_eq!(node.dropped_messages(), 100);
     assert_eq!(log.counts("dropped a message"), [1, 99]);
+}
+
+/// A process whose work does not end.
+#[derive(Default)]
+struct Idler;
+
+#[ordu::process(kind = "idler", stateless)]
+impl Idler {
+    fn begin(&self, cx: &mut Context<Self>) -> Later<()> {
+        cx.spawn(pending());
+        Later::new(pending())
+    }
+
+    fn tick_slowly(&self, cx: &mut Context<Self>) {
+        cx.send_every(Duration::from_secs(1), cx.handle().sleep(4_500));
+    }
+
+    async fn sleep(&self, millis: u64, cx: &mut Context<Self>) {
+        cx.sleep(Duration::from_millis(millis)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_work_has_kind_key_and_cause() {
+    let log = Log::capture();
+    let [node] = Network::new().cluster(["a"], |node| node.kind::<Idler>(())).await;
+    let idler = node.supervisor("default").ensure::<Idler>("ida", ()).await.unwrap();
+    idler.begin().send().await.unwrap();
+    idler.sleep(60_000).send().await.unwrap();
+    idler.sleep(0).send().await.unwrap();
+    pass(1).await;
+    idler.as_handle().terminate().await.unwrap();
+    pass(1).await;
+
+    for (text, cause) in [
+        ("dropped a message", "the process ended before"),
+        ("dropped a task", "its process has ended"),
+        ("dropped a turn, whose own I/O may have run", "the method \"sleep\" was cut off"),
+    ] {
+        let line = format!("{text} kind=\"idler\" key=ida cause={cause}");
+        assert_eq!(log.counts(&line), [1], "{line}");
+    }
+    check(&node, &[("dropped_messages_total", 1), ("dropped_tasks_total", 2)]).await;
+    check(&node, &[("dropped_turns_total", 1)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn skipped_ticks_are_counted() {
+    let node = lone_node().await;
+    node.spawn::<Idler>((), ()).await.unwrap().tick_slowly().await.unwrap();
+    pass(6).await;
+    check(&node, &[("skipped_ticks_total", 3), ("dropped_turns_total", 0)]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn drops_of_a_hundred_keys_have_their_own_lines() {
+    let log = Log::capture();
+    let node = lone_node().await;
+    for _ in 0..102 {
+        node.spawn::<Counter>((), ()).await.unwrap().panic().await.unwrap_err();
+    }
+    pass(12).await;
+    assert_eq!(log.counts("cause=the method \"panic\" panicked: on demand"), [1; 100]);
+    assert_eq!(log.counts("dropped a turn")[100..], [2]);
 }

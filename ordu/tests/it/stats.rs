@@ -16,7 +16,7 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Dispatch, Event, Metadata, Subscriber};
 
-use crate::harness::{Network, Puppet, pass, started};
+use crate::harness::{Network, Puppet, pass, problems, started};
 
 /// Returns the value of a series, given as its name without `ordu_` and the values of its labels.
 async fn value(node: &Node, series: &str) -> f64 {
@@ -127,6 +127,27 @@ async fn snapshot_leaves_the_state_machine_to_the_driver_task() {
     assert_eq!([node.stats().machine.journals, node.stats().machine.journals], [0, 0]);
     pass(1).await;
     assert_eq!(node.stats().machine.journals, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_queue_appears_with_kind_and_key() {
+    let node = started(Network::new().node("a").kind::<Puppet>(()).mailbox_capacity(3)).await;
+    let puppet = node.supervisor("default").ensure::<Puppet>("p", ()).await.unwrap();
+    for _ in 0..4 {
+        puppet.sleep(5).send().await.unwrap();
+    }
+    puppet.sleep(0).await.unwrap_err();
+    assert_eq!(node.stats().longest_queues[0].length, 3);
+    assert_eq!(problems(&node).await, []);
+
+    pass(2).await;
+    check(&node, &[("slow_queue_messages puppet p", 3), ("mailbox_messages puppet", 3)]).await;
+    check(&node, &[("overloaded_calls_total", 1)]).await;
+    let text = problems(&node).await[0].to_string();
+    assert!(text.contains("3 for p of kind \"puppet\", the oldest for 2 s"), "{text}");
+
+    pass(20).await;
+    assert_eq!(problems(&node).await, []);
 }
 
 /// A strategy that blocks the state machine while the gate is locked.

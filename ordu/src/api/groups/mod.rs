@@ -282,7 +282,8 @@ impl Groups {
     fn deliver(&self, number: u64, delivery: Delivery) {
         let instance = self.node.processes().get(number).ok_or(CallFailure::NoProcess);
         if let Err(failure) = instance.and_then(|to| to.deliver(delivery).map_err(|of| of.0)) {
-            self.node.reporter().record_dropped_message(number, failure);
+            let process = self.node.processes().label(number);
+            self.node.reporter().record_refused_message(&process, failure);
         }
     }
 

@@ -21,6 +21,7 @@ use crate::instance::delivery::Delivery;
 use crate::links::publications::{Author, PublicationStamp};
 use crate::node::decoder::take_on;
 use crate::node::local::LocalProcess;
+use crate::telemetry::drops::Dropped;
 
 /// How many children a subscription remembers. To forget them is a gap.
 const AUTHORS_MAX: usize = 1 << 16;
@@ -100,13 +101,16 @@ impl GroupReader {
             let Ok(Incoming::Message(delivery)) = next else { return None };
             let follows = self.follows(&delivery);
             self.held = Some(delivery);
-            if self.local.instance().take_overflow() || !follows {
+            let overflow = self.local.instance().take_overflow();
+            self.local.report_drop(Dropped::Message, &"the subscriber reads too slowly", overflow);
+            if 0 < overflow || !follows {
                 return Some(Err(Gap));
             }
         }
         let (node, Delivery { message, method, .. }) = (self.local.node(), self.held.take()?);
         Some(take_on(node, message.into_arguments(method.1)).map_err(|error| {
             node.record_undecodable(format!("a publication: {error}"));
+            self.local.report_drop(Dropped::Message, &format!("cannot decode {error}"), 1);
             Gap
         }))
     }

@@ -5,17 +5,16 @@ pub(crate) mod facade;
 mod table;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::{MemberStatus, NodeId};
 
 use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Mail;
-use crate::instance::Instance;
 use crate::node::Node;
 use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
 use crate::telemetry::entity_gauges::EntityStats;
+use crate::telemetry::queues::{QueueView, Queues};
 
 pub use crate::api::stats::table::{Metric, MetricKind, MetricUnit, Sample};
 
@@ -37,8 +36,11 @@ pub struct Stats {
     /// The children of the whole cluster, by kind. After 64 kinds, the rest counts as `(other)`.
     pub children: BTreeMap<String, ChildCounts>,
     /// The processes of this node, by kind, with the same limit. The kind of a spawned function is
-    /// `function`.
+    /// `function`. A kind of entity has its queues here, and no processes.
     pub processes: BTreeMap<String, ProcessStats>,
+    /// Up to 8 queues of the processes and entities on this node, the longest first. Queues in
+    /// which a message has waited for 1 s precede all others.
+    pub longest_queues: Vec<QueueView>,
     /// The names in all registries of the cluster.
     pub names: usize,
     /// What has happened on this node since its start.
@@ -102,14 +104,16 @@ impl Stats {
     }
 
     fn collect(node: &Node) -> Self {
-        let (counters, instances) = (node.reporter().counters(), node.processes().all());
+        let counters = node.reporter().counters();
+        let queues = node.queues();
         let has_stopped = matches!(node.lifecycle().now(), Phase::Stopped(_));
         let mut stats = Self {
             node: node.id().clone(),
             is_ready: node.is_in_service(),
             members: BTreeMap::new(),
             children: BTreeMap::new(),
-            processes: process_stats(node, &instances),
+            processes: process_stats(node, &queues),
+            longest_queues: queues.into_longest(),
             names: 0,
             entities: node.entity_store().gauges().stats(),
             machine: if has_stopped { MachineStats::default() } else { counters.machine.last() },
@@ -138,15 +142,16 @@ impl Stats {
     }
 }
 
-fn process_stats(node: &Node, instances: &[Arc<Instance>]) -> BTreeMap<String, ProcessStats> {
-    let (now, mut kinds) = (node.runtime().now(), BTreeMap::new());
-    for instance in instances {
-        let (len, age) = instance.mailbox(now);
-        let stats: &mut ProcessStats = of_kind(&mut kinds, instance.kind().name());
-        stats.count += 1;
-        stats.messages += len;
-        stats.mailbox_len_max = stats.mailbox_len_max.max(len);
-        stats.mailbox_age_max = stats.mailbox_age_max.max(age);
+fn process_stats(node: &Node, queues: &Queues) -> BTreeMap<String, ProcessStats> {
+    let mut kinds = BTreeMap::<String, ProcessStats>::new();
+    for instance in node.processes().all() {
+        of_kind(&mut kinds, instance.kind().name()).count += 1;
+    }
+    for (kind, queues) in queues.by_kind() {
+        let stats = of_kind(&mut kinds, kind);
+        stats.messages += queues.messages;
+        stats.mailbox_len_max = stats.mailbox_len_max.max(queues.length_max);
+        stats.mailbox_age_max = stats.mailbox_age_max.max(queues.waited_max);
     }
     kinds
 }

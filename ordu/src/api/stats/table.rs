@@ -4,6 +4,7 @@ use ordu_core::MemberStatus;
 
 use crate::api::stats::{ProcessStats, Stats};
 use crate::telemetry::counters::{CALL_ERRORS, Histogram, Traffic};
+use crate::telemetry::queues::QueueView;
 
 /// One metric with its current values, from [`Stats::metrics`].
 #[derive(Clone, Debug, PartialEq)]
@@ -220,6 +221,18 @@ const TABLE: &[Definition] = &[
     one("ordu_dropped_messages_total", "Messages dropped without an error for the sender.", |of| {
         of.dropped_messages as f64
     }),
+    one("ordu_dropped_tasks_total", "Tasks that have not run to their end.", |stats| {
+        stats.totals.dropped_tasks as f64
+    }),
+    one("ordu_dropped_turns_total", "Methods and hooks that were cut off or discarded.", |stats| {
+        stats.totals.dropped_turns as f64
+    }),
+    one("ordu_skipped_ticks_total", "Periods that periodic timers have skipped.", |stats| {
+        stats.totals.skipped_ticks as f64
+    }),
+    one("ordu_overloaded_calls_total", "Calls that the node has refused as overloaded.", |stats| {
+        stats.totals.overloaded_calls as f64
+    }),
     many("ordu_mailbox_messages", &["kind"], "Unread messages on the node.", |of| {
         by_kind(of, |kind| kind.messages as f64)
     }),
@@ -228,6 +241,12 @@ const TABLE: &[Definition] = &[
     }),
     many("ordu_mailbox_max_age_seconds", &["kind"], "Age of the oldest unread message.", |of| {
         by_kind(of, |kind| kind.mailbox_age_max.as_secs_f64())
+    }),
+    many("ordu_slow_queue_messages", &["kind", "key"], "Length of a slow queue.", |stats| {
+        by_slow_queue(stats, |queue| queue.length as f64)
+    }),
+    many("ordu_slow_queue_age_seconds", &["kind", "key"], "Age of its oldest message.", |stats| {
+        by_slow_queue(stats, |queue| queue.waited.as_secs_f64())
     }),
     many("ordu_peer_frames_total", &["peer", "direction"], "Frames to and from a member.", |of| {
         by_peer(of, |peer| [peer.sent_frames, peer.received_frames])
@@ -283,6 +302,19 @@ fn starts(Stats { totals, .. }: &Stats) -> Values {
 
 fn by_kind(stats: &Stats, read: fn(&ProcessStats) -> f64) -> Values {
     labelled(stats.processes.iter().map(|(kind, of)| (kind.as_str(), read(of))))
+}
+
+/// Omits the other queues, because each key becomes a series in the database of the metrics.
+fn by_slow_queue(stats: &Stats, read: fn(&QueueView) -> f64) -> Values {
+    let mut values = Values::new();
+    for queue in stats.longest_queues.iter().filter(|queue| queue.is_slow()) {
+        let labels = vec![queue.kind.clone(), queue.key.clone()];
+        // Two supervisors can have children of one kind and name.
+        if values.iter().all(|(earlier, _)| *earlier != labels) {
+            values.push((labels, read(queue)));
+        }
+    }
+    values
 }
 
 /// `read` returns the numbers for sent and for received frames.

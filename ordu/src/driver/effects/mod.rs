@@ -144,8 +144,15 @@ impl Effects {
                 let winner = self.node.processes().get(number);
                 let child = winner.as_ref().and_then(|instance| instance.child());
                 let reporter = self.node.reporter();
-                let count_dropped = |count| reporter.record_dropped_messages(number, count as u64);
-                if !winner.is_some_and(|instance| instance.merge(state, count_dropped)) {
+                if let count @ 1.. = HandoverPayload::count_messages(&state) {
+                    let cause = "it arrived after the next process of its child had started";
+                    reporter.record_unread_messages(
+                        &self.node.processes().label(number),
+                        cause,
+                        count,
+                    );
+                }
+                if !winner.is_some_and(|instance| instance.merge(state)) {
                     reporter.record_unmerged_state(child.map(|(_, child)| child), number);
                 }
             }
@@ -256,7 +263,9 @@ impl Effects {
             && *reason != StateLoss::Failed
             && let Some(count) = self.moving_messages.remove(child)
         {
-            self.node.reporter().record_dropped_messages(*number, count);
+            let process = self.node.processes().label(*number);
+            let cause = format!("it was lost with the state of its child: {reason}");
+            self.node.reporter().record_unread_messages(&process, &cause, count);
         }
         self.node.reporter().record_event(now, event);
     }
