@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu::store::MemoryStore;
-use ordu::{Context, Node};
+use ordu::{Node, Turn};
 use ordu_console::Console;
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -12,14 +12,14 @@ struct Lamp {
     is_broken: bool,
 }
 
-#[ordu::process(kind = "lamp")]
+#[ordu::entity(kind = "lamp")]
 impl Lamp {
-    fn install(&mut self, is_broken: bool, cx: &mut Context<Self>) {
+    fn install(&mut self, is_broken: bool, cx: &mut Turn<Self>) {
         self.is_broken = is_broken;
         cx.set_periodic_timer("blink", Duration::from_secs(1), cx.handle().blink());
     }
 
-    fn blink(&mut self, cx: &mut Context<Self>) {
+    fn blink(&mut self, cx: &mut Turn<Self>) {
         self.blinks += 1;
         if self.is_broken {
             cx.fail("the bulb is broken");

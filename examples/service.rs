@@ -48,6 +48,23 @@ impl Cart {
     }
 }
 
+/// A cart that survives a crash.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(transparent)]
+struct DurableCart(Cart);
+
+#[ordu::entity(kind = "cart")]
+impl DurableCart {
+    fn add(&mut self, items: u64) -> u64 {
+        self.0.add(items)
+    }
+
+    #[ordu(inspect)]
+    fn show(&self) -> Option<String> {
+        self.0.show()
+    }
+}
+
 #[tokio::main]
 async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_ansi(false).with_writer(io::stderr).init();
@@ -101,7 +118,7 @@ fn configure() -> Result<NodeBuilder> {
     let Some(directory) = variable("SHOP_DATA") else { return Ok(builder.kind::<Cart>(())) };
     let replicas = variable("SHOP_REPLICAS").unwrap_or(name);
     let store = Raft::new(directory).replicas(replicas.split(',').map(str::trim));
-    Ok(builder.entity::<Cart>(()).store(store))
+    Ok(builder.entity::<DurableCart>(()).store(store))
 }
 
 /// Stands for the requests of customers. Never returns.
@@ -117,10 +134,10 @@ async fn fill_carts(node: Node) {
 }
 
 async fn add_item(node: &Node, name: &str) -> Result<u64> {
-    let cart = match variable("SHOP_DATA") {
-        Some(_) => node.entity::<Cart>(name),
-        None => node.supervisor("default").ensure::<Cart>(name, ()).await?,
-    };
+    if variable("SHOP_DATA").is_some() {
+        return Ok(node.entity::<DurableCart>(name).add(1).await?);
+    }
+    let cart = node.supervisor("default").ensure::<Cart>(name, ()).await?;
     Ok(cart.add(1).await?)
 }
 

@@ -1,4 +1,4 @@
-//! Writes the handle, the messages and the traits of a process.
+//! Writes the handle, the messages and the traits of a process or an entity.
 //!
 //! Code that depends on a user's type carries the span of that type or of its function. The
 //! compiler then reports a missing trait at the user's line.
@@ -9,20 +9,28 @@ use syn::Ident;
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 
-use crate::parse::{Function, Options, Parameter, Process, Role, later};
+use crate::parse::{Actor, Flavor, Function, Options, Parameter, Role, later};
 
-pub(crate) fn all(process: &Process) -> TokenStream {
-    let handle = format_ident!("{}Handle", process.name);
-    let (handle_type, implementation) = (handle_type(process, &handle), traits(process, &handle));
-    let messages = methods(process).map(|method| message(process, method));
-    let calls = methods(process).filter(|method| method.role != Role::Receive).map(handle_method);
+pub(crate) fn all(actor: &Actor) -> TokenStream {
+    let handle = format_ident!("{}Handle", actor.name);
+    let handle_type = handle_type(actor, &handle);
+    let actor_impl = actor_impl(actor, &handle);
+    let hooks_impl = match actor.flavor {
+        Flavor::Process => process_impl(actor),
+        Flavor::Entity => entity_impl(actor),
+    };
+    let messages = methods(actor).map(|method| message(actor, method));
+    let calls = methods(actor)
+        .filter(|method| method.role != Role::Receive)
+        .map(|method| handle_method(actor, method));
     quote! {
         #handle_type
 
         #[allow(non_camel_case_types, unused_qualifications, unused_variables, clippy::all)]
         #[allow(clippy::use_self)]
         const _: () = {
-            #implementation
+            #actor_impl
+            #hooks_impl
             #(#messages)*
 
             #[allow(dead_code, missing_docs, unreachable_pub)]
@@ -33,43 +41,56 @@ pub(crate) fn all(process: &Process) -> TokenStream {
     }
 }
 
-fn methods(process: &Process) -> impl Iterator<Item = &Function> {
-    process.functions.iter().filter(|of| matches!(of.role, Role::Method(_) | Role::Receive))
+fn methods(actor: &Actor) -> impl Iterator<Item = &Function> {
+    actor
+        .functions
+        .iter()
+        .filter(|function| matches!(function.role, Role::Method(_) | Role::Receive))
 }
 
-/// The attribute cannot see whether the type of the process is public. With a parameter in its
+/// The attribute cannot see whether the type of the actor is public. With a parameter in its
 /// place, a public handle is valid in both cases.
 ///
 /// The handle must not implement `Deref`. Rust would skip a private method, such as a user's
 /// `delete`, and call the method of `Handle` with that name.
-fn handle_type(Process { ty, name, .. }: &Process, handle: &Ident) -> TokenStream {
+fn handle_type(Actor { flavor, ty, name, .. }: &Actor, handle: &Ident) -> TokenStream {
     let about = format!("A handle to a `{name}` on any node.");
+    let (inner, bound) = match flavor {
+        Flavor::Process => (quote!(::ordu::Handle), ""),
+        Flavor::Entity => (quote!(::ordu::EntityHandle), "P: ::ordu::Entity"),
+    };
+    // An entity has no process that could hold a name or join a group.
+    let recipient = (*flavor == Flavor::Process).then(|| {
+        quote! {
+            impl<P> ::core::convert::From<&#handle<P>> for ::ordu::Recipient {
+                fn from(handle: &#handle<P>) -> Self {
+                    Self::from(&handle.0)
+                }
+            }
+        }
+    });
     quote! {
         #[doc = #about]
         #[derive(::ordu::manual::serde::Serialize, ::ordu::manual::serde::Deserialize)]
-        #[serde(crate = "::ordu::manual::serde", transparent, bound = "")]
+        #[serde(crate = "::ordu::manual::serde", transparent, bound = #bound)]
         #[allow(private_interfaces, unreachable_pub)]
-        pub struct #handle<P = #ty>(::ordu::Handle<P>);
+        pub struct #handle<P = #ty>(#inner<P>);
 
         #[allow(dead_code, unreachable_pub)]
         impl<P> #handle<P> {
-            /// Returns the operations that all handles have, such as `terminate` and `delete`.
-            pub fn as_handle(&self) -> &::ordu::Handle<P> {
+            /// Returns the operations that do not depend on the kind.
+            pub fn as_handle(&self) -> &#inner<P> {
                 &self.0
             }
         }
 
-        impl<P> ::core::convert::From<::ordu::Handle<P>> for #handle<P> {
-            fn from(handle: ::ordu::Handle<P>) -> Self {
+        impl<P> ::core::convert::From<#inner<P>> for #handle<P> {
+            fn from(handle: #inner<P>) -> Self {
                 Self(handle)
             }
         }
 
-        impl<P> ::core::convert::From<&#handle<P>> for ::ordu::Recipient {
-            fn from(handle: &#handle<P>) -> Self {
-                Self::from(&handle.0)
-            }
-        }
+        #recipient
 
         impl<P> ::core::clone::Clone for #handle<P> {
             fn clone(&self) -> Self {
@@ -85,50 +106,101 @@ fn handle_type(Process { ty, name, .. }: &Process, handle: &Ident) -> TokenStrea
     }
 }
 
-fn traits(process: &Process, handle: &Ident) -> TokenStream {
-    let Process { ty, options: Options { kind, env, version, .. }, functions, .. } = process;
+fn actor_impl(actor: &Actor, handle: &Ident) -> TokenStream {
+    let Actor { ty, options: Options { kind, env, version, .. }, .. } = actor;
     let env = env.as_ref().map_or(quote!(()), ToTokens::to_token_stream);
-    let (version, state) = (version.iter(), state(process));
-    let handlers = methods(process).map(|method| {
-        let (cfgs, message) = (&method.cfgs, message_name(method));
+    let version = version.iter();
+    let state = state(actor);
+    let args = args_type(actor);
+    let context = context_type(actor);
+    let handlers = methods(actor).map(|method| {
+        let cfgs = &method.cfgs;
+        let message = message_name(method);
         quote!(#(#cfgs)* ::ordu::manual::Handler::of::<#message>())
     });
-    let has_new = functions.iter().any(|function| function.role == Role::New);
-    let default = quote_spanned!(ty.span()=> <#ty as ::ordu::manual::WithoutNew>::create());
-    let default = (!has_new).then(|| create(&quote!(()), &default));
-    let hooks = functions.iter().filter_map(|function| {
-        let (cfgs, hook) = (&function.cfgs, hook(process, function)?);
-        Some(quote!(#(#cfgs)* #hook))
-    });
     quote! {
-        impl ::ordu::Process for #ty {
+        impl ::ordu::manual::Actor for #ty {
             const KIND: &'static str = #kind;
             #(const VERSION: u32 = #version;)*
             const STATE: Option<::ordu::manual::State<Self>> = #state;
             const METHODS: &'static [::ordu::manual::Handler<Self>] = &[#(#handlers),*];
             type Env = #env;
+            #args
+            type Context = #context;
             type Handle = #handle;
+        }
+    }
+}
+
+fn process_impl(actor: &Actor) -> TokenStream {
+    let ty = &actor.ty;
+    let default = quote_spanned!(ty.span()=> <#ty as ::ordu::manual::WithoutNew>::create());
+    let default = (!has_hook(actor, &Role::New)).then(|| create(&default));
+    let hooks = hooks(actor);
+    quote! {
+        impl ::ordu::Process for #ty {
             #default
             #(#hooks)*
         }
     }
 }
 
-fn state(Process { ty, options, functions, .. }: &Process) -> TokenStream {
+fn entity_impl(actor: &Actor) -> TokenStream {
+    let ty = &actor.ty;
+    let has_stop_hook = has_hook(actor, &Role::Stop);
+    let hooks = hooks(actor);
+    quote! {
+        impl ::ordu::Entity for #ty {
+            const HAS_STOP_HOOK: bool = #has_stop_hook;
+            #(#hooks)*
+        }
+    }
+}
+
+/// Declares `Args` for each `new`. There can be several under different `cfg`s.
+fn args_type(actor: &Actor) -> TokenStream {
+    if !has_hook(actor, &Role::New) {
+        return quote! { type Args = (); };
+    }
+    let constructors = actor.functions.iter().filter(|function| function.role == Role::New);
+    let declarations = constructors.map(|Function { cfgs, parameters, .. }| {
+        let args = parameters.first().map_or(quote!(()), |args| args.ty.to_token_stream());
+        quote! { #(#cfgs)* type Args = #args; }
+    });
+    declarations.collect()
+}
+
+fn context_type(Actor { flavor, ty, .. }: &Actor) -> TokenStream {
+    let context = format_ident!("{}", flavor.context());
+    quote!(::ordu::#context<#ty>)
+}
+
+fn has_hook(actor: &Actor, role: &Role) -> bool {
+    actor.functions.iter().any(|function| function.role == *role)
+}
+
+fn hooks(actor: &Actor) -> impl Iterator<Item = TokenStream> {
+    actor.functions.iter().filter_map(|function| {
+        let cfgs = &function.cfgs;
+        let hook = hook(actor, function)?;
+        Some(quote!(#(#cfgs)* #hook))
+    })
+}
+
+fn state(Actor { ty, options, functions, .. }: &Actor) -> TokenStream {
     if options.is_stateless {
         return quote!(None);
     }
-    let upgrade = options.version.as_ref().map(|of| quote_spanned!(of.span()=> .with_upgrade()));
-    let merge = functions.iter().filter(|of| of.role == Role::Merge).map(|of| &of.name);
+    let upgrade =
+        options.version.as_ref().map(|version| quote_spanned!(version.span()=> .with_upgrade()));
+    let merge = functions.iter().filter(|hook| hook.role == Role::Merge).map(|hook| &hook.name);
     quote_spanned! {ty.span()=>
         Some(::ordu::manual::State::<#ty>::new() #upgrade #(.with_merge(<#ty>::#merge))*)
     }
 }
 
-fn create(args: &TokenStream, value: &TokenStream) -> TokenStream {
+fn create(value: &TokenStream) -> TokenStream {
     quote! {
-        type Args = #args;
-
         async fn create(
             value: Self::Args,
             cx: &mut ::ordu::Context<Self>,
@@ -138,25 +210,28 @@ fn create(args: &TokenStream, value: &TokenStream) -> TokenStream {
     }
 }
 
-fn hook(process: &Process, function: &Function) -> Option<TokenStream> {
+fn hook(actor: &Actor, function: &Function) -> Option<TokenStream> {
     let receiver = (function.role != Role::New).then(|| quote!(self));
     let arguments = receiver.into_iter().chain(function.parameters.iter().map(|_| quote!(value)));
-    let call = call(process, function, arguments);
+    let call = call(actor, function, arguments);
+    let context = context_type(actor);
     Some(match function.role {
-        Role::New => {
-            let args = function.parameters.first().map(|args| args.ty.to_token_stream());
-            create(&args.unwrap_or(quote!(())), &call)
-        }
+        Role::New => create(&call),
         Role::Start => quote! {
             async fn start(
                 &mut self,
-                cx: &mut ::ordu::Context<Self>,
+                cx: &mut #context,
             ) -> ::core::result::Result<(), ::ordu::StartError> {
                 ::ordu::manual::IntoStart::into_start(#call)
             }
         },
+        Role::Stop if actor.flavor == Flavor::Entity => quote! {
+            async fn stop(&mut self, cx: &mut #context) {
+                #call
+            }
+        },
         Role::Stop => quote! {
-            async fn stop(&mut self, value: ::ordu::StopReason, cx: &mut ::ordu::Context<Self>) {
+            async fn stop(&mut self, value: ::ordu::StopReason, cx: &mut #context) {
                 #call
             }
         },
@@ -172,7 +247,7 @@ fn place(function: &Function) -> Span {
 
 /// Calls a function of the user, with the variable `cx` if the function takes the context.
 fn call(
-    Process { ty, .. }: &Process,
+    Actor { ty, .. }: &Actor,
     function: &Function,
     arguments: impl Iterator<Item = TokenStream>,
 ) -> TokenStream {
@@ -190,8 +265,8 @@ fn reply_type(Function { output, .. }: &Function) -> TokenStream {
     later(output).map_or_else(|| output.to_token_stream(), ToTokens::to_token_stream)
 }
 
-fn message(process: &Process, method: &Function) -> TokenStream {
-    let (ty, cfgs, message) = (&process.ty, &method.cfgs, message_name(method));
+fn message(actor: &Actor, method: &Function) -> TokenStream {
+    let (ty, cfgs, message) = (&actor.ty, &method.cfgs, message_name(method));
     let name = if let Role::Method(name) = &method.role { name.as_str() } else { "" };
     let none = method.parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments));
     let transparent = (method.role == Role::Receive || none.is_some()).then(|| quote!(transparent));
@@ -202,11 +277,12 @@ fn message(process: &Process, method: &Function) -> TokenStream {
         quote!(#(#serde)* #rename #name: #ty)
     });
     let arguments = method.parameters.iter().map(|Parameter { name, .. }| quote!(self.#name));
-    let mut body = call(process, method, [quote!(process)].into_iter().chain(arguments));
+    let mut body = call(actor, method, [quote!(actor)].into_iter().chain(arguments));
     if later(&method.output).is_none() {
         body = quote!(::ordu::Later::now(#body));
     }
     let (reply, only_reads) = (reply_type(method), method.only_reads);
+    let context = context_type(actor);
     quote_spanned! {place(method)=>
         #(#cfgs)*
         #[derive(::ordu::manual::serde::Serialize, ::ordu::manual::serde::Deserialize)]
@@ -221,8 +297,8 @@ fn message(process: &Process, method: &Function) -> TokenStream {
 
             async fn run(
                 self,
-                process: &mut #ty,
-                cx: &mut ::ordu::Context<#ty>,
+                actor: &mut #ty,
+                cx: &mut #context,
             ) -> ::ordu::Later<#reply> {
                 #body
             }
@@ -230,16 +306,20 @@ fn message(process: &Process, method: &Function) -> TokenStream {
     }
 }
 
-fn handle_method(method: &Function) -> TokenStream {
+fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenStream {
     let Function { name, visibility, docs, cfgs, parameters, .. } = method;
     let names = parameters.iter().map(|parameter| &parameter.name);
     let none = parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments {}));
     let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
     let (message, reply) = (message_name(method), reply_type(method));
+    let call = match flavor {
+        Flavor::Process => quote!(::ordu::Call<#reply>),
+        Flavor::Entity => quote!(::ordu::EntityCall<#ty, #reply>),
+    };
     quote! {
         #(#docs)*
         #(#cfgs)*
-        #visibility fn #name(&self, #(#parameters),*) -> ::ordu::Call<#reply> {
+        #visibility fn #name(&self, #(#parameters),*) -> #call {
             self.0.call(#message { #(#names),* #none })
         }
     }

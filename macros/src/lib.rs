@@ -1,4 +1,5 @@
-//! The attribute `#[ordu::process]`. The crate `ordu` exports and documents it.
+//! The attributes `#[ordu::process]` and `#[ordu::entity]`. The crate `ordu` exports and documents
+//! them.
 
 mod expand;
 mod parse;
@@ -7,18 +8,31 @@ use proc_macro::TokenStream;
 use quote::quote;
 use syn::{Error, Item, parse_macro_input};
 
+use crate::parse::Flavor;
+
 #[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
 #[proc_macro_attribute]
 pub fn process(options: TokenStream, item: TokenStream) -> TokenStream {
+    attribute(Flavor::Process, options, item)
+}
+
+#[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
+#[proc_macro_attribute]
+pub fn entity(options: TokenStream, item: TokenStream) -> TokenStream {
+    attribute(Flavor::Entity, options, item)
+}
+
+fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenStream {
     let mut item = parse_macro_input!(item as Item);
-    let process = if let Item::Impl(block) = &mut item {
-        let process = parse::process(options.into(), block);
+    let actor = if let Item::Impl(block) = &mut item {
+        let actor = parse::actor(flavor, options.into(), block);
         parse::remove_own_attributes(block);
-        process
+        actor
     } else {
-        Err(Error::new_spanned(&item, "put `#[ordu::process]` on the `impl` block of the type"))
+        let advice = format!("put `#[ordu::{flavor}]` on the `impl` block of the type");
+        Err(Error::new_spanned(&item, advice))
     };
     // The item stays after an error, so that its uses cause no further errors.
-    let added = process.map_or_else(Error::into_compile_error, |process| expand::all(&process));
+    let added = actor.map_or_else(Error::into_compile_error, |actor| expand::all(&actor));
     quote!(#item #added).into()
 }

@@ -1,4 +1,6 @@
-//! Reads an `impl` block, and refuses what cannot be a process.
+//! Reads an `impl` block, and refuses what cannot be a process or an entity.
+
+use std::fmt;
 
 use proc_macro2::{Span, TokenStream};
 use quote::ToTokens;
@@ -11,7 +13,35 @@ use syn::{
     parse_quote,
 };
 
-pub(crate) struct Process {
+/// The attribute on the block. It displays as its name.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Flavor {
+    Process,
+    Entity,
+}
+
+impl Flavor {
+    /// Returns the name of the type that the methods receive.
+    pub(crate) fn context(self) -> &'static str {
+        match self {
+            Self::Process => "Context",
+            Self::Entity => "Turn",
+        }
+    }
+}
+
+impl fmt::Display for Flavor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Process => "process",
+            Self::Entity => "entity",
+        })
+    }
+}
+
+/// The `impl` block of a process or an entity.
+pub(crate) struct Actor {
+    pub(crate) flavor: Flavor,
     pub(crate) ty: Type,
     pub(crate) name: Ident,
     pub(crate) options: Options,
@@ -63,25 +93,32 @@ fn refuse<T>(place: impl ToTokens, advice: &str) -> Result<T> {
     Err(Error::new_spanned(place, advice))
 }
 
-pub(crate) fn process(arguments: TokenStream, block: &ItemImpl) -> Result<Process> {
-    let (options, ty) = (options(arguments)?, (*block.self_ty).clone());
+pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) -> Result<Actor> {
+    let options = options(flavor, arguments)?;
+    let ty = (*block.self_ty).clone();
     if let Some((_, name, _)) = &block.trait_ {
-        return refuse(name, "put `#[ordu::process]` on an `impl` block without a trait");
+        return refuse(
+            name,
+            &format!("put `#[ordu::{flavor}]` on an `impl` block without a trait"),
+        );
     }
     if !block.generics.params.is_empty() {
-        let advice = "a kind is one type: remove the parameters, or implement `Process` by hand";
+        let advice = "a kind is one type: remove the parameters, or see `ordu::manual`";
         return refuse(&block.generics, advice);
     }
     let Some(name) = last_segment(&ty).map(|segment| segment.ident.clone()) else {
-        return refuse(ty, "a process must be a struct or an enum");
+        return refuse(ty, &format!("the {flavor} must be a struct or an enum"));
     };
     let mut functions = Vec::<Function>::new();
     for item in &block.items {
         let ImplItem::Fn(item) = item else { continue };
-        let Some(role) = role(item)? else { continue };
-        let next = function(role, item.clone(), &ty)?;
-        if let Some(first) = functions.iter().find(|of| of.role == next.role && of.cfgs.is_empty())
-        {
+        let Some(role) = role(flavor, item)? else { continue };
+        if flavor == Flavor::Entity {
+            check_role_of_entity(&role, &item.sig.ident)?;
+        }
+        let next = function(flavor, role, item.clone(), &ty)?;
+        let collides = |earlier: &&Function| earlier.role == next.role && earlier.cfgs.is_empty();
+        if let Some(first) = functions.iter().find(collides) {
             let advice = format!("`{}` has the same hook or name; change one of them", first.name);
             return refuse(next.name, &advice);
         }
@@ -94,15 +131,29 @@ pub(crate) fn process(arguments: TokenStream, block: &ItemImpl) -> Result<Proces
         }
         functions.push(next);
     }
-    Ok(Process { ty, name, options, functions })
+    Ok(Actor { flavor, ty, name, options, functions })
 }
 
-fn options(arguments: TokenStream) -> Result<Options> {
+fn check_role_of_entity(role: &Role, name: &Ident) -> Result<()> {
+    let advice = match role {
+        Role::New => "an entity begins with its `Default` value; set it up in a method instead",
+        Role::Merge => "an entity has one history, and never merges; remove this hook",
+        Role::Receive => "an entity joins no group; let a process receive the value, and call it",
+        Role::Method(_) | Role::Start | Role::Stop | Role::Inspect => return Ok(()),
+    };
+    refuse(name, advice)
+}
+
+fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
     let mut options = Options::default();
     let parser = syn::meta::parser(|meta| {
         match meta.path.require_ident()?.to_string().as_str() {
             "kind" => options.kind = Some(meta.value()?.parse()?),
             "env" => options.env = Some(meta.value()?.parse()?),
+            "stateless" if flavor == Flavor::Entity => {
+                let advice = "an entity has a state; remove `stateless`, or use `#[ordu::process]`";
+                return Err(meta.error(advice));
+            }
             "stateless" => options.is_stateless = true,
             "version" => {
                 let version: LitInt = meta.value()?.parse()?;
@@ -112,20 +163,24 @@ fn options(arguments: TokenStream) -> Result<Options> {
                     _ => options.version = Some(version),
                 }
             }
+            _ if flavor == Flavor::Entity => {
+                return Err(meta.error("use `kind`, `env` or `version`"));
+            }
             _ => return Err(meta.error("use `kind`, `env`, `version` or `stateless`")),
         }
         Ok(())
     });
     parser.parse2(arguments)?;
     if options.kind.is_none() {
-        let advice = "name the kind of the process, as in `#[ordu::process(kind = \"cart\")]`";
+        let advice =
+            format!("name the kind of the {flavor}, as in `#[ordu::{flavor}(kind = \"cart\")]`");
         return Err(Error::new(Span::call_site(), advice));
     }
     Ok(options)
 }
 
 /// Returns `None` for a function that the node never calls.
-fn role(item: &ImplItemFn) -> Result<Option<Role>> {
+fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
     let mut role = None;
     for attribute in attributes(&item.attrs, "ordu") {
         attribute.parse_nested_meta(|meta| {
@@ -136,6 +191,9 @@ fn role(item: &ImplItemFn) -> Result<Option<Role>> {
                 "inspect" => Role::Inspect,
                 "receive" => Role::Receive,
                 "name" => Role::Method(meta.value()?.parse::<LitStr>()?.value()),
+                _ if flavor == Flavor::Entity => {
+                    return Err(meta.error("use `start`, `stop`, `inspect` or `name`"));
+                }
                 _ => {
                     let advice = "use `start`, `stop`, `merge`, `inspect`, `receive` or `name`";
                     return Err(meta.error(advice));
@@ -150,7 +208,7 @@ fn role(item: &ImplItemFn) -> Result<Option<Role>> {
     let name = &item.sig.ident;
     match item.sig.receiver() {
         Some(receiver) if receiver.reference.is_none() => {
-            refuse(receiver, "take `&self` or `&mut self`: the process lives on after the method")
+            refuse(receiver, "take `&self` or `&mut self`: the value lives on after the method")
         }
         Some(_) => Ok(role.or_else(|| Some(Role::Method(name.unraw().to_string())))),
         None if role.is_some() => {
@@ -160,7 +218,7 @@ fn role(item: &ImplItemFn) -> Result<Option<Role>> {
     }
 }
 
-fn function(role: Role, item: ImplItemFn, own: &Type) -> Result<Function> {
+fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<Function> {
     let ImplItemFn { attrs, vis: visibility, mut sig, .. } = item;
     if !sig.generics.params.is_empty() {
         let advice = "a message has fixed types; name them, or move this to another `impl` block";
@@ -170,22 +228,43 @@ fn function(role: Role, item: ImplItemFn, own: &Type) -> Result<Function> {
     let only_reads = sig.inputs.iter().all(|input| match input {
         FnArg::Receiver(receiver) => receiver.mutability.is_none(),
         FnArg::Typed(input) => {
-            !matches!(&*input.ty, Type::Reference(of) if of.mutability.is_some())
+            !matches!(&*input.ty, Type::Reference(borrow) if borrow.mutability.is_some())
         }
     });
     let typed = |input| if let FnArg::Typed(input) = input { Some(input) } else { None };
     let mut inputs: Vec<PatType> = sig.inputs.into_iter().filter_map(typed).collect();
-    let takes_context = inputs.pop_if(|input| is_context(&input.ty)).is_some();
-    let parameters = inputs.into_iter().map(|input| parameter(input, &role));
+    let takes_context = inputs.pop_if(|input| is_context(flavor, &input.ty)).is_some();
+    let parameters = inputs.into_iter().map(|input| parameter(flavor, input, &role));
     let parameters = parameters.collect::<Result<Vec<_>>>()?;
     let output = match sig.output {
         ReturnType::Default => parse_quote!(()),
         ReturnType::Type(_, output) => owned(*output)?,
     };
-    let (name, is_async, count) = (sig.ident, sig.asyncness.is_some(), parameters.len());
-    let is_plain = !is_async && !takes_context;
-    let (fits, shape) = match role {
-        Role::Method(_) => (true, ""),
+    let function = Function {
+        role,
+        name: sig.ident,
+        visibility,
+        docs: attributes(&attrs, "doc"),
+        cfgs: attributes(&attrs, "cfg"),
+        is_async: sig.asyncness.is_some(),
+        parameters,
+        takes_context,
+        only_reads,
+        output,
+    };
+    check_signature(flavor, &function)?;
+    Ok(function)
+}
+
+/// Refuses a hook with parameters that the node cannot pass.
+fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
+    let count = function.parameters.len();
+    let is_plain = !function.is_async && !function.takes_context;
+    let (fits, shape) = match function.role {
+        Role::Method(_) => return Ok(()),
+        Role::Start | Role::Stop if flavor == Flavor::Entity => {
+            (count == 0, "(&mut self, cx: &mut Turn<Self>)")
+        }
         Role::New => (count <= 1, "(args: Args) -> Self"),
         Role::Start => (count == 0, "(&mut self, cx: &mut Context<Self>)"),
         Role::Stop => (count <= 1, "(&mut self, reason: StopReason, cx: &mut Context<Self>)"),
@@ -193,27 +272,24 @@ fn function(role: Role, item: ImplItemFn, own: &Type) -> Result<Function> {
         Role::Inspect => (count == 0 && is_plain, "(&self) -> Option<String>"),
         Role::Receive => (count == 1, "(&mut self, message: Message, cx: &mut Context<Self>)"),
     };
-    if !fits {
-        return refuse(&name, &format!("write this function as `fn {name}{shape}`"));
+    if fits {
+        return Ok(());
     }
-    let (docs, cfgs) = (attributes(&attrs, "doc"), attributes(&attrs, "cfg"));
-    Ok(Function {
-        role,
-        name,
-        visibility,
-        docs,
-        cfgs,
-        is_async,
-        parameters,
-        takes_context,
-        only_reads,
-        output,
-    })
+    let name = &function.name;
+    refuse(name, &format!("write this function as `fn {name}{shape}`"))
 }
 
-fn parameter(input: PatType, role: &Role) -> Result<Parameter> {
-    if is_context(&input.ty) {
+fn parameter(flavor: Flavor, input: PatType, role: &Role) -> Result<Parameter> {
+    if is_context(flavor, &input.ty) {
         return refuse(input, "make the context the last parameter");
+    }
+    if is_context(Flavor::Process, &input.ty) {
+        return refuse(input.ty, "only a process has a `Context`; an entity takes a `Turn<Self>`");
+    }
+    if is_context(Flavor::Entity, &input.ty) {
+        let advice =
+            "only an entity has a `Turn`; take a `Context<Self>`, or use `#[ordu::entity]`";
+        return refuse(input.ty, advice);
     }
     let name = match (*input.pat, role) {
         (Pat::Ident(pattern), Role::Method(_)) => pattern.ident,
@@ -234,9 +310,9 @@ fn owned(ty: Type) -> Result<Type> {
     Ok(ty)
 }
 
-fn is_context(ty: &Type) -> bool {
+fn is_context(flavor: Flavor, ty: &Type) -> bool {
     let Type::Reference(reference) = ty else { return false };
-    last_segment(&reference.elem).is_some_and(|segment| segment.ident == "Context")
+    last_segment(&reference.elem).is_some_and(|segment| segment.ident == flavor.context())
 }
 
 fn last_segment(ty: &Type) -> Option<&PathSegment> {

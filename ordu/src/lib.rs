@@ -3,7 +3,7 @@
 //! * A [`Node`] is one member of a cluster. [`Node::builder`] configures and starts a node.
 //! * A [`Supervisor`] keeps children running somewhere in the cluster. Each child runs a
 //!   [`macro@process`]: a struct with methods, which any node calls through a [`Handle`].
-//! * An [entity](Node::entity) is a process that always exists, and never loses what it has
+//! * An [`macro@entity`] is a struct with methods and a key, which never loses what it has
 //!   answered. Its state is in a [`store`].
 //! * A [`Registry`] holds further names that processes register.
 //! * [`Groups`] publish values to subscribers on all nodes.
@@ -92,7 +92,9 @@ pub mod fuzz {
 /// What `ordu-sim` needs to watch and to repeat the work of processes.
 #[doc(hidden)]
 pub mod simulation {
-    pub use crate::builder::sandbox::{Sandbox, idle_node, sandbox, unpack};
+    pub use crate::builder::sandbox::{
+        Sandbox, entity_sandbox, idle_node, process_sandbox, unpack,
+    };
     pub use crate::encoding::message::parts_of;
     pub use crate::encoding::parts::digest;
     pub use crate::entity::state_in_record;
@@ -156,24 +158,29 @@ pub mod inspect {
     pub use crate::telemetry::queues::QueueView;
 }
 
-/// The traits behind [`macro@process`], for a generic process or one without the attribute.
+/// The traits behind [`macro@process`] and [`macro@entity`], for a generic type or one without the
+/// attribute. An entity differs from this process in three types: it implements [`Entity`], and has
+/// a [`Turn`] and an [`EntityHandle`].
 ///
 /// ```
-/// use ordu::manual::{Handler, Method, State};
+/// use ordu::manual::{Actor, Handler, Method, State};
 /// use ordu::{Context, Handle, Later, Process, StartError};
 /// use serde::{Deserialize, Serialize};
 ///
 /// #[derive(Serialize, Deserialize)]
 /// struct Counter(u64);
 ///
-/// impl Process for Counter {
+/// impl Actor for Counter {
 ///     const KIND: &'static str = "counter";
 ///     const STATE: Option<State<Self>> = Some(State::new());
 ///     const METHODS: &'static [Handler<Self>] = &[Handler::of::<Add>()];
 ///     type Env = ();
 ///     type Args = u64;
+///     type Context = Context<Self>;
 ///     type Handle = Handle<Self>;
+/// }
 ///
+/// impl Process for Counter {
 ///     async fn create(first: u64, _: &mut Context<Self>) -> Result<Self, StartError> {
 ///         Ok(Self(first))
 ///     }
@@ -205,19 +212,78 @@ pub mod manual {
     pub use serde;
 
     pub use crate::encoding::{Data, EncodingError};
-    pub use crate::process::Termination;
     pub use crate::process::method::{Handler, Method};
     pub use crate::process::state::State;
+    pub use crate::process::{Actor, Termination};
     #[doc(hidden)]
     pub use crate::process::{IntoStart, NoArguments, WithoutNew};
 }
 
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::{
-    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config, Event,
-    ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId, Replicas, RequestError,
-    Restart, StartChildError, StartReason, StopReason, Time, WaitError, WallTime, WriteError,
+    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config,
+    DiscardCause, Event, ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId,
+    Replicas, RequestError, Restart, StartChildError, StartReason, StopReason, Time, WaitError,
+    WallTime, WriteError,
 };
+/// Makes a type an [`Entity`]. Each method in the `impl` block becomes a message. The type needs
+/// `Default`, `Serialize` and `Deserialize`.
+///
+/// For a type `Cart`, the attribute adds the type `CartHandle`, which [`Node::entity`] returns. It
+/// has the same methods with the same visibility, and each of them returns an [`EntityCall`]. The
+/// only other method is `as_handle`, which returns the [`EntityHandle`].
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use ordu::Turn;
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Cart {
+///     items: Vec<String>,
+/// }
+///
+/// #[ordu::entity(kind = "cart")]
+/// impl Cart {
+///     pub fn add(&mut self, item: String, cx: &mut Turn<Self>) -> usize {
+///         cx.set_timer("expiry", Duration::from_secs(3_600), cx.handle().expire());
+///         self.items.push(item);
+///         self.items.len()
+///     }
+///
+///     fn expire(&mut self, cx: &mut Turn<Self>) {
+///         cx.delete();
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let cart = ordu::test::entity::<Cart>(()).await;
+/// assert_eq!(cart.add("tea".into()).await, Ok(1));
+/// assert_eq!(cart.as_handle().exists().await, Ok(true));
+/// # }
+/// ```
+///
+/// Methods follow the rules of [`macro@process`], with a [`Turn`] in place of the context. A method
+/// with `&self` and without `&mut Turn` only reads.
+///
+/// | option | meaning |
+/// |---|---|
+/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the store. It is required. |
+/// | `env = Shop` | The type of the [environment](Turn::env). Default: `()`. |
+/// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |
+///
+/// These functions are hooks, and no messages. All are optional.
+///
+/// | hook | runs |
+/// |---|---|
+/// | `#[ordu(start)] fn(&mut self)` | Each time that the entity [wakes](Entity::start). |
+/// | `#[ordu(stop)] fn(&mut self)` | Before it [sleeps](Entity::stop). |
+/// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Entity::inspect). |
+///
+/// The first two can be `async` and take the turn. The first can return a `Result` with a
+/// [`StartError`].
+pub use ordu_macros::entity;
 /// Makes a type a [`Process`]. Each method in the `impl` block becomes a message.
 ///
 /// For a type `Cart`, the attribute adds the type `CartHandle`. It has the same methods with the
@@ -262,9 +328,9 @@ pub use ordu_core::{
 ///
 /// | option | meaning |
 /// |---|---|
-/// | `kind = "cart"` | The [name of the type](Process::KIND) in the cluster. It is required. |
+/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the cluster. It is required. |
 /// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
-/// | `stateless` | The value is no [state](Process::STATE), and needs no serde. |
+/// | `stateless` | The value is no [state](manual::Actor::STATE), and needs no serde. |
 /// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |
 ///
 /// These functions are hooks, and no messages. All are optional.
@@ -291,10 +357,15 @@ pub use crate::api::registry::Registry;
 pub use crate::api::{admin, registry};
 pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig, test};
 pub use crate::call::Call;
+pub use crate::call::entity_call::EntityCall;
 pub use crate::call::recipient::Recipient;
 pub use crate::node::Node;
 pub use crate::node::operation::Operation;
 pub use crate::process::context::{Clock, Context, Timer};
+pub use crate::process::entity::Entity;
+pub use crate::process::entity::config::EntityConfig;
+pub use crate::process::entity::handle::EntityHandle;
+pub use crate::process::entity::turn::Turn;
 pub use crate::process::handle::Handle;
 pub use crate::process::method::Later;
 pub use crate::process::state::Upgrade;

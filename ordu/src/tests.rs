@@ -23,7 +23,7 @@ use crate::links::publications::{Author, PublicationStamp};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::testing::{SECOND, process};
-use crate::process::Process;
+use crate::process::Actor;
 use crate::process::handle::Handle;
 use crate::store::{Key, Shard};
 use crate::tests::golden::{assert_golden, read_golden};

@@ -18,7 +18,7 @@ use futures_util::{StreamExt, stream};
 use ordu::config::Role;
 use ordu::placement::Rebalance;
 use ordu::store::{Commit, Key, Record, Shard, Store};
-use ordu::{Context, Node, NodeBuilder};
+use ordu::{Node, NodeBuilder, Turn};
 use ordu_launcher::{NodeProcess, this_program};
 use ordu_store_postgres::{Postgres, TestServer};
 use ordu_store_raft::Raft;
@@ -35,7 +35,7 @@ struct Page {
     writes: u32,
 }
 
-#[ordu::process(kind = "page")]
+#[ordu::entity(kind = "page")]
 impl Page {
     fn write(&mut self, bytes: usize) {
         (self.text, self.writes) = ("x".repeat(bytes), self.writes + 1);
@@ -45,20 +45,21 @@ impl Page {
         self.writes
     }
 
-    fn arm(&mut self, due: Duration, cx: &mut Context<Self>) {
+    fn arm(&mut self, due: Duration, cx: &mut Turn<Self>) {
         cx.set_timer("write", due - UNIX_EPOCH.elapsed().unwrap(), cx.handle().write(STATE_BYTES));
     }
 }
 
 /// `url` names a database, or a directory for the nodes' own disks.
 fn builder(name: &str, url: &str) -> NodeBuilder {
-    let builder = Node::builder(name).entity::<Page>(());
+    let config = ordu::EntityConfig::new().sleep_after(3_600 * SECOND);
+    let builder = Node::builder(name).entity_with::<Page>((), config);
     let builder = match url.contains("://") {
         true => builder.store(Postgres::new(url)),
         false => builder.store(Raft::new(format!("{url}/{name}")).replicas(["n0", "n1", "n2"])),
     };
     let builder = builder.rebalance(Rebalance::Active { stable_for: Duration::ZERO });
-    builder.max_awake_bytes(4 << 30).sleep_after(3_600 * SECOND)
+    builder.max_awake_bytes(4 << 30)
 }
 
 /// This process makes the calls. It is one of the three nodes, or their client.

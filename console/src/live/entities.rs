@@ -54,7 +54,7 @@ pub(super) async fn inspect(node: &Node, kind: &str, key: Name) -> Result<Entity
     let view = match node.admin().inspect_entity(kind, key).await {
         Ok(view) => view.ok_or(absent),
         Err(error @ CallError::TimedOut { .. }) => Err(ApiError::new(ErrorCode::TimedOut, error)),
-        Err(CallError::Discarded { reason }) => Err(ApiError::new(ErrorCode::Refused, reason)),
+        Err(error @ CallError::Discarded { .. }) => Err(ApiError::new(ErrorCode::Refused, error)),
         Err(error) => Err(ApiError::new(ErrorCode::Unavailable, error)),
     };
     let EntityView { node, shard, is_awake, bytes, mut timers, state, .. } = view?;

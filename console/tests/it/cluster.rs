@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordu::placement::Rebalance;
-use ordu::{Budget, ChildId, Context, Node, NodeBuilder, Restart, StartChild};
+use ordu::{Budget, ChildId, Context, Node, NodeBuilder, Restart, StartChild, Turn};
 use ordu_console::Console;
 use tokio::time::{Instant, sleep};
 
@@ -40,9 +40,9 @@ pub(crate) struct Room {
     guest: String,
 }
 
-#[ordu::process(kind = "room")]
+#[ordu::entity(kind = "room")]
 impl Room {
-    pub(crate) fn book(&mut self, guest: String, cx: &mut Context<Self>) {
+    pub(crate) fn book(&mut self, guest: String, cx: &mut Turn<Self>) {
         self.guest = guest;
         cx.set_timer("leave", Duration::from_secs(86_400), cx.handle().book(String::new()));
     }

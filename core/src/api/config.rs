@@ -362,6 +362,16 @@ pub enum ConfigError {
         /// The minimum, which depends on other settings.
         min: Duration,
     },
+    /// A duration is above its limit.
+    #[error("{what} of {value:?} exceeds the limit of {max:?}")]
+    TooLong {
+        /// The name of the setting.
+        what: &'static str,
+        /// The configured duration.
+        value: Duration,
+        /// The longest valid duration.
+        max: Duration,
+    },
     /// The node is not on its own list of members, so it would leave at once.
     #[error("{node} is not on the list of members; add it")]
     NotListed { node: NodeId },

@@ -11,6 +11,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::discard::DiscardCause;
 use crate::types::{Blob, Name, NameError, NodeId, ProcessId};
 use crate::wire::message::CallFailure;
 
@@ -179,7 +180,6 @@ pub enum WriteError {
 /// a process may have handled the message.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum CallError {
     /// The message was addressed to an unregistered name, or to a child that is not running.
     /// Nothing was delivered.
@@ -187,22 +187,32 @@ pub enum CallError {
     NotFound,
     /// This node has no session with the node of the process. Nothing was delivered.
     #[error("no connection to node {node}")]
-    Unreachable { node: NodeId },
+    Unreachable {
+        /// The node of the process.
+        node: NodeId,
+    },
     /// The process did not receive the message, or did not reply.
     #[error("process {process} {failure}")]
     Failed {
+        /// The called process, or the shard of the called entity.
         process: ProcessId,
         /// What went wrong, and whether the message may have been handled.
         failure: CallFailure,
     },
     /// The deadline passed. The message may have been handled.
     #[error("no reply within {timeout:?}")]
-    TimedOut { timeout: Duration },
+    TimedOut {
+        /// How long the caller has waited.
+        timeout: Duration,
+    },
     /// The called process could never reply, because it is itself waiting for this call, directly
     /// or through other processes. Nothing was delivered. Make the call in a separate task, and do
     /// not wait for that task in the message handler.
     #[error("process {process} waits for this call, and cannot reply to it")]
-    WouldDeadlock { process: ProcessId },
+    WouldDeadlock {
+        /// The called process.
+        process: ProcessId,
+    },
     /// The caller cannot decode the reply, because the process replies with another type. The
     /// message was handled.
     #[error("cannot decode {reason}")]
@@ -215,16 +225,29 @@ pub enum CallError {
     NotStarted(Box<StartChildError>),
     /// No node has run the shard of the entity before the deadline. Nothing was delivered.
     #[error("no node runs this entity of kind {kind:?}; check `NodeBuilder::entity`, and health")]
-    NoShard { kind: String },
-    /// The operation needs an entity, but the handle is of another process. Nothing was delivered.
-    #[error("only an entity supports this; get the handle from `Node::entity`")]
-    NoEntity,
-    /// The entity has refused the call or discarded its turn, for example after a panic. The call
-    /// has not changed the entity.
-    #[error("the call has no effect: {reason}")]
+    NoShard {
+        /// The kind of the entity.
+        kind: String,
+    },
+    /// The called entity could never reply, because its turn waits for this call, directly or
+    /// through other calls. Nothing was delivered.
+    #[error("entity {key} of kind {kind:?} waits for this call; use `cx.send`, or a task")]
+    EntityWouldDeadlock {
+        /// The kind of the called entity.
+        kind: String,
+        /// Its key.
+        key: Name,
+    },
+    /// The entity has discarded the turn of this call, so its state and its timers are as before.
+    /// The turn's own I/O and the calls that it has awaited are not undone.
+    #[error("entity {key} of kind {kind:?} has discarded the turn: {cause}")]
     Discarded {
-        /// The entity, and what has failed.
-        reason: String,
+        /// The kind of the entity.
+        kind: String,
+        /// Its key.
+        key: Name,
+        /// Why the turn has not committed.
+        cause: DiscardCause,
     },
     /// The deadline has passed while the entity waited for its store. The call may still take
     /// effect.
@@ -243,14 +266,15 @@ pub enum CallError {
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The entity has handled another message with the same id. This one has not run.
-    #[error("an earlier call with this id had another method or other arguments; use a new id")]
-    IdReused,
+    /// The entity has handled another call with the same idempotency key. This one has not run.
+    #[error("another method or other arguments have used this idempotency key; use a new key")]
+    IdempotencyKeyReused,
 }
 
 impl CallError {
     /// Returns `true` if no process has handled the message, and none will. A second attempt then
-    /// cannot take effect twice, although it can fail for the same reason.
+    /// cannot take effect twice, although it can fail for the same reason. This includes a
+    /// [discarded](Self::Discarded) turn, but a second attempt repeats the I/O of its method.
     ///
     /// Returns `false` if the outcome is unknown: the message may have taken effect, or may still
     /// do so.
@@ -259,8 +283,8 @@ impl CallError {
             Self::NotFound
             | Self::NotStarted(_)
             | Self::NoShard { .. }
-            | Self::NoEntity
-            | Self::IdReused
+            | Self::EntityWouldDeadlock { .. }
+            | Self::IdempotencyKeyReused
             | Self::Discarded { .. }
             | Self::Unreachable { .. }
             | Self::WouldDeadlock { .. } => true,

@@ -115,8 +115,6 @@ pub enum StopReason {
     /// The process's child requires a quorum ([`Mode`](crate::Mode)), and the node has none.
     /// Another node may take over the child.
     NoQuorum,
-    /// An entity goes to sleep. The state machine never gives this reason.
-    Sleeping,
 }
 
 impl StopReason {

@@ -13,7 +13,7 @@ pub struct Cart {
     items: Vec<u64>,
 }
 
-#[ordu::process(kind = "cart")]
+#[ordu::entity(kind = "cart")]
 impl Cart {
     /// Returns the number of items in the cart.
     pub fn add(&mut self, item: u64) -> usize {

@@ -46,6 +46,6 @@ fn merge_keeps_its_laws() -> Result<(), BrokenLaw> {
 fn released_carts_stay_readable() -> Result<(), SampleError> {
     Samples::<Cart>::new("samples/cart.txt")
         .state(&Cart { items: vec![1, 2] })
-        .call(|cart| cart.add(3), &3)
+        .entity_call(|cart| cart.add(3), &3)
         .check()
 }

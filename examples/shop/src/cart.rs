@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu::Context;
+use ordu::Turn;
 use serde::{Deserialize, Serialize};
 
 /// How long a cart lasts after its last change.
@@ -17,10 +17,10 @@ pub(crate) struct Cart {
     items: Items,
 }
 
-#[ordu::process(kind = "cart")]
+#[ordu::entity(kind = "cart")]
 impl Cart {
     /// Returns only the new quantity, because the cart stores a reply for each idempotency key.
-    pub(crate) async fn add(&mut self, article: String, cx: &mut Context<Self>) -> u64 {
+    pub(crate) async fn add(&mut self, article: String, cx: &mut Turn<Self>) -> u64 {
         let quantity = self.items.entry(article).or_default();
         *quantity += 1;
         cx.set_timer("expiry", EXPIRY, cx.handle().expire());
@@ -32,7 +32,7 @@ impl Cart {
         self.items.clone()
     }
 
-    async fn expire(&mut self, cx: &mut Context<Self>) {
+    async fn expire(&mut self, cx: &mut Turn<Self>) {
         cx.delete();
         announce(cx).await;
     }
@@ -45,9 +45,8 @@ impl Cart {
 }
 
 /// Tells the subscribers on all nodes that the cart has changed.
-async fn announce(cx: &Context<Cart>) {
-    let key = cx.name().expect("an entity has a key");
-    if let Err(error) = cx.node().groups("default").publish(key, &()).await {
+async fn announce(cx: &Turn<Cart>) {
+    if let Err(error) = cx.node().groups("default").publish(cx.key(), &()).await {
         cx.fail(error.to_string());
     }
 }

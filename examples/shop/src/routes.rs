@@ -58,7 +58,7 @@ async fn watch(
 fn failure(error: CallError) -> Failure {
     let status = if matches!(error, CallError::Request(RequestError::BadName(_))) {
         StatusCode::BAD_REQUEST
-    } else if error == CallError::IdReused {
+    } else if error == CallError::IdempotencyKeyReused {
         StatusCode::UNPROCESSABLE_ENTITY
     } else if error.is_safe_to_retry() {
         StatusCode::SERVICE_UNAVAILABLE

@@ -89,7 +89,7 @@ struct Account {
     balance: u64,
 }
 
-#[ordu::process(kind = "tour/account")]
+#[ordu::entity(kind = "tour/account")]
 impl Account {
     fn deposit(&mut self) -> u64 {
         self.balance += 1;

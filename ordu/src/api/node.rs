@@ -19,13 +19,15 @@ use crate::api::registry::Registry;
 use crate::api::stats::Stats;
 use crate::call::entity::{self, Action};
 use crate::call::monitor::ProcessEnd;
-use crate::call::recipient::{Recipient, To};
+use crate::call::recipient::Recipient;
 use crate::encoding::encode;
 use crate::engine::lifecycle::Phase;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
 use crate::process::context::Context;
+use crate::process::entity::Entity;
+use crate::process::entity::handle::EntityHandle;
 use crate::process::handle::Handle;
 use crate::process::runner::{run_function, run_process};
 use crate::process::spawn::{ProcessFnOnce, Spawn};
@@ -92,13 +94,13 @@ impl Node {
     /// Returns a handle to the entity `key`, which has up to 512 bytes. Any node can call it, also
     /// one without a store. [`NodeBuilder::entity`](crate::NodeBuilder::entity) lets a node run it.
     ///
-    /// An entity always exists: a message wakes it, and it sleeps when it is idle. Its calls are
+    /// Nothing starts an entity: a call wakes it, and it sleeps when it is idle. Its calls are
     /// linearizable, and nothing that it has answered is lost while the store keeps its data.
     ///
     /// ```
     /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
     /// # struct Cart(u64);
-    /// # #[ordu::process(kind = "cart")]
+    /// # #[ordu::entity(kind = "cart")]
     /// # impl Cart { fn add(&mut self, more: u64) -> u64 { self.0 += more; self.0 } }
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -108,20 +110,19 @@ impl Node {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn entity<P: Process>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> P::Handle {
-        Handle::to(self, To::entity(P::KIND, Name::new(key))).into()
+    pub fn entity<E: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> E::Handle {
+        EntityHandle::new(self, Name::new(key)).into()
     }
 
     /// Returns keys of the entities that have a stored state, in a fixed but arbitrary order. Pass
     /// the last key of a page as `after` until a page is empty. A page has at most `limit` keys,
     /// and at most 1,000. Default timeout: 5 s.
-    pub fn entity_keys<P: Process>(
+    pub fn entity_keys<E: Entity>(
         &self,
         after: Option<Name>,
         limit: usize,
     ) -> Operation<Result<Vec<Name>, CallError>> {
-        let any = To::entity(P::KIND, Name::new(P::KIND));
-        entity::operation(self, any, Action::List { after, limit })
+        entity::operation(self, E::KIND, Name::new(E::KIND), Action::List { after, limit })
     }
 
     /// Waits until `process` has ended, on any node. There is no timeout.
@@ -231,7 +232,7 @@ impl Node {
     /// timeout restarts whenever a child has moved, so a leave with many children can take longer.
     ///
     /// Each child stops on this node, and then starts on another node with its
-    /// [state](crate::Process::STATE). Up to [`moves_at_once`](crate::Config::moves_at_once)
+    /// [state](crate::manual::Actor::STATE). Up to [`moves_at_once`](crate::Config::moves_at_once)
     /// children move at a time, and the others keep running. The node runs until all states have
     /// arrived, until all connected members know that it leaves, and until another member has a
     /// copy of all data that this node stores for stopped nodes. The leave returns an error if a

@@ -36,6 +36,8 @@ use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::node::{Node, NodeSetup};
 use crate::process::context::Context;
+use crate::process::entity::Entity;
+use crate::process::entity::config::EntityConfig;
 use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::process::{Process, Termination, kind_of};
 use crate::store::Store;
@@ -148,14 +150,20 @@ impl NodeBuilder {
         self.add_kind(Kind::function(kind), function_code(process))
     }
 
-    /// Lets the node run [entities](Node::entity) of type `P`, with the environment `env`. The node
+    /// Lets the node run [entities](Node::entity) of type `E`, with the environment `env`. The node
     /// needs a [store](Self::store).
-    pub fn entity<P: Process<Args = ()> + Default>(mut self, env: P::Env) -> Self {
-        let added = self.entities.add::<P>(env);
-        let Some((kind, code)) = self.valid(format!("entity {:?}", P::KIND), added) else {
+    pub fn entity<E: Entity>(self, env: E::Env) -> Self {
+        self.entity_with::<E>(env, EntityConfig::new())
+    }
+
+    /// Like [`entity`](Self::entity), with other settings than the default ones.
+    pub fn entity_with<E: Entity>(mut self, env: E::Env, config: EntityConfig) -> Self {
+        self.valid(format!("settings of entity {:?}", E::KIND), config.check());
+        let added = self.entities.add::<E>(env, config);
+        let Some((kind, code)) = self.valid(format!("entity {:?}", E::KIND), added) else {
             return self;
         };
-        self.config.versions.extend((1 < P::VERSION).then(|| (kind.name().to_owned(), P::VERSION)));
+        self.config.versions.extend((1 < E::VERSION).then(|| (kind.name().to_owned(), E::VERSION)));
         self.add_kind(kind, code)
     }
 
@@ -173,12 +181,6 @@ impl NodeBuilder {
         let is_valid = (1..=1_024).contains(&shards);
         self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 1024"));
         self.entities.settings.shards = shards;
-        self
-    }
-
-    /// Sets how long an entity stays in memory after its last message. Default: 60 s.
-    pub fn sleep_after(mut self, idle: Duration) -> Self {
-        self.entities.settings.sleep_after = idle;
         self
     }
 

@@ -1,4 +1,4 @@
-//! Runs the code of a process outside a cluster, one call of a function at a time.
+//! Runs the code of a process or an entity outside a cluster, one call of a function at a time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -6,11 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use futures_util::future::Either;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
-use ordu_core::{Address, Blob, Name, NodeId, ProcessId, StopReason, Time, WallTime};
+use ordu_core::{Address, Blob, Name, NodeId, ProcessEvent, ProcessId, Time, WallTime};
 
 use crate::encoding::message::Message;
+use crate::encoding::unknown::Unknown;
 use crate::engine::lifecycle::Phase;
 use crate::instance::current::{Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
@@ -21,7 +23,10 @@ use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::context::Context;
 use crate::process::durable::{Durable, TurnEnd};
-use crate::process::{Process, kind_of};
+use crate::process::entity::Entity;
+use crate::process::entity::turn::Turn;
+use crate::process::state::StateOwner;
+use crate::process::{Actor, Process, StartError, kind_of};
 use crate::telemetry::observer::Observer;
 use crate::util::locks::lock;
 
@@ -40,7 +45,7 @@ pub trait Sandbox: Send {
     /// Runs the start hook.
     fn start(&mut self) -> Result<(), String>;
 
-    /// Runs the stop hook before a sleep.
+    /// Runs the stop hook of an entity.
     fn stop(&mut self) -> Result<(), String>;
 
     /// Runs a method, and returns its reply unless that comes later.
@@ -53,17 +58,24 @@ pub trait Sandbox: Send {
     fn state(&mut self) -> Result<Option<Blob>, String>;
 }
 
-/// Returns a sandbox without a value. `node` comes from [`idle_node`].
-pub fn sandbox<P: Process>(
+/// Returns a sandbox for the child `name`, without a value. `node` comes from [`idle_node`].
+pub fn process_sandbox<P: Process>(
     node: &Node,
     process: &ProcessId,
     name: Name,
     env: P::Env,
 ) -> Box<dyn Sandbox> {
     let kind = kind_of::<P>(env);
-    let instance = LocalProcess::new(node.clone(), process.clone(), Arc::clone(&kind), None);
-    let cx = Context::of_entity(instance, Durable::new(name, Vec::new()));
-    Box::new(Boxed::<P> { kind, value: None, cx })
+    let local =
+        LocalProcess::detached(node.clone(), process.clone(), Arc::clone(&kind), name.clone());
+    Box::new(Boxed::<P> { kind, name, value: None, cx: Context::new(local) })
+}
+
+/// Returns a sandbox for the entity `key`, without a value. `node` comes from [`idle_node`].
+pub fn entity_sandbox<E: Entity>(node: &Node, key: Name, env: E::Env) -> Box<dyn Sandbox> {
+    let kind = kind_of::<E>(env);
+    let cx = Turn::new(node.clone(), Arc::clone(&kind), Durable::new(key.clone(), Vec::new()));
+    Box::new(Boxed::<E> { kind, name: key, value: None, cx })
 }
 
 /// Returns the value in a packed state.
@@ -71,25 +83,106 @@ pub fn sandbox<P: Process>(
 /// # Errors
 ///
 /// Fails if `P` cannot read the state.
-pub fn unpack<P: Process>(node: &Node, packed: &[u8]) -> Result<P, String> {
+pub fn unpack<P: Actor>(node: &Node, packed: &[u8]) -> Result<P, String> {
     let codec = P::STATE.ok_or_else(|| format!("the kind {:?} is stateless", P::KIND))?;
     codec.unpack(node, packed).map(|(state, _)| state).map_err(|error| error.to_string())
 }
 
-struct Boxed<P> {
-    kind: Arc<Kind>,
-    value: Option<P>,
-    cx: Context<P>,
+/// The steps of a [`Sandbox`] that differ between a process and an entity.
+trait Hooks<P: Actor>: StateOwner<P> {
+    fn move_to(&mut self, local: LocalProcess);
+
+    async fn create(&mut self, args: P::Args) -> Result<P, StartError>;
+
+    async fn run_start(&mut self, value: &mut P) -> Result<(), StartError>;
+
+    async fn run_stop(&mut self, _value: &mut P) {}
+
+    fn run_merge(&mut self, _value: &mut P, _loser: &[u8]) {}
+
+    fn set_missed_periods(&mut self, _periods: u64) {}
+
+    /// Returns what the code has asked of its context.
+    fn take_end(&mut self) -> Option<TurnEnd>;
 }
 
-impl<P: Process> Boxed<P> {
-    fn caller(&mut self) -> Caller {
-        Caller::of_entity(P::KIND, self.cx.durable().key(), None, Gate::new(Arc::<Idle>::default()))
+impl<P: Process> Hooks<P> for Context<P> {
+    fn move_to(&mut self, local: LocalProcess) {
+        self.relocate(local);
+    }
+
+    async fn create(&mut self, args: P::Args) -> Result<P, StartError> {
+        P::create(args, self).await
+    }
+
+    async fn run_start(&mut self, value: &mut P) -> Result<(), StartError> {
+        value.start(self).await
+    }
+
+    fn run_merge(&mut self, value: &mut P, loser: &[u8]) {
+        self.merge(value, loser);
+    }
+
+    fn take_end(&mut self) -> Option<TurnEnd> {
+        let instance = self.local().instance();
+        let end = instance.end_requested().now_or_never()?;
+        // An instance keeps its end, so the next call needs a new one.
+        let kind = Arc::clone(instance.kind());
+        let name = instance.name()?.clone();
+        self.relocate(LocalProcess::detached(
+            self.node().clone(),
+            instance.id().clone(),
+            kind,
+            name,
+        ));
+        let ProcessEvent::Exited { failure } = end else { return None };
+        failure.map(TurnEnd::Fail)
+    }
+}
+
+impl<E: Entity> Hooks<E> for Turn<E> {
+    fn move_to(&mut self, local: LocalProcess) {
+        self.relocate(local.node().clone());
+    }
+
+    async fn create(&mut self, (): ()) -> Result<E, StartError> {
+        Ok(E::default())
+    }
+
+    async fn run_start(&mut self, value: &mut E) -> Result<(), StartError> {
+        value.start(self).await
+    }
+
+    async fn run_stop(&mut self, value: &mut E) {
+        value.stop(self).await;
+    }
+
+    fn set_missed_periods(&mut self, periods: u64) {
+        self.durable().missed = periods;
+    }
+
+    fn take_end(&mut self) -> Option<TurnEnd> {
+        self.durable().finish_turn()
+    }
+}
+
+struct Boxed<P: Actor> {
+    kind: Arc<Kind>,
+    /// The name of the child, or the key of the entity.
+    name: Name,
+    value: Option<P>,
+    cx: P::Context,
+}
+
+impl<P: Actor<Context: Hooks<P>>> Boxed<P> {
+    /// The gate never opens, so it also keeps the outputs of a process in the sandbox.
+    fn caller(&self) -> Caller {
+        Caller::of_entity(P::KIND, &self.name, None, Gate::new(Arc::<Idle>::default()))
     }
 
     /// Applies what the code has asked of its context.
     fn finish_turn(&mut self) -> Result<(), String> {
-        match self.cx.durable().finish_turn() {
+        match self.cx.take_end() {
             Some(TurnEnd::Fail(reason)) => return Err(format!("it fails: {reason}")),
             Some(TurnEnd::Delete) => self.value = None,
             Some(TurnEnd::Sleep) | None => (),
@@ -100,10 +193,11 @@ impl<P: Process> Boxed<P> {
 
 const NO_VALUE: &str = "it has no value";
 
-impl<P: Process> Sandbox for Boxed<P> {
+impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
     fn relocate(&mut self, node: &Node, process: &ProcessId) {
         let kind = Arc::clone(&self.kind);
-        self.cx.relocate(LocalProcess::new(node.clone(), process.clone(), kind, None));
+        let name = self.name.clone();
+        self.cx.move_to(LocalProcess::detached(node.clone(), process.clone(), kind, name));
     }
 
     fn load(&mut self, state: Option<&[u8]>, args: &[u8]) -> Result<(), String> {
@@ -111,9 +205,9 @@ impl<P: Process> Sandbox for Boxed<P> {
         self.value = Some(match state {
             Some(state) => self.cx.unpack(state).map_err(undecodable)?,
             None => {
-                self.cx.forget_unknown();
-                let args = decode_on(self.cx.node(), args).map_err(undecodable)?;
-                let created = finish(self.caller(), P::create(args, &mut self.cx))?;
+                *self.cx.unknown() = Unknown::default();
+                let args = decode_on(self.cx.as_ref(), args).map_err(undecodable)?;
+                let created = finish(self.caller(), self.cx.create(args))?;
                 created.map_err(|error| format!("it does not start: {error}"))?
             }
         });
@@ -122,7 +216,7 @@ impl<P: Process> Sandbox for Boxed<P> {
 
     fn start(&mut self) -> Result<(), String> {
         let caller = self.caller();
-        let started = finish(caller, self.value.as_mut().ok_or(NO_VALUE)?.start(&mut self.cx))?;
+        let started = finish(caller, self.cx.run_start(self.value.as_mut().ok_or(NO_VALUE)?))?;
         started.map_err(|error| format!("it does not start: {error}"))?;
         self.finish_turn()
     }
@@ -130,7 +224,7 @@ impl<P: Process> Sandbox for Boxed<P> {
     fn stop(&mut self) -> Result<(), String> {
         let caller = self.caller();
         let value = self.value.as_mut().ok_or(NO_VALUE)?;
-        finish(caller, value.stop(StopReason::Sleeping, &mut self.cx))?;
+        finish(caller, self.cx.run_stop(value))?;
         self.finish_turn()
     }
 
@@ -138,7 +232,7 @@ impl<P: Process> Sandbox for Boxed<P> {
         let (message, caller) = (Message::Encoded(message.clone().into()), self.caller());
         let refused = |failure| format!("it refuses the message: {failure:?}");
         let (method, offset) = self.kind.accept(&message).map_err(refused)?;
-        self.cx.durable().missed = missed_periods;
+        self.cx.set_missed_periods(missed_periods);
         let value = self.value.as_mut().ok_or(NO_VALUE)?;
         let turn = (P::METHODS[method].begin)(message.into_arguments(offset), value, &mut self.cx);
         let reply = finish(caller, turn.map_err(|error| format!("it cannot decode {error}"))?)?;
@@ -149,7 +243,9 @@ impl<P: Process> Sandbox for Boxed<P> {
     }
 
     fn merge(&mut self, loser: &[u8]) {
-        self.value.as_mut().map(|value| self.cx.merge(value, loser));
+        if let Some(value) = &mut self.value {
+            self.cx.run_merge(value, loser);
+        }
     }
 
     fn state(&mut self) -> Result<Option<Blob>, String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::messages::AnswerWhen;
 use ordu_core::messages::routing::Resend;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, CallFailure, Name, RequestError};
+use ordu_core::{Blob, CallError, CallFailure, Name, NameError, RequestError};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::call::options::CallOptions;
@@ -46,6 +46,7 @@ pub(crate) enum Action {
     /// An encoded message, and the id that its caller has given it.
     Call(Blob, Option<Name>),
     Delete,
+    Exists,
     Inspect,
     /// Lists keys of all shards. The key of the request only selects the node that does it.
     List {
@@ -87,18 +88,22 @@ impl From<CallError> for Verdict {
 
 pub(crate) fn operation<T: Data>(
     node: &Node,
-    to: To,
+    kind: &str,
+    key: Result<Name, NameError>,
     action: Action,
 ) -> Operation<Result<T, CallError>> {
     let node = node.clone();
+    let kind = kind.to_owned();
     Operation::new((), TIMEOUT, |(), timeout| async move {
-        decode_on(&node, &perform(&node, to, action, timeout).await?).map_err(malformed)
+        let key = key.map_err(RequestError::from)?;
+        decode_on(&node, &perform(&node, kind, key, action, timeout).await?).map_err(malformed)
     })
 }
 
 fn perform(
     node: &Node,
-    to: To,
+    kind: String,
+    key: Name,
     action: Action,
     timeout: Duration,
 ) -> BoxFuture<Result<Blob, CallError>> {
@@ -107,25 +112,21 @@ fn perform(
         let options =
             CallOptions { fails_fast: false, ..CallOptions::new(node.runtime().now(), timeout) };
         options.wait_for_earlier_turns(&node).await?;
-        request(&node, &to, action, &options).await
+        request(&node, &kind, &key, action, &options).await
     }))
 }
 
 /// Repeats `action` under one id until the entity has answered, or the deadline has passed.
 pub(super) async fn request(
     node: &Node,
-    to: &To,
+    kind: &str,
+    name: &Name,
     action: Action,
     options: &CallOptions,
 ) -> Result<Blob, CallError> {
-    let To::Entity(kind, name) = to else {
-        to.process(node)?;
-        return Err(CallError::NoEntity);
-    };
     let (runtime, store, key) = (node.runtime(), node.entity_store(), Key::new(name.as_bytes()));
     if !matches!(action, Action::List { .. }) && is_entity_waiting(kind, name, options.began) {
-        let reason = format!("entity {name} of kind {kind:?} waits for this call; use `send`");
-        return Err(CallError::Discarded { reason });
+        return Err(CallError::EntityWouldDeadlock { kind: kind.to_owned(), key: name.clone() });
     }
     let open = node.open_calls().open();
     let is_admitted = open.is_some() || options.is_admitted;
@@ -199,9 +200,7 @@ fn final_error(
         let own = store.gauges().store_trouble(now);
         own.map(|reason| CallError::StoreUnavailable { reason }).or(cause).unwrap_or(error)
     } else if is_in_doubt && error.is_safe_to_retry() {
-        let last =
-            if let CallError::Discarded { reason } = error { reason } else { error.to_string() };
-        CallError::InDoubt { reason: format!("its repetition has failed: {last}") }
+        CallError::InDoubt { reason: format!("its repetition has failed: {error}") }
     } else if error == CallError::NotFound {
         let no_shard = CallError::NoShard { kind: kind.to_owned() };
         let trouble = store.delay(now).or_else(|| store.gauges().store_mismatch());

@@ -1,6 +1,7 @@
 //! Calls of methods on any node.
 
 pub(crate) mod entity;
+pub(crate) mod entity_call;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod recipient;
@@ -15,37 +16,29 @@ use std::time::Duration;
 use futures_util::future;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, Name, NameError, RequestError};
+use ordu_core::{Blob, CallError};
 
-use crate::call::entity::Action;
 use crate::call::options::CallOptions;
-use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::message::{Message, Value};
 use crate::encoding::{Data, EncodingError, encode};
-use crate::instance::current::{current_call, current_gate};
+use crate::instance::current::current_gate;
 use crate::node::Node;
 use crate::node::decoder::{decode_on, take_on};
 use crate::node::local::LocalProcess;
-use crate::node::operation::TIMEOUT;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, Watch};
 
 /// How long a periodic timer waits for a busy process, before it sends the next message.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
-/// How long the node tries to deliver what a committed turn has sent.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A call of a method with the reply `R`. Await it for the reply, or [`send`](Self::send) it.
+/// A call of a method of a process, with the reply `R`. Await it for the reply, or
+/// [`send`](Self::send) it. The methods of an entity return an [`EntityCall`](crate::EntityCall).
 ///
 /// A call to a child waits while the child moves, fails over or restarts. The node repeats only a
 /// call that no process has received, so a call is never handled twice. Concurrent calls that wait
 /// can arrive in another order. After an error, [`CallError::is_safe_to_retry`] tells whether the
 /// outcome is unknown. The method's own `Err` is an ordinary reply.
-///
-/// A call to an [entity](crate::Node::entity) also outlives a crash of the entity's node. The
-/// caller's node repeats it until the timeout, and it takes effect once.
 ///
 /// The encoded arguments and the encoded reply can each have 1,020 KiB. Within one node they are
 /// moved. Debug builds and simulations always encode them, so that tests find a value that cannot
@@ -56,15 +49,13 @@ pub struct Call<R> {
     message: Message,
     timeout: Option<Duration>,
     trace: Option<Box<TraceContext>>,
-    id: Option<Box<Result<Name, NameError>>>,
     fails_fast: bool,
     reply: PhantomData<fn() -> R>,
 }
 
 impl<R: Data> Call<R> {
     pub(crate) fn new(route: Arc<Route>, message: Message) -> Self {
-        let (timeout, trace, id) = (None, None, None);
-        Self { route, message, timeout, trace, id, fails_fast: false, reply: PhantomData }
+        Self { route, message, timeout: None, trace: None, fails_fast: false, reply: PhantomData }
     }
 
     /// Sets the maximum time to wait. Default: 5 s. If a process calls while it handles a call, the
@@ -81,23 +72,6 @@ impl<R: Data> Call<R> {
         self
     }
 
-    /// Gives a call to an entity an id of up to 512 bytes, such as an HTTP idempotency key. A later
-    /// call with the same id has no effect and gets the same reply, from any node. So the caller
-    /// can repeat it after each error, while the entity remembers the id. With an id, a call to
-    /// another kind of process fails.
-    ///
-    /// A call with the same id and another method or other arguments fails with
-    /// [`CallError::IdReused`]. The encodings are compared, so avoid a `HashMap` in the arguments.
-    ///
-    /// An entity remembers its last 128 ids, each for 24 hours by the wall clock. It keeps
-    /// the last 1,020 KiB of replies. Without the reply, a repetition fails with
-    /// [`CallError::InDoubt`]. **Without the id, it runs again.** A busy entity can forget an id
-    /// before the first attempt has timed out.
-    pub fn idempotency_key(mut self, id: impl TryInto<Name, Error: Into<NameError>>) -> Self {
-        self.id = Some(Box::new(Name::new(id)));
-        self
-    }
-
     /// Makes the call a part of a distributed trace. The process reads the position in the trace
     /// with [`Context::trace`](crate::Context::trace), and its own calls continue the trace.
     pub fn trace(mut self, trace: TraceContext) -> Self {
@@ -105,53 +79,40 @@ impl<R: Data> Call<R> {
         self
     }
 
-    /// Sends the message, and does not wait for the method. Unread messages move with a child, in
-    /// their order. While the mailbox is full, the sender waits. At the timeout, it gets
-    /// [`Overloaded`](crate::CallFailure::Overloaded), or `TimedOut` if the session has no room.
+    /// Hands the message over, at most once, and does not wait for the method. Unread messages move
+    /// with a child, in their order. While the mailbox is full, the sender waits. At the timeout,
+    /// it gets [`Overloaded`](crate::CallFailure::Overloaded), or `TimedOut` if the session has no
+    /// room.
     ///
     /// For a process on this node, `Ok` means that the message is in its mailbox. For another node,
     /// it means that the session has the message. That message is lost if the session or the
     /// process ends before it arrives. Up to 768 messages to one process can be on their way.
     ///
-    /// For a message *to* an entity, `Ok` means that its turn has committed. *Within* a turn, `Ok`
-    /// means that the message leaves after the commit, with a default timeout of 60 s. A crash, a
-    /// move or a leave in between loses it, and
-    /// [`Node::dropped_messages`](crate::Node::dropped_messages) counts a failure. A turn has no
-    /// way to change another entity exactly once, so keep values that must change together in one
-    /// entity.
+    /// A [turn](crate::Turn) of an entity keeps the message until its commit, and then hands it
+    /// over with a default timeout of 60 s. A crash, a move or a leave in between loses it, and
+    /// [`Node::dropped_messages`] counts a failure.
     pub fn send(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(None)
     }
 
     /// Like [`send`](Self::send), but `Ok` means that the message is in the mailbox, on any node.
-    /// This takes a round trip.
+    /// This takes a round trip. Nothing leaves a turn before its commit, so there it equals `send`.
     pub fn deliver(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(Some(AnswerWhen::Delivered))
     }
 
-    /// Returns the encoded message, if the call goes to `own`.
-    pub(crate) fn into_timer(self, own: &To) -> Result<Blob, String> {
-        if self.route.to() != own {
-            return Err("a timer calls its own entity; use `cx.handle()`".into());
-        }
-        self.message.encode().map(|message| Blob::from(&*message)).map_err(|of| of.to_string())
-    }
-
-    /// Returns the kind and the encoded message, if the call goes to an entity with this `key`.
-    pub(crate) fn for_entity(&self, key: &Name) -> Option<(&'static str, Blob)> {
-        let Message::Moved((kind, _), _) = self.message else { return None };
-        let is_it = matches!(self.route.to(), To::Entity(_, called) if called == key);
-        Some((*kind, self.message.observed().filter(|_| is_it)?))
+    pub(crate) fn into_message(self) -> Message {
+        self.message
     }
 
     #[inline]
     pub(crate) fn untyped(self) -> Call<()> {
-        let Self { route, message, timeout, trace, id, fails_fast, .. } = self;
-        Call { route, message, timeout, trace, id, fails_fast, reply: PhantomData }
+        let Self { route, message, timeout, trace, fails_fast, .. } = self;
+        Call { route, message, timeout, trace, fails_fast, reply: PhantomData }
     }
 }
 
-/// What does not depend on the type of the reply.
+/// The code that does not depend on the type of the reply.
 impl Call<()> {
     fn send_until(self, until: Option<AnswerWhen>) -> BoxFuture<Result<(), CallError>> {
         self.on_machine(true, move |mut call| async move {
@@ -164,47 +125,30 @@ impl Call<()> {
                 return Ok(());
             }
             let options = call.options(until);
-            if call.is_for_entity() {
-                return call.transmit_encoded(&options).await.map(drop);
-            }
             let sent = call.route.transmit(&mut Some(call.message), &options).await;
             sent.map(drop).map_err(|error| *error)
         })
     }
 
-    async fn send_output(mut self) {
-        self.timeout.get_or_insert(OUTPUT_TIMEOUT);
-        let options =
-            CallOptions { is_admitted: true, ..self.options(Some(AnswerWhen::Delivered)) };
-        if let Err(error) = self.transmit_encoded(&options).await {
-            let reporter = self.route.node().reporter();
-            let kind = self.message.header().map_or("", |((kind, _), _)| kind);
-            let cause = format!("an entity could not send it: {error}");
-            reporter.record_drop(Dropped::Message, kind, &self.route.to().describe(), &cause, 1);
+    async fn send_output(self) {
+        let node = self.route.node();
+        let options = CallOptions::for_output(node, self.timeout, self.trace.as_deref().copied());
+        let options = CallOptions { fails_fast: self.fails_fast, ..options };
+        let kind = self.message.header().map_or("", |((kind, _), _)| kind).to_owned();
+        if let Err(error) = self.route.transmit(&mut Some(self.message), &options).await {
+            report_failed_output(node, &kind, &self.route.to().describe(), &error);
         }
     }
 
-    #[inline]
-    fn is_for_entity(&self) -> bool {
-        matches!(self.route.to(), To::Entity(..)) || self.id.is_some()
-    }
-
-    /// The general way, which also serves calls to entities and from them.
+    /// Transmits a copy of the message. Within a turn, it first waits for the earlier commits.
     fn transmit_encoded<'a>(
         &'a mut self,
         options: &'a CallOptions,
     ) -> future::BoxFuture<'a, Result<Value, CallError>> {
         Box::pin(async move {
-            let (node, message) = (self.route.node(), self.message.encode()?);
-            options.wait_for_earlier_turns(node).await?;
-            if !self.is_for_entity() {
-                let mut message = Some(Message::Encoded(message));
-                return self.route.transmit(&mut message, options).await.map_err(|error| *error);
-            }
-            let id = self.id.as_deref().cloned().transpose().map_err(RequestError::from)?;
-            let action = Action::Call(Blob::from(&*message), id);
-            let reply = entity::request(node, self.route.to(), action, options).await?;
-            Ok(Value::Encoded(reply.into(), 0))
+            let mut message = Some(Message::Encoded(self.message.encode()?));
+            options.wait_for_earlier_turns(self.route.node()).await?;
+            self.route.transmit(&mut message, options).await.map_err(|error| *error)
         })
     }
 
@@ -232,18 +176,9 @@ impl Call<()> {
 
     #[inline]
     fn options(&self, until: Option<AnswerWhen>) -> CallOptions {
-        let began = self.route.node().runtime().now();
-        let outer = current_call(|outer| (outer.trace(), TIMEOUT.min(outer.until.since(began))));
-        let outer = outer.filter(|_| until == Some(AnswerWhen::Handled));
-        let (trace, timeout) = outer.unwrap_or((None, TIMEOUT));
-        let (trace, timeout) =
-            (self.trace.as_deref().copied().or(trace), self.timeout.unwrap_or(timeout));
-        CallOptions {
-            until,
-            trace,
-            fails_fast: self.fails_fast,
-            ..CallOptions::new(began, timeout)
-        }
+        let trace = self.trace.as_deref().copied();
+        let options = CallOptions::for_message(self.route.node(), until, self.timeout, trace);
+        CallOptions { fails_fast: self.fails_fast, ..options }
     }
 
     fn on_machine<T, F>(
@@ -263,18 +198,21 @@ impl Call<()> {
     }
 
     fn watch(&self, is_send: bool) -> Watch {
-        let to = self.route.to();
         self.route.node().watch(|| {
-            let (id, mut entity) = (self.id.as_deref().and_then(|id| id.clone().ok()), None);
-            if let To::Entity(kind, key) = to {
-                entity = Some((kind.clone(), key.clone()));
-            }
+            let to = self.route.to().describe();
             let message = self.message.observed()?;
-            Some(Activity::Call { to: to.describe(), entity, message, id, is_send })
+            Some(Activity::Call { to, entity: None, message, id: None, is_send })
         })
     }
 }
 
+/// Reports a message of a committed turn that has not reached `to`.
+fn report_failed_output(node: &Node, kind: &str, to: &dyn fmt::Display, error: &CallError) {
+    let cause = format!("an entity could not send it: {error}");
+    node.reporter().record_drop(Dropped::Message, kind, to, &cause, 1);
+}
+
+/// Runs `call` on the simulated machine of `node`, unless the observer has an outcome for it.
 async fn simulate<T: Data>(
     node: Node,
     watch: Watch,
@@ -298,7 +236,7 @@ impl<R: Data> IntoFuture for Call<R> {
     fn into_future(self) -> Self::IntoFuture {
         self.untyped().on_machine(false, |mut call| async move {
             let options = call.options(Some(AnswerWhen::Handled));
-            let reply = if call.is_for_entity() || current_gate().is_some() {
+            let reply = if current_gate().is_some() {
                 call.transmit_encoded(&options).await.map_err(Box::new)
             } else {
                 call.route.transmit(&mut Some(call.message), &options).await
@@ -310,8 +248,7 @@ impl<R: Data> IntoFuture for Call<R> {
                 }
                 Err(error) => Err(*error),
             };
-            let latency = || node.runtime().now().since(options.began);
-            node.reporter().counters().count_call(reply.as_ref().err(), latency);
+            options.count_call(node, reply.as_ref().err());
             reply
         })
     }

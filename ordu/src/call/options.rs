@@ -5,8 +5,12 @@ use std::time::Duration;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::{CallError, RequestError, Time};
 
-use crate::instance::current::current_gate;
+use crate::instance::current::{current_call, current_gate};
 use crate::node::Node;
+use crate::node::operation::TIMEOUT;
+
+/// How long the node tries to deliver what a committed turn has sent.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct CallOptions {
     /// `None` if the sender waits for no answer.
@@ -26,6 +30,43 @@ impl CallOptions {
     pub(crate) fn new(began: Time, timeout: Duration) -> Self {
         let (until, deadline) = (Some(AnswerWhen::Handled), began + timeout);
         Self { until, began, timeout, deadline, trace: None, fails_fast: true, is_admitted: false }
+    }
+
+    /// Returns the options of a message that begins now. By default, a call has the trace of the
+    /// call that the current task handles, and ends no later.
+    #[inline]
+    pub(super) fn for_message(
+        node: &Node,
+        until: Option<AnswerWhen>,
+        mut timeout: Option<Duration>,
+        mut trace: Option<TraceContext>,
+    ) -> Self {
+        let began = node.runtime().now();
+        if until == Some(AnswerWhen::Handled) {
+            current_call(|outer| {
+                timeout.get_or_insert(TIMEOUT.min(outer.until.since(began)));
+                trace = trace.or(outer.trace());
+            });
+        }
+        Self { until, trace, fails_fast: false, ..Self::new(began, timeout.unwrap_or(TIMEOUT)) }
+    }
+
+    /// Returns the options of a message that a committed turn has sent.
+    pub(super) fn for_output(
+        node: &Node,
+        timeout: Option<Duration>,
+        trace: Option<TraceContext>,
+    ) -> Self {
+        let timeout = timeout.or(Some(OUTPUT_TIMEOUT));
+        let options = Self::for_message(node, Some(AnswerWhen::Delivered), timeout, trace);
+        Self { is_admitted: true, ..options }
+    }
+
+    /// Adds a call that ends now to the metrics.
+    #[inline]
+    pub(super) fn count_call(&self, node: &Node, error: Option<&CallError>) {
+        let latency = || node.runtime().now().since(self.began);
+        node.reporter().counters().count_call(error, latency);
     }
 
     /// A call of an entity must not reveal an earlier turn that can still be lost.

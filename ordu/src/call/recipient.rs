@@ -1,6 +1,6 @@
 //! The address of a process.
 
-use ordu_core::{ChildId, Name, NameError, ProcessId, RequestError, Scope, WriteError};
+use ordu_core::{ChildId, Name, ProcessId, RequestError, Scope, WriteError};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
@@ -20,8 +20,6 @@ pub(crate) enum To {
     Holder(Scope, Name),
     Child(Scope, ChildId),
     NamedChild(Scope, Name),
-    /// The kind and the key.
-    Entity(String, Name),
     /// Each use reports why the address is invalid.
     Invalid(Box<RequestError>),
 }
@@ -62,20 +60,15 @@ impl To {
             Self::Holder(_, name) => format!("name {name}"),
             Self::Child(_, child) => format!("child {child}"),
             Self::NamedChild(_, name) => format!("child {name}"),
-            Self::Entity(kind, key) => format!("{kind} {key}"),
             Self::Invalid(_) => "an invalid recipient".to_owned(),
         }
-    }
-
-    pub(crate) fn entity(kind: &str, key: Result<Name, NameError>) -> Self {
-        key.map_or_else(Self::invalid, |key| Self::Entity(kind.to_owned(), key))
     }
 
     pub(crate) fn child(&self) -> Option<(Scope, ChildId)> {
         match self {
             Self::Child(scope, child) => Some((*scope, *child)),
             Self::NamedChild(scope, name) => Some((*scope, ChildId::of_name(name))),
-            Self::Process(_) | Self::Holder(..) | Self::Entity(..) | Self::Invalid(_) => None,
+            Self::Process(_) | Self::Holder(..) | Self::Invalid(_) => None,
         }
     }
 
@@ -86,7 +79,6 @@ impl To {
             Self::Process(process) => Some(process.clone()),
             Self::Holder(scope, name) => view.holder(*scope, name.as_bytes()).map(|of| of.process),
             Self::Child(..) | Self::NamedChild(..) => self.child().and_then(|of| view.process(of)),
-            Self::Entity(..) => None,
             Self::Invalid(error) => return Err(RequestError::clone(error)),
         })
     }

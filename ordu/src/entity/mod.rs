@@ -34,7 +34,9 @@ use crate::instance::inspection::NoState;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::entity_store::EntityStore;
-use crate::process::Process;
+use crate::process::entity::Entity;
+use crate::process::entity::config::EntityConfig;
+use crate::process::kind_of;
 use crate::process::runner::ProcessFn;
 use crate::store::{Manifest, Store, StoreError};
 
@@ -57,14 +59,13 @@ pub struct EntityView {
     pub bytes: usize,
     /// The due time and the name of each durable timer.
     pub timers: Vec<(WallTime, String)>,
-    /// The result of [`Process::inspect`].
+    /// The result of [`Entity::inspect`].
     pub state: Result<String, NoState>,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct EntitySettings {
     pub(crate) shards: u32,
-    pub(crate) sleep_after: Duration,
     pub(crate) max_awake_bytes: usize,
 }
 
@@ -79,8 +80,8 @@ pub(crate) struct EntitySetup {
 
 impl EntitySetup {
     pub(crate) fn new() -> Self {
-        let (sleep_after, max_awake_bytes) = (Duration::from_secs(60), 256 << 20);
-        let settings = EntitySettings { shards: 64, sleep_after, max_awake_bytes };
+        let max_awake_bytes = 256 << 20;
+        let settings = EntitySettings { shards: 64, max_awake_bytes };
         Self { settings, store: None, store_id: Arc::default(), sites: Vec::new() }
     }
 
@@ -88,16 +89,16 @@ impl EntitySetup {
     pub(crate) fn add<P>(
         &mut self,
         env: P::Env,
+        config: EntityConfig,
     ) -> Result<(Arc<Kind>, Arc<ProcessFn>), EncodingError>
     where
-        P: Process<Args = ()> + Default,
+        P: Entity,
     {
-        let advice = || EncodingError::of::<P>("an entity needs a state; remove `stateless`");
+        let advice = || EncodingError::of::<P>("an entity needs a state; set `Actor::STATE`");
         let blank = P::STATE.ok_or_else(advice)?.encode(&P::default())?;
-        let methods = Kind::new(P::KIND, P::METHODS.iter().map(|method| method.name).collect(), ());
-        let site = Arc::new(Site::new(methods, blank));
+        let site = Arc::new(Site::new(kind_of::<P>(env), config, blank));
         self.sites.push(Arc::clone(&site));
-        Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], env), shard::code::<P>(site)))
+        Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], ()), shard::code::<P>(site)))
     }
 
     fn has_kinds(&self) -> bool {

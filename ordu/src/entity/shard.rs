@@ -18,12 +18,12 @@ use crate::entity::lanes::Lanes;
 use crate::entity::roster::Roster;
 use crate::entity::site::Site;
 use crate::entity::tenure::Tenure;
-use crate::entity::turn::{Entity, Turns, plain};
+use crate::entity::turn::{Activation, Turns, plain};
 use crate::instance::Incoming;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::node::decoder::take_with;
 use crate::node::local::LocalProcess;
-use crate::process::Process;
+use crate::process::entity::Entity;
 use crate::process::runner::ProcessFn;
 use crate::store::{DueQuery, Key, Shard};
 use crate::telemetry::entity_gauges::ShardReport;
@@ -60,7 +60,7 @@ trait Awake: Send {
 }
 
 #[async_trait]
-impl<P: Process<Args = ()>> Awake for Entity<P> {
+impl<P: Entity> Awake for Activation<P> {
     fn bytes(&self) -> usize {
         self.bytes()
     }
@@ -80,11 +80,12 @@ impl<P: Process<Args = ()>> Awake for Entity<P> {
     }
 }
 
-type Load = for<'a> fn(&'a Tenure, &'a Key) -> BoxFuture<'a, Result<Box<dyn Awake>, CallError>>;
+type Load =
+    for<'a> fn(&'a Site, &'a Tenure, &'a Key) -> BoxFuture<'a, Result<Box<dyn Awake>, CallError>>;
 
-pub(super) fn code<P: Process<Args = ()>>(site: Arc<Site>) -> Arc<ProcessFn> {
-    code_with(site, |tenure, key| {
-        Box::pin(async { Ok(Entity::<P>::load(tenure, key).await? as _) })
+pub(super) fn code<P: Entity>(site: Arc<Site>) -> Arc<ProcessFn> {
+    code_with(site, |site, tenure, key| {
+        Box::pin(async { Ok(Activation::<P>::load(site, tenure, key).await? as _) })
     })
 }
 
@@ -248,7 +249,7 @@ impl Owner {
                 Some(entity) => Ok(entity),
                 None => {
                     checked = lock(&self.roster).arrivals();
-                    (self.load)(&self.tenure, &key).await
+                    (self.load)(&self.site, &self.tenure, &key).await
                 }
             };
             let job = lock(&self.roster).pop(&key);
@@ -292,7 +293,7 @@ impl Owner {
 
     fn put_to_sleep(self: &Arc<Self>, count: usize) {
         let (now, bytes_max) = (self.tenure.now(), self.bytes_max.load(Ordering::Relaxed));
-        let is_old = |since| self.settings.sleep_after <= now.since(since);
+        let is_old = |since| self.site.config.sleep_after <= now.since(since);
         for _ in 0..count {
             let mut roster = lock(&self.roster);
             let has_room = roster.load() < SLEEPS_MAX || bytes_max < roster.size().1;

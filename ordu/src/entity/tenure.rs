@@ -80,10 +80,6 @@ impl Tenure {
         self.local.node()
     }
 
-    pub(super) fn local(&self) -> &LocalProcess {
-        &self.local
-    }
-
     pub(super) fn shard(&self) -> &Shard {
         &self.shard
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::Either;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, CallFailure, Name, StopReason, WallTime};
+use ordu_core::{Blob, CallError, CallFailure, DiscardCause, Name, RequestError, WallTime};
 use serde::Serialize;
 
 use crate::call::entity::{Action, ShardRequest, Verdict};
@@ -22,10 +22,11 @@ use crate::instance::delivery::ReplyCell;
 use crate::instance::gate::{Barrier, Gate};
 use crate::instance::inspection::shown_state;
 use crate::node::call_ids::CallId;
-use crate::process::Process;
-use crate::process::context::Context;
 use crate::process::durable::{Durable, DurableTimer, TurnEnd};
+use crate::process::entity::Entity;
+use crate::process::entity::turn::Turn;
 use crate::process::method::Later;
+use crate::process::state::StateOwner;
 use crate::store::Key;
 use crate::telemetry::observer::{Activity, Cause, Fact, Watch, Work};
 use crate::telemetry::repeats::counted;
@@ -40,13 +41,13 @@ const REPLY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
 /// What an awake entity costs beside its record.
 const AWAKE_BYTES: usize = 768;
 
-pub(super) struct Entity<P> {
+pub(super) struct Activation<P> {
     /// `None` until the first turn that needs it.
     value: Option<Contained<P>>,
     /// The loaded state, until it is decoded.
     packed: Option<Blob>,
     exists: bool,
-    cx: Context<P>,
+    cx: Turn<P>,
     calls: RecentCalls,
     /// The size of the record.
     bytes: usize,
@@ -57,21 +58,33 @@ pub(super) struct Entity<P> {
     is_sleepy: bool,
 }
 
-impl<P: Process<Args = ()>> Entity<P> {
-    pub(super) async fn load(tenure: &Tenure, key: &Key) -> Result<Box<Self>, CallError> {
+impl<P: Entity> Activation<P> {
+    pub(super) async fn load(
+        site: &Site,
+        tenure: &Tenure,
+        key: &Key,
+    ) -> Result<Box<Self>, CallError> {
+        let name = Name::new(key.bytes().clone()).map_err(RequestError::from)?;
         let unreadable = |error| {
             let what = format!("the record of entity {} of kind {:?}", key.bytes(), P::KIND);
             let what = tenure.node().record_undecodable(format!("{what}: {error}"));
-            CallError::Discarded { reason: format!("cannot decode {what}") }
+            CallError::Discarded {
+                kind: P::KIND.into(),
+                key: name.clone(),
+                cause: DiscardCause::Undecodable { reason: what },
+            }
         };
         let (Stored { state, timers, calls }, bytes) =
             tenure.load(key).await.map_err(unreadable)?;
-        let name = Name::new(key.bytes().clone()).map_err(|error| unreadable(error.to_string()))?;
         Ok(Box::new(Self {
             value: None,
             exists: state.is_some(),
             packed: state,
-            cx: Context::of_entity(tenure.local().clone(), Durable::new(name, timers)),
+            cx: Turn::new(
+                tenure.node().clone(),
+                Arc::clone(&site.methods),
+                Durable::new(name, timers),
+            ),
             calls,
             bytes,
             written: 0,
@@ -96,7 +109,7 @@ impl<P: Process<Args = ()>> Entity<P> {
 
 /// The turns that one job needs: that of the start hook, and its own.
 pub(super) struct Turns<'a, P> {
-    entity: &'a mut Entity<P>,
+    entity: &'a mut Activation<P>,
     key: &'a Key,
     site: &'a Site,
     tenure: &'a Arc<Tenure>,
@@ -114,9 +127,9 @@ type Snapshot = (Vec<u8>, Vec<DurableTimer>);
 
 type MethodReply = Either<Blob, BoxFuture<Box<dyn AnyData>>>;
 
-impl<'a, P: Process<Args = ()>> Turns<'a, P> {
+impl<'a, P: Entity> Turns<'a, P> {
     pub(super) fn new(
-        entity: &'a mut Entity<P>,
+        entity: &'a mut Activation<P>,
         key: &'a Key,
         site: &'a Site,
         tenure: &'a Arc<Tenure>,
@@ -166,7 +179,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         self.tenure.spawn(async move {
             let reply = catch_future(async move {
                 committed.await;
-                encode_reply(&*later.await)
+                encode_reply(&*later.await).map_err(|cause| cause.to_string())
             });
             let Some(reply) = tenure.node().scheduler().until(until, reply).await else { return };
             let failed = |reason| CallError::InDoubt { reason }.into();
@@ -217,20 +230,24 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
     }
 
     /// Discards a failed turn. The other errors come before any change.
-    fn check<T>(&mut self, result: Result<T, CallError>) -> Result<T, CallError> {
-        result.map_err(|mut error| {
-            if let CallError::Discarded { reason } = &mut error {
+    fn check<T>(&mut self, result: Result<T, TurnError>) -> Result<T, CallError> {
+        result.map_err(|error| match error {
+            TurnError::Refused(error) => error,
+            TurnError::Discarded(cause) => {
                 self.entity.is_spent = true;
-                *reason = format!("{}: {reason}", self.entity.cx.describe());
+                CallError::Discarded {
+                    kind: P::KIND.into(),
+                    key: self.entity.cx.key().clone(),
+                    cause,
+                }
             }
-            error
         })
     }
 
     async fn perform(
         &mut self,
         ShardRequest { id, action, is_output, .. }: ShardRequest,
-    ) -> Result<MethodReply, CallError> {
+    ) -> Result<MethodReply, TurnError> {
         match action {
             Action::Call(message, given) => self.call(id, message, given, is_output).await,
             Action::Delete => {
@@ -240,7 +257,8 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
                 self.write(None);
                 Ok(Either::Left(reply))
             }
-            Action::Inspect => self.inspect().and_then(|view| plain(&view)).map(Either::Left),
+            Action::Exists => Ok(Either::Left(plain(&self.entity.exists)?)),
+            Action::Inspect => Ok(Either::Left(plain(&self.inspect()?)?)),
             Action::List { .. } => unreachable!("the shard lists its keys"),
         }
     }
@@ -251,19 +269,23 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         message: Blob,
         given: Option<Name>,
         is_output: bool,
-    ) -> Result<MethodReply, CallError> {
+    ) -> Result<MethodReply, TurnError> {
         let given = given.map(|given| (given, ordu_core::hash64(&message)));
         if let Some((name, hash)) = &given
             && let Some((first, reply)) =
                 self.entity.calls.reply_to(self.entity.cx.wall_time(), name)
         {
-            return if first == *hash { kept(reply) } else { Err(CallError::IdReused) };
+            return if first == *hash {
+                Ok(kept(reply)?)
+            } else {
+                Err(CallError::IdempotencyKeyReused.into())
+            };
         }
         self.wake().await?;
         let (reply, is_read) = self.run_method(message).await?;
         let (reply, known) = match reply.into_inner() {
             Either::Left(reply) => {
-                let reply = encode_reply(&*reply).map_err(discarded)?;
+                let reply = encode_reply(&*reply)?;
                 self.watch.note(|| Fact::Reply(reply.clone()));
                 (Either::Left(reply.clone()), Some(reply))
             }
@@ -280,17 +302,17 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
     }
 
     /// Discards a turn with outputs if the unsent ones would fill so many `mailboxes`.
-    fn check_unsent(&mut self, mailboxes: usize) -> Result<(), CallError> {
+    fn check_unsent(&mut self, mailboxes: usize) -> Result<(), TurnError> {
         if self.gate.is_empty()
             || self.tenure.unsent(self.key) / mailboxes < self.tenure.node().mailbox_capacity()
         {
             return Ok(());
         }
         self.entity.is_spent = true;
-        Err(CallFailure::Overloaded.at(self.tenure.instance().id().clone()))
+        Err(CallFailure::Overloaded.at(self.tenure.instance().id().clone()).into())
     }
 
-    async fn run_timer(&mut self, name: &str, now: WallTime) -> Result<(), CallError> {
+    async fn run_timer(&mut self, name: &str, now: WallTime) -> Result<(), TurnError> {
         if !self.entity.exists {
             let calls = std::mem::take(&mut self.entity.calls);
             self.entity.written = self.tenure.stage_removal(self.key.clone(), &calls);
@@ -311,13 +333,13 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
     async fn run_method(
         &mut self,
         message: Blob,
-    ) -> Result<(Later<Box<dyn AnyData>>, bool), CallError> {
+    ) -> Result<(Later<Box<dyn AnyData>>, bool), TurnError> {
         let missed = self.entity.cx.durable().missed;
         self.begin(|| Work::Method { message: message.clone(), missed });
         let (message, caller) = (Message::Encoded(message.into()), self.caller());
         let refused = |failure: CallFailure| failure.at(self.tenure.instance().id().clone());
         let (method, offset) = self.site.methods.accept(&message).map_err(refused)?;
-        let (handler, Entity { value, cx, .. }) = (&P::METHODS[method], &mut *self.entity);
+        let (handler, Activation { value, cx, .. }) = (&P::METHODS[method], &mut *self.entity);
         let value = value.as_mut().expect("the entity is awake");
         let error = match (handler.begin)(message.into_arguments(offset), value, cx) {
             Ok(turn) => {
@@ -327,11 +349,11 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
             Err(error) => error,
         };
         let what = format!("the arguments for the method {:?}", handler.name);
-        Err(refused(CallFailure::Malformed { reason: cx.report_undecodable(&what, &error) }))
+        Err(refused(CallFailure::Malformed { reason: cx.report_undecodable(&what, &error) }).into())
     }
 
     /// Decodes or creates the value, and runs its start hook.
-    async fn wake(&mut self) -> Result<(), CallError> {
+    async fn wake(&mut self) -> Result<(), TurnError> {
         if self.entity.value.is_some() {
             return Ok(());
         }
@@ -346,14 +368,16 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         let start = async {
             let mut value = match decoded {
                 Some(value) => value,
-                None => Contained::new(P::create((), cx).await?),
+                None => Contained::new(P::default()),
             };
             value.start(cx).await.map(|()| value)
         };
         let value = run_as(caller, self.watch.around(Box::pin(start)).as_mut()).await;
-        let value = value.map_err(|error| discarded(format!("it did not start: {error}")))?;
+        let value =
+            value.map_err(|error| DiscardCause::StartFailed { reason: error.to_string() })?;
         if self.take_end()? {
-            return Err(discarded("its start hook cannot delete it".into()));
+            let reason = "its start hook cannot delete it".into();
+            return Err(DiscardCause::StartFailed { reason }.into());
         }
         self.gate.set_permit(None);
         // The hook must not postpone the timer that has woken the entity.
@@ -363,12 +387,12 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         self.commit_hook(value, &before, false)
     }
 
-    async fn run_stop(&mut self) -> Result<(), CallError> {
+    async fn run_stop(&mut self) -> Result<(), TurnError> {
         let Some(mut value) = self.entity.value.take() else { return Ok(()) };
         self.waiting = None;
         let (before, caller) = (self.snapshot(&value)?, self.caller());
         self.begin(|| Work::Stop);
-        let stop = Box::pin(value.stop(StopReason::Sleeping, &mut self.entity.cx));
+        let stop = Box::pin(value.stop(&mut self.entity.cx));
         run_as(caller, self.watch.around(stop).as_mut()).await;
         let is_deleted = self.take_end()?;
         self.commit_hook(value, &before, is_deleted)
@@ -380,7 +404,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         value: Contained<P>,
         before: &Snapshot,
         is_deleted: bool,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), TurnError> {
         let has_changed = is_deleted || self.snapshot(&value)? != *before;
         self.entity.value = Some(value);
         if has_changed {
@@ -392,21 +416,21 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         Ok(())
     }
 
-    fn snapshot(&mut self, value: &P) -> Result<Snapshot, CallError> {
+    fn snapshot(&mut self, value: &P) -> Result<Snapshot, TurnError> {
         let state = P::STATE.map(|codec| codec.encode(value)).transpose().map_err(unencodable)?;
         Ok((state.unwrap_or_default(), self.entity.cx.durable().timers().to_vec()))
     }
 
-    fn decode(&mut self) -> Result<Option<Contained<P>>, CallError> {
-        let Entity { packed: Some(packed), cx, .. } = self.entity else { return Ok(None) };
+    fn decode(&mut self) -> Result<Option<Contained<P>>, TurnError> {
+        let Activation { packed: Some(packed), cx, .. } = self.entity else { return Ok(None) };
         cx.unpack(packed).map(|value| Some(Contained::new(value))).map_err(|error| {
             cx.report_undecodable("the state", &error);
-            discarded(format!("cannot decode {error}"))
+            DiscardCause::Undecodable { reason: error.to_string() }.into()
         })
     }
 
     /// Runs no hook but `inspect`, and writes nothing.
-    fn inspect(&mut self) -> Result<Option<EntityView>, CallError> {
+    fn inspect(&mut self) -> Result<Option<EntityView>, TurnError> {
         self.entity.is_sleepy |= self.entity.value.is_none();
         let decoded = self.decode()?;
         let value = self.entity.value.as_ref().or(decoded.as_ref()).filter(|_| self.entity.exists);
@@ -423,7 +447,7 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
     fn begin(&mut self, work: impl FnOnce() -> Work) {
         self.watch = self.entity.cx.node().watch(|| {
             let (process, key) =
-                (self.tenure.instance().id().clone(), self.entity.cx.name().cloned());
+                (self.tenure.instance().id().clone(), Some(self.entity.cx.key().clone()));
             Some(Activity::Turn { process, kind: P::KIND, key, work: work(), cause: self.cause })
         });
     }
@@ -434,9 +458,9 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
     }
 
     /// Applies what the code has asked of its context. Returns whether it deletes the entity.
-    fn take_end(&mut self) -> Result<bool, CallError> {
+    fn take_end(&mut self) -> Result<bool, TurnError> {
         match self.entity.cx.durable().finish_turn() {
-            Some(TurnEnd::Fail(reason)) => return Err(discarded(reason)),
+            Some(TurnEnd::Fail(reason)) => return Err(DiscardCause::Failed { reason }.into()),
             Some(TurnEnd::Delete) => return Ok(true),
             Some(TurnEnd::Sleep) => self.entity.is_sleepy = true,
             None => (),
@@ -448,16 +472,15 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
         self.entity.calls.insert(self.entity.cx.wall_time(), id, given, reply);
     }
 
-    fn commit(&mut self, is_deleted: bool) -> Result<(), CallError> {
-        let (Entity { value, cx, .. }, mut state) = (&mut *self.entity, None);
+    fn commit(&mut self, is_deleted: bool) -> Result<(), TurnError> {
+        let (Activation { value, cx, .. }, mut state) = (&mut *self.entity, None);
         if let Some(value) = value.as_ref().filter(|_| !is_deleted) {
             state = cx.pack(value, true).map_err(unencodable)?;
             let timers =
                 cx.durable().timers().iter().map(|of| of.name.len() + of.message.len() + 32);
             let bytes = timers.sum::<usize>() + state.as_ref().map_or(0, |state| state.len());
             if ENTITY_BYTES_MAX < bytes {
-                let limit = format!("over the limit of {ENTITY_BYTES_MAX}; split the entity");
-                return Err(discarded(format!("its state and timers have {bytes} bytes, {limit}")));
+                return Err(DiscardCause::StateTooLarge { bytes, limit: ENTITY_BYTES_MAX }.into());
             }
         }
         self.write(state);
@@ -491,13 +514,13 @@ impl<'a, P: Process<Args = ()>> Turns<'a, P> {
 /// Turns a panic or an endless wait of user code into an error.
 async fn contain<T>(
     tenure: &Tenure,
-    turn: impl Future<Output = Result<T, CallError>>,
-) -> Result<T, CallError> {
+    turn: impl Future<Output = Result<T, TurnError>>,
+) -> Result<T, TurnError> {
     let timeouts = tenure.node().scheduler();
     match timeouts.limit(tenure.now() + TURN_TIMEOUT, pin!(catch_future(turn))).await {
         Some(Ok(result)) => result,
-        Some(Err(text)) => Err(discarded(format!("it panicked: {text}"))),
-        None => Err(discarded(format!("its turn did not end within {TURN_TIMEOUT:?}"))),
+        Some(Err(message)) => Err(DiscardCause::Panicked { message }.into()),
+        None => Err(DiscardCause::TimedOut { limit: TURN_TIMEOUT }.into()),
     }
 }
 
@@ -506,23 +529,26 @@ fn kept(reply: Option<Blob>) -> Result<MethodReply, CallError> {
     reply.map(Either::Left).ok_or_else(|| CallError::InDoubt { reason: reason.into() })
 }
 
-fn encode_reply(reply: &dyn AnyData) -> Result<Blob, String> {
-    let reply = reply.encode_after(Vec::new()).map_err(|error| format!("cannot encode {error}"))?;
+fn encode_reply(reply: &dyn AnyData) -> Result<Blob, DiscardCause> {
+    let reply = reply.encode_after(Vec::new()).map_err(unencodable)?;
     let bytes = reply.len();
     if REPLY_BYTES_MAX < bytes {
-        return Err(format!("its reply has {bytes} bytes, over the limit of {REPLY_BYTES_MAX}"));
+        return Err(DiscardCause::ReplyTooLarge { bytes, limit: REPLY_BYTES_MAX });
     }
     Ok(reply.into())
 }
 
 pub(super) fn plain(reply: &impl Serialize) -> Result<Blob, CallError> {
-    encode(reply).map(Blob::from).map_err(unencodable)
+    Ok(encode(reply).map_err(RequestError::from)?.into())
 }
 
-fn unencodable(error: EncodingError) -> CallError {
-    discarded(format!("cannot encode {error}"))
+fn unencodable(error: EncodingError) -> DiscardCause {
+    DiscardCause::Unencodable { reason: error.to_string() }
 }
 
-fn discarded(reason: String) -> CallError {
-    CallError::Discarded { reason }
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+enum TurnError {
+    Refused(#[from] CallError),
+    Discarded(#[from] DiscardCause),
 }

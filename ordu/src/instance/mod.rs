@@ -218,7 +218,7 @@ impl Instance {
         &self.process
     }
 
-    pub(crate) fn kind(&self) -> &Kind {
+    pub(crate) fn kind(&self) -> &Arc<Kind> {
         &self.kind
     }
 

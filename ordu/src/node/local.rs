@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use ordu_core::transport::BoxFuture;
-use ordu_core::{CallFailure, Input, ProcessEvent, ProcessId, Start};
+use ordu_core::{CallFailure, Input, Name, ProcessEvent, ProcessId, Start};
 
 use crate::engine::mail::Mail;
 use crate::instance::delivery::Delivery;
@@ -26,6 +26,21 @@ impl LocalProcess {
     pub(crate) fn new(node: Node, id: ProcessId, kind: Arc<Kind>, start: Option<Start>) -> Self {
         let child = start.as_ref().and_then(|start| node.view().child(start.scope, start.child));
         let name = child.and_then(|child| child.name);
+        Self::with_name(node, id, kind, start, name)
+    }
+
+    /// Creates a process with the name of a child, which no supervisor knows.
+    pub(crate) fn detached(node: Node, id: ProcessId, kind: Arc<Kind>, name: Name) -> Self {
+        Self::with_name(node, id, kind, None, Some(name))
+    }
+
+    fn with_name(
+        node: Node,
+        id: ProcessId,
+        kind: Arc<Kind>,
+        start: Option<Start>,
+        name: Option<Name>,
+    ) -> Self {
         let runtime = Arc::clone(node.runtime());
         let counters = Arc::clone(node.reporter().counters());
         let capacity = node.mailbox_capacity();

@@ -2,49 +2,44 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable, Aborted, abortable, select};
+use futures_util::future::{AbortHandle, Aborted, abortable};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{
-    Blob, CallError, ChildId, FencingToken, Name, ProcessId, StartReason, StopReason, Time,
-    WallTime,
+    CallError, ChildId, FencingToken, Name, ProcessId, StartReason, StopReason, Time, WallTime,
 };
 
 use crate::call::Call;
-use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::unknown::Unknown;
 use crate::encoding::{Data, EncodingError};
-use crate::instance::current::{current_call, current_gate};
+use crate::instance::current::current_call;
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::Process;
-use crate::process::durable::{Durable, DurableTimer, TurnEnd};
 use crate::process::handle::Handle;
+use crate::process::state::StateOwner;
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::observer::{Activity, Fact, Observer, Reading, Watch};
-use crate::telemetry::repeats::counted;
-use crate::util::panics::catch_future;
+use crate::telemetry::observer::{Observer, Reading};
 
 /// The minimum period of a timer, so that a timer cannot keep a thread busy.
-const PERIOD_MIN: Duration = Duration::from_millis(1);
+pub(super) const PERIOD_MIN: Duration = Duration::from_millis(1);
 
 /// How long the message of a timer waits for room in a mailbox.
 const TIMER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// Gives a process access to its environment, its identity, its clocks and its node.
 ///
-/// The methods of a type `P` receive a `Context<P>`. An `async fn` receives a `Context`.
+/// The methods of a type `P` receive a `Context<P>`. An `async fn` receives a `Context`. An
+/// entity receives a [`Turn`](crate::Turn) instead.
 pub struct Context<P = ()> {
     local: LocalProcess,
     /// The fields of the received state that `P` lacks.
     unknown: Unknown,
-    durable: Option<Box<Durable>>,
     kind: PhantomData<fn() -> P>,
 }
 
@@ -55,123 +50,24 @@ impl<P: Process> Context<P> {
         self.local.instance().kind().env()
     }
 
-    /// Returns a handle to this child or entity, or to this process if it is unsupervised. A method
+    /// Returns a handle to this child, or to this process if it is unsupervised. A method
     /// cannot await a call to its own process, but it can [send](Call::send) one.
     pub fn handle(&self) -> P::Handle {
-        match self.entity() {
-            Some(entity) => Handle::to(self.node(), entity).into(),
-            None => Handle::new(Route::of_process(&self.local), None).into(),
-        }
+        Handle::new(Route::of_process(&self.local), None).into()
     }
 
-    /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
-    /// called `name`. The timer commits with the turn, and wakes the entity. It fires late after an
-    /// outage. If its turn fails, it fires again after 1 s, 2 s, and so on up to 5 minutes.
-    ///
-    /// Any process but an entity [fails](Context::fail); it has
-    /// [`send_after`](Context::send_after).
-    pub fn set_timer<R: Data>(&mut self, name: &str, delay: Duration, call: Call<R>) {
-        self.add_timer(name, delay, false, call);
-    }
-
-    /// Like [`set_timer`](Self::set_timer), once in every `period` of at least 1 ms. If the timer
-    /// exists with this period, it keeps its schedule. A late timer fires once, and reports the
-    /// [missed periods](Self::missed_periods).
-    pub fn set_periodic_timer<R: Data>(&mut self, name: &str, period: Duration, call: Call<R>) {
-        self.add_timer(name, period.max(PERIOD_MIN), true, call);
-    }
-
-    /// Removes the timer `name` of this entity, if it exists. It does not fire after this turn.
-    pub fn cancel_timer(&mut self, name: &str) {
-        self.durable.iter_mut().for_each(|durable| durable.cancel_timer(name));
-    }
-
-    /// Returns how many periods the timer of this turn has skipped; 0 in other turns.
-    pub fn missed_periods(&self) -> u64 {
-        self.durable.as_ref().map_or(0, |durable| durable.missed)
-    }
-
-    /// Deletes the state and the timers of this entity with this turn. The next message finds a new
-    /// value. Any other process [fails](Context::fail).
-    pub fn delete(&mut self) {
-        match &self.durable {
-            Some(durable) => durable.request(TurnEnd::Delete),
-            None => self.fail("only an entity can delete itself; use `stop`"),
-        }
-    }
-
-    fn add_timer<R: Data>(&mut self, name: &str, delay: Duration, repeats: bool, call: Call<R>) {
-        let own = self.entity().ok_or_else(|| "only an entity has durable timers".to_owned());
-        let delay = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
-        let due = WallTime::from_millis(self.wall_time().as_millis().saturating_add(delay));
-        let (name, period_ms) = (name.to_owned(), repeats.then_some(delay));
-        match own.and_then(|own| call.into_timer(&own)) {
-            Ok(message) => self.durable().set_timer(DurableTimer { name, due, period_ms, message }),
-            Err(reason) => self.fail(format!("cannot set the timer {name:?}: {reason}")),
-        }
-    }
-
-    pub(crate) fn of_entity(shard: LocalProcess, durable: Durable) -> Self {
-        Self { durable: Some(Box::new(durable)), ..Self::new(shard) }
+    pub(crate) fn local(&self) -> &LocalProcess {
+        &self.local
     }
 
     pub(crate) fn relocate(&mut self, local: LocalProcess) {
         self.local = local;
     }
 
-    pub(crate) fn forget_unknown(&mut self) {
-        self.unknown = Unknown::default();
-    }
-
-    pub(crate) fn durable(&mut self) -> &mut Durable {
-        self.durable.as_mut().expect("the process is an entity")
-    }
-
-    fn entity(&self) -> Option<To> {
-        Some(To::Entity(P::KIND.to_owned(), self.durable.as_ref()?.key().clone()))
-    }
-
-    pub(crate) fn describe(&self) -> String {
-        match &self.durable {
-            Some(durable) => format!("entity {} of kind {:?}", durable.key(), P::KIND),
-            None => self.local.instance().describe(),
-        }
-    }
-
-    /// Shows in the node's health that the process cannot decode `what`. Returns that text.
-    pub(crate) fn report_undecodable(&self, what: &str, error: &EncodingError) -> String {
-        self.node().record_undecodable(format!("{what} of {}: {error}", self.describe()))
-    }
-
-    /// Encodes `state` for other processes. With `must_decode`, an unreadable result is an error.
-    pub(crate) fn pack(
-        &mut self,
-        state: &P,
-        must_decode: bool,
-    ) -> Result<Option<Blob>, EncodingError> {
-        let Some(codec) = P::STATE else { return Ok(None) };
-        let report = |cx: &Self, error: &_| drop(cx.report_undecodable("the state", error));
-        let known = codec.encode(state).inspect_err(|error| report(self, error))?;
-        self.follow(&known);
-        let encoded = self.unknown.restore().unwrap_or(known);
-        if must_decode {
-            codec.check(self.node(), &encoded).inspect_err(|error| report(self, error))?;
-        }
-        Ok(Some(codec.pack(self.node(), state, encoded)))
-    }
-
-    pub(crate) fn unpack(&mut self, packed: &[u8]) -> Result<P, EncodingError> {
-        let codec = P::STATE.ok_or_else(|| EncodingError::of::<P>("this code keeps no state"))?;
-        let (state, unknown) = codec.unpack(self.node(), packed)?;
-        self.unknown = unknown;
-        Ok(state)
-    }
-
     /// Adds the state of a loser to `state`. Returns `false` if any part of it is lost.
     pub(crate) fn merge(&mut self, state: &mut P, loser: &[u8]) -> bool {
-        let Some((merge, codec)) = P::STATE.and_then(|of| Some((of.merge?, of))) else {
-            return false;
-        };
+        let Some(codec) = P::STATE else { return false };
+        let Some(merge) = codec.merge else { return false };
         let report = |error| self.report_undecodable("a state to merge", &error);
         let Ok((other, unknown)) = codec.unpack(self.node(), loser).map_err(report) else {
             return false;
@@ -188,39 +84,42 @@ impl<P: Process> Context<P> {
             self.follow(&known);
         }
     }
+}
 
-    fn follow(&mut self, known: &[u8]) {
-        if let Some(what) = self.unknown.follow(known) {
-            let reason = format!("{} {what}", self.describe());
-            self.node().reporter().symptoms().add_unknown_field(self.now(), &reason);
-            counted!(
-                self.node().reporter().repeats(),
-                warn,
-                "cannot keep an unknown field in its place",
-                reason
-            );
-        }
+impl<P: Process> StateOwner<P> for Context<P> {
+    fn unknown(&mut self) -> &mut Unknown {
+        &mut self.unknown
+    }
+
+    fn describe(&self) -> String {
+        self.local.instance().describe()
+    }
+}
+
+impl<P> AsRef<Node> for Context<P> {
+    fn as_ref(&self) -> &Node {
+        self.node()
     }
 }
 
 impl<P> Context<P> {
     pub(crate) fn new(local: LocalProcess) -> Self {
-        Self { local, unknown: Unknown::default(), durable: None, kind: PhantomData }
+        Self { local, unknown: Unknown::default(), kind: PhantomData }
     }
 
-    /// Returns the key of the entity, or the name of the child if it has one.
+    /// Returns the name of the child, if it has one.
     pub fn name(&self) -> Option<&Name> {
-        self.durable.as_deref().map(Durable::key).or(self.local.instance().name())
+        self.local.instance().name()
     }
 
-    /// Returns the id of the process. An entity gets that of its shard.
+    /// Returns the id of the process.
     pub fn process_id(&self) -> &ProcessId {
         self.local.instance().id()
     }
 
     /// Returns the id of the child that the process runs; `None` if it runs no child.
     pub fn child_id(&self) -> Option<ChildId> {
-        self.local.instance().start().filter(|_| self.durable.is_none()).map(|start| start.child)
+        self.local.instance().start().map(|start| start.child)
     }
 
     /// Returns why the process was started.
@@ -256,8 +155,7 @@ impl<P> Context<P> {
 
     /// Returns the clock of the process, which can be moved into other tasks.
     pub fn clock(&self) -> Clock {
-        let node = self.node();
-        Clock { runtime: Arc::clone(node.runtime()), observer: node.observer().cloned() }
+        Clock::new(self.node())
     }
 
     /// Returns the monotonic time of this node. It has no meaning on another node.
@@ -289,15 +187,13 @@ impl<P> Context<P> {
 
     /// Runs `task` concurrently with the process. The task is dropped when the process ends. If the
     /// task panics, the process fails.
-    ///
-    /// The task of an entity begins after the commit of the turn, and ends when the entity sleeps.
-    /// Its panic is only logged.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        spawn(&self.local, self.durable.as_deref(), Box::pin(task));
+        self.local.spawn(Box::pin(task), Dropped::BoundTask);
     }
 
     /// [Delivers](Call::deliver) `call` after `delay`. The timer ends with the process, also in a
-    /// move, so set it again in the start hook.
+    /// move, so set it again in the start hook. To reach an entity on a timer, let the timer call a
+    /// method of this process, and await the call to the entity there.
     ///
     /// ```
     /// use std::time::Duration;
@@ -320,31 +216,11 @@ impl<P> Context<P> {
     /// }
     /// ```
     pub fn send_after<R: Data>(&self, delay: Duration, call: Call<R>) -> Timer {
-        let (expiry, activity) = (self.sleep(delay), self.timer_activity(delay, &call));
-        let local = self.local.clone();
-        let (timer, registration) = AbortHandle::new_pair();
-        self.spawn(async move {
-            // The task of an entity begins only if its turn commits.
-            let watch =
-                Watch::begin(local.node().observer(), || activity.map(|activity| *activity));
-            let delivery = async {
-                expiry.await;
-                watch.note(|| Fact::Settled);
-                call.timeout(TIMER_TIMEOUT).deliver().await
-            };
-            report_timer(&local, Abortable::new(delivery, registration).await);
-            watch.note(|| Fact::Settled);
-        });
-        Timer(timer)
-    }
-
-    /// Returns the activity of a timer by which an entity calls itself, if the node is observed.
-    fn timer_activity<R: Data>(&self, delay: Duration, call: &Call<R>) -> Option<Box<Activity>> {
-        let runtime = self.node().runtime();
-        let key = self.node().observer().and(self.durable.as_deref())?.key().clone();
-        let (kind, message) = call.for_entity(&key)?;
-        let set_at = (runtime.now(), runtime.wall());
-        Some(Box::new(Activity::Timer { kind, key, message, delay, set_at }))
+        let expiry = self.sleep(delay);
+        self.spawn_timer(async move {
+            expiry.await;
+            call.timeout(TIMER_TIMEOUT).deliver().await
+        })
     }
 
     /// Makes `call` once every `period`, for the first time after one period. A period is at least
@@ -353,8 +229,14 @@ impl<P> Context<P> {
     /// The next call waits for the previous one, so a slow process skips calls. It also skips one
     /// if its mailbox is full.
     pub fn send_every<R: Data>(&self, period: Duration, call: Call<R>) -> Timer {
-        let (timer, handle) =
-            abortable(call.untyped().repeat(period.max(PERIOD_MIN), self.local.clone()));
+        self.spawn_timer(call.untyped().repeat(period.max(PERIOD_MIN), self.local.clone()))
+    }
+
+    fn spawn_timer(
+        &self,
+        timer: impl Future<Output = Result<(), CallError>> + Send + 'static,
+    ) -> Timer {
+        let (timer, handle) = abortable(timer);
         let local = self.local.clone();
         self.spawn(async move { report_timer(&local, timer.await) });
         Timer(handle)
@@ -365,38 +247,16 @@ impl<P> Context<P> {
     /// that is an `async fn` is not polled again.
     ///
     /// A child starts again from its arguments, unless its [restart policy](crate::Restart) is
-    /// `Transient` or `Temporary`. An entity commits its turn, and goes to sleep.
+    /// `Transient` or `Temporary`.
     pub fn stop(&self) {
-        match &self.durable {
-            Some(durable) => durable.request(TurnEnd::Sleep),
-            None => self.local.instance().end(None),
-        }
+        self.local.instance().end(None);
     }
 
     /// Ends the process with a failure after the current message. A process that is an `async fn`
-    /// is not polled again. An entity discards its turn.
+    /// is not polled again.
     pub fn fail(&self, reason: impl Into<String>) {
-        match &self.durable {
-            Some(durable) => durable.request(TurnEnd::Fail(reason.into())),
-            None => self.local.instance().end(Some(reason.into())),
-        }
+        self.local.instance().end(Some(reason.into()));
     }
-}
-
-fn spawn(local: &LocalProcess, durable: Option<&Durable>, task: BoxFuture<()>) {
-    if let (Some(durable), Some(gate)) = (durable, current_gate()) {
-        let asleep = durable.asleep();
-        let node = local.node().clone();
-        let task = Box::pin(async move {
-            let run = async { drop(select(pin!(asleep), task).await) };
-            if let Err(text) = catch_future(run).await {
-                counted!(node.reporter().repeats(), warn, "a task of an entity panicked", text);
-            }
-        });
-        let runtime = Arc::clone(local.node().runtime());
-        return gate.hold(async move { runtime.spawn(task) });
-    }
-    local.spawn(task, Dropped::BoundTask);
 }
 
 fn report_timer(local: &LocalProcess, outcome: Result<Result<(), CallError>, Aborted>) {
@@ -436,6 +296,10 @@ pub struct Clock {
 }
 
 impl Clock {
+    pub(super) fn new(node: &Node) -> Self {
+        Self { runtime: Arc::clone(node.runtime()), observer: node.observer().cloned() }
+    }
+
     /// Returns the monotonic time of this node. It has no meaning on another node.
     pub fn now(&self) -> Time {
         self.observed().map_or_else(|| self.runtime.now(), |(now, _)| now)

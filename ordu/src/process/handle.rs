@@ -4,13 +4,10 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use ordu_core::{
-    CallError, CausalToken, ChildError, ChildId, Command, ProcessId, Scope, StartedChild,
-};
+use ordu_core::{CausalToken, ChildError, ChildId, Command, ProcessId, Scope, StartedChild};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::call::entity::{self, Action};
 use crate::call::recipient::{Recipient, To};
 use crate::call::route::Route;
 use crate::engine::requests::RequestResult;
@@ -87,12 +84,6 @@ impl<P> Handle<P> {
     /// A node that has [caught up](Node::wait_for) with the returned token knows of the end.
     pub fn terminate(&self) -> Operation<Result<CausalToken, ChildError>> {
         self.request(|(scope, child)| Command::Terminate { scope, child })
-    }
-
-    /// Deletes the state and the timers of an [entity](Node::entity), even if the state cannot be
-    /// decoded. Returns whether it had a state. Runs no hook. Default timeout: 5 s.
-    pub fn delete(&self) -> Operation<Result<bool, CallError>> {
-        entity::operation(self.node(), self.route.to().clone(), Action::Delete)
     }
 
     fn request<T>(

@@ -1,4 +1,4 @@
-//! The methods of a process.
+//! The methods of processes and entities.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,18 +11,17 @@ use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError};
 use crate::node::Node;
 use crate::node::decoder::{decode_on, take_on};
-use crate::process::Process;
-use crate::process::context::Context;
 use crate::process::handle::Handle;
+use crate::process::{Actor, Process};
 
-/// A method of the process `P`. The implementing type contains the arguments.
-pub trait Method<P>: Data {
+/// A method of the process or entity `P`. The implementing type contains the arguments.
+pub trait Method<P: Actor>: Data {
     /// The name in messages, which must differ from those of the other methods. The method with the
     /// empty name receives what is [published](crate::Groups::publish) to the groups of the
     /// process.
     const NAME: &'static str;
 
-    /// Whether the method changes neither the process nor its timers. An entity then writes
+    /// Whether the method changes neither the state nor the timers. An entity then writes
     /// nothing.
     const ONLY_READS: bool = false;
 
@@ -33,25 +32,26 @@ pub trait Method<P>: Data {
     fn run(
         self,
         process: &mut P,
-        cx: &mut Context<P>,
+        cx: &mut P::Context,
     ) -> impl Future<Output = Later<Self::Reply>> + Send;
 }
 
-impl<P> Handle<P> {
+impl<P: Process> Handle<P> {
     /// Calls a method that is [written by hand](crate::manual).
-    pub fn call<M: Method<P>>(&self, arguments: M) -> Call<M::Reply>
-    where
-        P: Process,
-    {
+    pub fn call<M: Method<P>>(&self, arguments: M) -> Call<M::Reply> {
         let message = Message::Moved(const { &(P::KIND, M::NAME) }, Box::new(arguments));
         Call::new(Arc::clone(self.route()), message)
     }
 }
 
 /// A method that has its arguments.
-type Turn<'a> = BoxFuture<'a, Later<Box<dyn AnyData>>>;
+type MethodFuture<'a> = BoxFuture<'a, Later<Box<dyn AnyData>>>;
 
-type Begin<P> = for<'a> fn(Value, &'a mut P, &'a mut Context<P>) -> Result<Turn<'a>, EncodingError>;
+type Begin<P> = for<'a> fn(
+    Value,
+    &'a mut P,
+    &'a mut <P as Actor>::Context,
+) -> Result<MethodFuture<'a>, EncodingError>;
 
 type TrialDecoder = fn(&Node, &[u8]) -> Result<(), EncodingError>;
 
@@ -59,9 +59,8 @@ pub(crate) fn read<T: Data>(node: &Node, bytes: &[u8]) -> Result<(), EncodingErr
     decode_on::<T>(node, bytes).map(drop)
 }
 
-/// An entry of [`Process::METHODS`].
-#[derive(Debug)]
-pub struct Handler<P> {
+/// An entry of [`Actor::METHODS`].
+pub struct Handler<P: Actor> {
     pub(crate) name: &'static str,
     pub(crate) only_reads: bool,
     pub(crate) begin: Begin<P>,
@@ -69,15 +68,21 @@ pub struct Handler<P> {
     pub(crate) readers: [TrialDecoder; 2],
 }
 
-impl<P: Send> Handler<P> {
+impl<P: Actor> Handler<P> {
     /// Returns the entry for the method `M`.
     pub const fn of<M: Method<P>>() -> Self {
         let begin: Begin<P> = |arguments, process, cx| {
-            let arguments: M = take_on(cx.node(), arguments)?;
+            let arguments: M = take_on(cx.as_ref(), arguments)?;
             Ok(Box::pin(async move { arguments.run(process, cx).await.erase() }))
         };
         let readers = [read::<M>, read::<M::Reply>];
         Self { name: M::NAME, only_reads: M::ONLY_READS, begin, readers }
+    }
+}
+
+impl<P: Actor> fmt::Debug for Handler<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handler").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
@@ -102,7 +107,7 @@ impl<P: Send> Handler<P> {
 pub struct Later<T>(Either<T, BoxFuture<'static, T>>);
 
 impl<T> Later<T> {
-    /// Replies with the output of `reply`, which runs as a [task](Context::spawn) of the process.
+    /// Replies with the output of `reply`, which runs as a task of the process.
     /// If the process ends or moves before that, the call fails with an unknown outcome.
     pub fn new(reply: impl Future<Output = T> + Send + 'static) -> Self {
         Self(Either::Right(Box::pin(reply)))

@@ -1,7 +1,8 @@
-//! The trait [`Process`], which the attribute `#[ordu::process]` implements.
+//! The types that users write: [`Process`], `Entity`, and the [`Actor`] that both build on.
 
 pub(crate) mod context;
 pub(crate) mod durable;
+pub(crate) mod entity;
 pub(crate) mod handle;
 pub(crate) mod method;
 pub(crate) mod runner;
@@ -18,11 +19,57 @@ use ordu_core::StopReason;
 
 use crate::encoding::Data;
 use crate::instance::kind::Kind;
+use crate::node::Node;
 use crate::process::context::Context;
 use crate::process::handle::Handle;
 use crate::process::method::Handler;
 use crate::process::state::State;
 use crate::util::panics::Contained;
+
+/// The part that a [`Process`] and an [`Entity`](crate::Entity) have in common: a kind, a state and
+/// methods. The type of the context decides which of the two an actor can be.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is neither a process nor an entity",
+    label = "add `#[ordu::process(..)]` or `#[ordu::entity(..)]` to its `impl` block"
+)]
+pub trait Actor: Sized + Send + 'static {
+    /// The name of this type on all nodes and in all releases. An actor runs only on nodes that
+    /// have its kind, and refuses messages for other kinds.
+    const KIND: &'static str;
+
+    /// Rises by one when the state changes in a way that needs an [`Upgrade`](crate::Upgrade).
+    const VERSION: u32 = 1;
+
+    /// How the value is encoded; `None` if each start of a process creates a new value. An entity
+    /// must have a state, which its store keeps.
+    ///
+    /// The state of a child follows it when its node leaves, and when it moves. If the next node
+    /// cannot decode it, the start fails, and the previous node keeps it for the next attempt.
+    /// The state is lost if the process or its node fails, or if the current message outlasts the
+    /// grace period.
+    ///
+    /// The encoded state of a child can have 16 MiB. A child with a larger state stays on its node,
+    /// and [health](crate::inspect::Problem::StateTooLarge) names it. A leave or a conflict loses
+    /// such a state, and reports [`Event::StateLost`](crate::Event::StateLost).
+    const STATE: Option<State<Self>>;
+
+    /// The methods that other tasks can call.
+    const METHODS: &'static [Handler<Self>];
+
+    /// What all actors of this kind on one node share, such as a pool. It is never encoded.
+    type Env: Send + Sync + 'static;
+
+    /// The arguments of [`Process::create`], which the cluster stores until the child ends. An
+    /// entity has `()`.
+    type Args: Data;
+
+    /// [`Context<Self>`] for a process, and [`Turn<Self>`](crate::Turn) for an entity.
+    type Context: AsRef<Node> + Send;
+
+    /// The handle that callers get: a [`Handle<Self>`], an
+    /// [`EntityHandle<Self>`](crate::EntityHandle), or a type that wraps one.
+    type Handle: Send + 'static;
+}
 
 /// A struct with methods, which runs as a task and handles one message at a time. The attribute
 /// [`process`](macro@crate::process) implements this trait, and [`manual`](crate::manual) shows how
@@ -38,40 +85,10 @@ use crate::util::panics::Contained;
 /// so that it can also run in a simulation.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a process",
-    label = "add `#[ordu::process(kind = \"..\")]` to its `impl` block"
+    label = "add `#[ordu::process(kind = \"..\")]` to its `impl` block",
+    note = "an entity needs `NodeBuilder::entity` and `Node::entity` instead"
 )]
-pub trait Process: Sized + Send + 'static {
-    /// The name of this type of process on all nodes and in all releases. A child runs only on
-    /// nodes that have its kind, and refuses messages for other kinds.
-    const KIND: &'static str;
-
-    /// Rises by one when the state changes in a way that needs an [`Upgrade`](crate::Upgrade).
-    const VERSION: u32 = 1;
-
-    /// How the value of the process is passed on; `None` if each start creates a new value.
-    ///
-    /// The state follows the child when its node leaves, and when the child moves. If the next node
-    /// cannot decode it, the start fails, and the previous node keeps it for the next attempt.
-    /// The state is lost if the process or its node fails, or if the current message outlasts the
-    /// grace period. The state of an [entity](crate::Node::entity) survives these faults.
-    ///
-    /// The encoded state can have 16 MiB. A child with a larger state stays on its node, and
-    /// [health](crate::inspect::Problem::StateTooLarge) names it. A leave or a conflict loses such
-    /// a state, and reports [`Event::StateLost`](crate::Event::StateLost).
-    const STATE: Option<State<Self>>;
-
-    /// The methods that other tasks can call.
-    const METHODS: &'static [Handler<Self>];
-
-    /// What all processes of this kind on one node share, such as a pool. It is never encoded.
-    type Env: Send + Sync + 'static;
-
-    /// The arguments of [`Process::create`]. The cluster stores them until the child ends.
-    type Args: Data;
-
-    /// The handle that callers get: a [`Handle<Self>`], or a type that wraps one.
-    type Handle: From<Handle<Self>> + Send + 'static;
-
+pub trait Process: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
     /// Creates the value of a process that receives no state.
     ///
     /// # Errors
@@ -125,7 +142,7 @@ pub trait Process: Sized + Send + 'static {
     }
 }
 
-pub(crate) fn kind_of<P: Process>(env: P::Env) -> Arc<Kind> {
+pub(crate) fn kind_of<P: Actor>(env: P::Env) -> Arc<Kind> {
     Kind::new(P::KIND, P::METHODS.iter().map(|method| method.name).collect(), env)
 }
 

@@ -18,6 +18,7 @@ use crate::instance::{Incoming, UserCode};
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::context::Context;
+use crate::process::state::StateOwner;
 use crate::process::{Process, StartError, Termination};
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, Watch, Work};

@@ -1,4 +1,4 @@
-//! The state that a process passes on when its child moves, or when it loses a conflict.
+//! The encoded state, which a process passes on and an entity stores.
 
 use ordu_core::Blob;
 use ordu_core::limits::STATE_BYTES_MAX;
@@ -9,9 +9,10 @@ use crate::encoding::unknown::Unknown;
 use crate::encoding::{Data, EncodingError, encode};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
-use crate::process::Process;
+use crate::process::Actor;
+use crate::telemetry::repeats::counted;
 
-/// The conversion between the state of this [version](Process::VERSION) and that of the version
+/// The conversion between the state of this [version](Actor::VERSION) and that of the version
 /// before it.
 ///
 /// ```
@@ -71,7 +72,7 @@ const FORMAT: u8 = 1;
 /// A state as it travels: its encoding for each version that can read it, and its kind.
 type Packed = (Vec<(u32, Blob)>, String);
 
-/// Declares that the value of the process `P` is its state, in [`Process::STATE`].
+/// Declares that the value of `P` is its state, in [`Actor::STATE`].
 #[derive(Debug)]
 pub struct State<P> {
     encode: fn(&P) -> Result<Vec<u8>, EncodingError>,
@@ -80,7 +81,7 @@ pub struct State<P> {
     previous: Option<(Decode<P>, Downgrade<P>)>,
 }
 
-impl<P: Process> State<P> {
+impl<P: Actor> State<P> {
     /// Declares a state that is not merged. The winner of a conflict keeps its own state, and its
     /// node reports the other one as [lost](crate::Event::StateLost).
     #[allow(clippy::new_without_default, reason = "the value belongs in a constant")]
@@ -146,6 +147,51 @@ impl<P: Process> State<P> {
         }
         let written = versions.first().map_or(0, |(version, _)| *version);
         Err(error(format!("version {} cannot read this state of version {written}", P::VERSION)))
+    }
+}
+
+/// The context of a `P`. It keeps the fields of the state that only another release knows.
+pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
+    fn unknown(&mut self) -> &mut Unknown;
+
+    /// Names the child or the entity for operators.
+    fn describe(&self) -> String;
+
+    /// Shows in the node's health that the actor cannot decode `what`. Returns that text.
+    fn report_undecodable(&self, what: &str, error: &EncodingError) -> String {
+        self.as_ref().record_undecodable(format!("{what} of {}: {error}", self.describe()))
+    }
+
+    /// Encodes `state` with its unknown fields; `None` if `P` is stateless. With `must_decode`, an
+    /// unreadable result is an error.
+    fn pack(&mut self, state: &P, must_decode: bool) -> Result<Option<Blob>, EncodingError> {
+        let Some(codec) = P::STATE else { return Ok(None) };
+        let report = |owner: &Self, error: &_| drop(owner.report_undecodable("the state", error));
+        let known = codec.encode(state).inspect_err(|error| report(self, error))?;
+        self.follow(&known);
+        let encoded = self.unknown().restore().unwrap_or(known);
+        if must_decode {
+            codec.check(self.as_ref(), &encoded).inspect_err(|error| report(self, error))?;
+        }
+        Ok(Some(codec.pack(self.as_ref(), state, encoded)))
+    }
+
+    /// Decodes a state, and keeps its unknown fields.
+    fn unpack(&mut self, packed: &[u8]) -> Result<P, EncodingError> {
+        let codec = P::STATE.ok_or_else(|| EncodingError::of::<P>("this code keeps no state"))?;
+        let (state, unknown) = codec.unpack(self.as_ref(), packed)?;
+        *self.unknown() = unknown;
+        Ok(state)
+    }
+
+    /// Moves the unknown fields to their places in `known`, the new encoding of the state.
+    fn follow(&mut self, known: &[u8]) {
+        let Some(what) = self.unknown().follow(known) else { return };
+        let reason = format!("{} {what}", self.describe());
+        let node = self.as_ref();
+        let reporter = node.reporter();
+        reporter.symptoms().add_unknown_field(node.runtime().now(), &reason);
+        counted!(reporter.repeats(), warn, "cannot keep an unknown field in its place", reason);
     }
 }
 

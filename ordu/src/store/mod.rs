@@ -201,7 +201,7 @@ impl Shard {
         Self { kind: kind.into(), number, count }
     }
 
-    /// Returns the [kind](crate::Process::KIND) of the entities.
+    /// Returns the [kind](crate::manual::Actor::KIND) of the entities.
     pub fn kind(&self) -> &str {
         &self.kind
     }

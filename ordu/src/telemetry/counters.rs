@@ -273,7 +273,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::NotFound | CallError::NotStarted(_) | CallError::NoShard { .. } => "not_found",
         CallError::Unreachable { .. } => "unreachable",
         CallError::TimedOut { .. } => "timed_out",
-        CallError::WouldDeadlock { .. } => "deadlock",
+        CallError::WouldDeadlock { .. } | CallError::EntityWouldDeadlock { .. } => "deadlock",
         CallError::MalformedReply { .. } => "wrong_type",
         CallError::Failed { failure, .. } => match failure {
             CallFailure::NoProcess => "not_found",
@@ -287,7 +287,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::StoreUnavailable { .. } => "store_unavailable",
         CallError::Discarded { .. } => "discarded",
         CallError::InDoubt { .. } => "ended",
-        CallError::Request(_) | CallError::NoEntity | CallError::IdReused => "other",
+        CallError::Request(_) | CallError::IdempotencyKeyReused => "other",
         _ => "other",
     }
 }

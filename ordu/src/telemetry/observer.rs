@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ordu_core::{Blob, CallError, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
@@ -64,8 +63,6 @@ pub enum Activity {
         id: Option<Name>,
         is_send: bool,
     },
-    /// A timer of an entity that lives in memory only.
-    Timer { kind: &'static str, key: Name, message: Blob, delay: Duration, set_at: Reading },
 }
 
 /// Identifies a request to an entity, or the firing of a timer.
@@ -101,8 +98,6 @@ pub enum Fact {
     Reply(Blob),
     /// A call has this outcome.
     Outcome(Result<Blob, CallError>),
-    /// A timer has expired, or was cancelled.
-    Settled,
     /// The node cannot decode what the text names.
     Undecodable(String),
     /// The activity is over, or was dropped.

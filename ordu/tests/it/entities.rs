@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::Role;
 use ordu::store::{Commit, Fault, Key, MemoryStore, Record, Shard, Store};
-use ordu::{Blob, CallError, Context, Later, Node, NodeBuilder};
+use ordu::{Blob, CallError, Later, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{Network, codes, pass, started};
@@ -31,18 +31,18 @@ struct Tally {
     text: String,
 }
 
-#[ordu::process(kind = "tally", env = Arc<Mutex<Outside>>)]
+#[ordu::entity(kind = "tally", env = Arc<Mutex<Outside>>)]
 impl Tally {
     #[ordu(start)]
-    fn wake(&self, cx: &mut Context<Self>) {
-        if cx.name().is_some_and(|key| key.as_bytes() == b"self-arming") {
+    fn wake(&self, cx: &mut Turn<Self>) {
+        if cx.key().as_bytes() == b"self-arming" {
             cx.set_timer("once", 100 * SECOND, cx.handle().alarm());
         }
         cx.env().lock().unwrap().wakes += 1;
     }
 
     #[ordu(stop)]
-    fn sleep(&self, cx: &Context<Self>) {
+    fn sleep(&self, cx: &Turn<Self>) {
         cx.env().lock().unwrap().sleeps += 1;
     }
 
@@ -55,15 +55,15 @@ impl Tally {
         self.sum
     }
 
-    fn slow_sum(&self, cx: &Context<Self>) -> Later<u64> {
+    fn slow_sum(&self, cx: &Turn<Self>) -> Later<u64> {
         let sum = self.sum;
         Later::new(cx.sleep(SECOND).map(move |()| sum))
     }
 
     /// Adds 1, tells `to` and a group, and then ends as `end` says.
-    async fn tell(&mut self, to: TallyHandle, end: String, cx: &mut Context<Self>) {
+    async fn tell(&mut self, to: TallyHandle, end: String, cx: &mut Turn<Self>) {
         self.sum += 1;
-        to.add(1).send().await.unwrap();
+        cx.send(to.add(1));
         cx.node().groups("default").publish("sums", &self.sum).await.unwrap();
         match &*end {
             "panicked" => panic!("on demand"),
@@ -78,37 +78,65 @@ impl Tally {
         other.add(self.sum).await
     }
 
-    async fn scatter(&mut self, count: u32, cx: &mut Context<Self>) {
+    async fn tell_process(&mut self, to: MeterHandle, cx: &mut Turn<Self>) {
+        self.sum += 1;
+        to.add(1).send().await.unwrap();
+        cx.node().groups("default").publish("sums", &self.sum).await.unwrap();
+    }
+
+    async fn ask_process(&self, other: MeterHandle) -> Result<u64, CallError> {
+        other.add(self.sum).await
+    }
+
+    fn scatter(&mut self, count: u32, cx: &mut Turn<Self>) {
         for key in 0..count {
-            cx.node().entity::<Self>(format!("t{key}")).ask(cx.handle()).send().await.unwrap();
+            cx.send(cx.entity::<Self>(format!("t{key}")).ask(cx.handle()));
         }
     }
 
-    fn leak(&mut self, cx: &mut Context<Self>) -> Later<()> {
+    fn leak(&mut self, to: MeterHandle, cx: &mut Turn<Self>) -> Later<()> {
         cx.fail("on demand");
-        Later::new(cx.node().entity::<Self>("other").add(1).send().map(drop))
+        Later::new(to.add(1).send().map(drop))
     }
 
-    fn arm(&mut self, name: String, seconds: u32, cx: &mut Context<Self>) {
+    fn arm_leak(&mut self, to: MeterHandle, cx: &mut Turn<Self>) {
+        cx.set_timer("leaking", SECOND, cx.handle().leak(to));
+    }
+
+    fn arm(&mut self, name: String, seconds: u32, cx: &mut Turn<Self>) {
         match &*name {
             "periodic" => cx.set_periodic_timer(&name, seconds * SECOND, cx.handle().alarm()),
-            "leaking" => cx.set_timer(&name, seconds * SECOND, cx.handle().leak()),
             "robust" => cx.set_timer(&name, seconds * SECOND, cx.handle().add(100)),
             _ => cx.set_timer(&name, seconds * SECOND, cx.handle().alarm()),
         }
     }
 
-    fn disarm(&mut self, name: String, cx: &mut Context<Self>) {
+    fn disarm(&mut self, name: String, cx: &mut Turn<Self>) {
         cx.cancel_timer(&name);
     }
 
-    fn alarm(&mut self, cx: &mut Context<Self>) {
+    fn alarm(&mut self, cx: &mut Turn<Self>) {
         self.sum += 1 + cx.missed_periods();
         let mut outside = cx.env().lock().unwrap();
         outside.alarms += 1;
         if outside.is_broken {
             cx.fail("broken");
         }
+    }
+}
+
+#[derive(Default)]
+struct Meter(u64);
+
+#[ordu::process(kind = "meter", stateless)]
+impl Meter {
+    fn add(&mut self, more: u64) -> u64 {
+        self.0 += more;
+        self.0
+    }
+
+    fn sum(&self) -> u64 {
+        self.0
     }
 }
 
@@ -216,7 +244,8 @@ async fn failed_turn_leaves_no_trace() {
     let other = node.entity::<Tally>("other");
     let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
     world.set_fault(Fault::Delay(SECOND / 100));
-    tally.arm("leaking".into(), 1).await.unwrap();
+    let process = node.spawn::<Meter>((), ()).await.unwrap();
+    tally.arm_leak(process.clone()).await.unwrap();
     for end in ["panicked", "refused", "over the limit", "did not end"] {
         // The turn before it has not committed yet, and must stay.
         let failing = tally.tell(other.clone(), end.into()).timeout(99 * SECOND);
@@ -225,24 +254,24 @@ async fn failed_turn_leaves_no_trace() {
     }
     tally.tell(other.clone(), String::new()).await.unwrap();
     assert_eq!((sums.next().await, other.sum().await), (Some(Ok(42)), Ok(1)));
+    assert_eq!(process.sum().await, Ok(0));
     let circle = tally.ask(tally.clone()).await;
-    assert!(matches!(circle, Ok(Err(CallError::Discarded { .. }))), "{circle:?}");
+    assert!(matches!(circle, Ok(Err(CallError::EntityWouldDeadlock { .. }))), "{circle:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
     for fault in [Fault::Refuse, Fault::LoseAnswer(SECOND), Fault::Delay(99 * SECOND)] {
         let (world, node, tally) = World::with_tally().await;
-        let process = node.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+        let process = node.spawn::<Meter>((), ()).await.unwrap();
         let mut sums = node.groups("default").subscribe::<u64>("sums").await.unwrap();
         let client = started(world.network.node("c").role(Role::Client).seeds(["a"])).await;
         world.set_fault(fault);
-        let tell = || {
-            client.entity::<Tally>("7").tell(process.clone(), String::new()).idempotency_key("once")
-        };
+        let tell =
+            || client.entity::<Tally>("7").tell_process(process.clone()).idempotency_key("once");
         let error = tell().await.unwrap_err();
         assert!(matches!(error, CallError::StoreUnavailable { .. }), "{error}");
-        assert!(tally.sum().await.is_err() && tally.ask(process.clone()).await.is_err());
+        assert!(tally.sum().await.is_err() && tally.ask_process(process.clone()).await.is_err());
         assert_eq!((process.sum().await, sums.next().now_or_never()), (Ok(0), None));
         assert_eq!(codes(&node).await, ["store-unavailable"]);
 
@@ -329,7 +358,9 @@ async fn failing_timer_is_retried_ever_later_and_blocks_no_other() {
 async fn deleted_entity_is_unlisted_and_its_record_goes_later() {
     let (world, node, tally) = World::with_tally().await;
     tally.arm("once".into(), 9).await.unwrap();
-    try_join_all(["x", "y", "z"].map(|key| node.entity::<Tally>(key).add(1).send())).await.unwrap();
+    try_join_all(["x", "y", "z"].map(|key| node.entity::<Tally>(key).add(1).into_future()))
+        .await
+        .unwrap();
     assert_eq!(
         (tally.as_handle().delete().await, tally.as_handle().delete().await),
         (Ok(true), Ok(false))
@@ -445,10 +476,10 @@ async fn shards_spread_evenly_and_move_while_a_client_calls() {
 #[tokio::test(start_paused = true)]
 async fn slow_store_still_answers_and_a_repeated_call_runs_once() {
     let (world, node, tally) = World::with_tally().await;
-    let process = node.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+    let process = node.spawn::<Meter>((), ()).await.unwrap();
     world.set_fault(Fault::Delay(SECOND * 11 / 10));
     assert_eq!(tally.add(1).timeout(30 * SECOND).await, Ok(2));
-    assert_eq!(tally.ask(process).timeout(30 * SECOND).await, Ok(Ok(2)));
+    assert_eq!(tally.ask_process(process).timeout(30 * SECOND).await, Ok(Ok(2)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -473,9 +504,9 @@ async fn receivers_can_call_a_sender_with_many_unsent_messages() {
 async fn send_leaves_if_its_commit_outlasts_the_shard() {
     let (world, a, tally) = World::with_tally().await;
     let b = started(world.node("b").seeds(["a"])).await;
-    let process = b.spawn::<Tally>(Arc::default(), ()).await.unwrap();
+    let process = b.spawn::<Meter>((), ()).await.unwrap();
     world.set_fault(Fault::Delay(SECOND * 9 / 10));
-    tally.tell(process.clone(), String::new()).timeout(SECOND / 50).await.unwrap_err();
+    tally.tell_process(process.clone()).timeout(SECOND / 50).await.unwrap_err();
     a.leave().await.unwrap();
     assert_eq!(process.sum().await, Ok(1));
 }

@@ -65,7 +65,8 @@ impl Client {
         &self.node
     }
 
-    /// Returns a text that no other run of a client has, for [`Call::idempotency_key`](ordu::Call::idempotency_key).
+    /// Returns a text that no other run of a client has, for an
+    /// [idempotency key](ordu::EntityCall::idempotency_key).
     pub fn id(&self) -> String {
         format!("{:x}", self.seed)
     }

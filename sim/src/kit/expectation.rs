@@ -98,9 +98,8 @@ pub fn linearizable() -> Expectation {
 /// Expects that no fault repeats or drops a change of an entity.
 ///
 /// * A call that its client or its turn repeats after an error must not change the entity again.
-/// * A lost send from one entity to another, and a lost [`send_after`](ordu::Context::send_after)
-///   of an entity to itself, must be one that would not change the final state. The check
-///   runs the lost message to learn that, and also fails if that run fails.
+/// * A lost send from one entity to another must be one that would not change the final state. The
+///   check runs the lost message to learn that, and also fails if that run fails.
 pub fn exactly_once() -> Expectation {
     Expectation::new("exactly_once()", Sort::History(oracle::once::check))
 }

@@ -31,7 +31,6 @@ pub(super) struct History {
     pub(super) calls: Vec<CallRecord>,
     pub(super) processes: Vec<ChildRecord>,
     pub(super) merges: Vec<MergeRecord>,
-    pub(super) timers: Vec<TimerRecord>,
     /// Faults, and errors of clients.
     pub(super) notes: Vec<(Tick, String)>,
 }
@@ -105,16 +104,6 @@ pub(super) struct MergeRecord {
     /// The state and the lineage of the winner, and those of the loser.
     pub(super) sides: [(Blob, Vec<usize>); 2],
     pub(super) result: Option<Blob>,
-}
-
-/// A timer of an entity that lives in memory only.
-pub(super) struct TimerRecord {
-    pub(super) began: Tick,
-    pub(super) entity: EntityId,
-    pub(super) message: Blob,
-    pub(super) due: Reading,
-    pub(super) is_settled: bool,
-    pub(super) ended: Option<Tick>,
 }
 
 impl TurnRecord {

@@ -11,7 +11,7 @@
 //! #[derive(Default, serde::Serialize, serde::Deserialize)]
 //! struct Counter(u64);
 //!
-//! #[ordu::process(kind = "counter")]
+//! #[ordu::entity(kind = "counter")]
 //! impl Counter {
 //!     fn add(&mut self, more: u64) -> u64 {
 //!         self.0 += more;

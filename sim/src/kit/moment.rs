@@ -5,9 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use ordu::manual::Actor;
 use ordu::simulation::{state_in_record, unpack};
 use ordu::store::{MemoryStore, Store};
-use ordu::{Node, Process};
+use ordu::{Entity, Node, Process};
 use ordu_core::{ChildId, Scope, Time};
 
 use crate::base::host::Host;
@@ -37,7 +38,7 @@ impl Moment<'_> {
     }
 
     /// Returns the committed state of each entity of the kind `P`, by key.
-    pub fn entities<P: Process>(&self) -> BTreeMap<String, P> {
+    pub fn entities<P: Entity>(&self) -> BTreeMap<String, P> {
         let records = self.store.export(None, usize::MAX).now_or_never().and_then(Result::ok);
         let records = records.expect("a store without faults answers at once").into_iter();
         let entities =
@@ -92,7 +93,7 @@ impl Moment<'_> {
             .read(|history| history.processes.iter().filter(lives).filter_map(select).collect())
     }
 
-    fn decode<P: Process>(&self, state: &[u8]) -> P {
+    fn decode<P: Actor>(&self, state: &[u8]) -> P {
         unpack(self.reader, state).unwrap_or_else(|error| panic!("cannot decode {error}"))
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ordu::simulation::{Sandbox, sandbox};
-use ordu::{Name, Node, NodeBuilder, Process, ProcessId};
+use ordu::simulation::{Sandbox, entity_sandbox, process_sandbox};
+use ordu::{Entity, EntityConfig, Name, Node, NodeBuilder, Process, ProcessId};
 
 use crate::kit::client::Testbed;
 
@@ -22,29 +22,45 @@ pub(super) trait KindCode: Send + Sync {
     fn sandbox(&self, place: (&Node, &ProcessId), name: Name, on: &Testbed) -> Box<dyn Sandbox>;
 }
 
-struct TypedKind<P: Process, E> {
-    install: fn(NodeBuilder, P::Env) -> NodeBuilder,
-    env: E,
+type MakeEnv<Env> = Box<dyn Fn(&Testbed) -> Env + Send + Sync>;
+
+struct ProcessKind<P: Process> {
+    env: MakeEnv<P::Env>,
 }
 
-impl<P: Process, E: Fn(&Testbed) -> P::Env + Send + Sync> KindCode for TypedKind<P, E> {
+impl<P: Process> KindCode for ProcessKind<P> {
     fn install(&self, builder: NodeBuilder, testbed: &Testbed) -> NodeBuilder {
-        (self.install)(builder, (self.env)(testbed))
+        builder.kind::<P>((self.env)(testbed))
     }
 
     fn sandbox(&self, place: (&Node, &ProcessId), name: Name, on: &Testbed) -> Box<dyn Sandbox> {
-        sandbox::<P>(place.0, place.1, name, (self.env)(on))
+        process_sandbox::<P>(place.0, place.1, name, (self.env)(on))
+    }
+}
+
+struct EntityKind<E: Entity> {
+    env: MakeEnv<E::Env>,
+    config: EntityConfig,
+}
+
+impl<E: Entity> KindCode for EntityKind<E> {
+    fn install(&self, builder: NodeBuilder, testbed: &Testbed) -> NodeBuilder {
+        builder.entity_with::<E>((self.env)(testbed), self.config)
+    }
+
+    fn sandbox(&self, place: (&Node, &ProcessId), name: Name, on: &Testbed) -> Box<dyn Sandbox> {
+        entity_sandbox::<E>(place.0, name, (self.env)(on))
     }
 }
 
 impl Release {
-    /// `install` is the method of the builder that adds `P`, as a child or as an entity.
-    pub(super) fn add_kind<P: Process>(
-        &mut self,
-        install: fn(NodeBuilder, P::Env) -> NodeBuilder,
-        env: impl Fn(&Testbed) -> P::Env + Send + Sync + 'static,
-    ) {
-        self.kinds.insert(P::KIND, Arc::new(TypedKind::<P, _> { install, env }));
+    pub(super) fn add_process<P: Process>(&mut self, env: MakeEnv<P::Env>) {
+        self.kinds.insert(P::KIND, Arc::new(ProcessKind::<P> { env }));
+    }
+
+    pub(super) fn add_entity<E: Entity>(&mut self, env: MakeEnv<E::Env>, config: EntityConfig) {
+        self.kinds.insert(E::KIND, Arc::new(EntityKind::<E> { env, config }));
+        self.has_entities = true;
     }
 
     pub(super) fn add_setting(

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{NodeBuilder, Process};
+use ordu::{Entity, EntityConfig, NodeBuilder, Process};
 use ordu_core::{Random, Time, hash64};
 
 use crate::base::host::Host;
@@ -74,12 +74,20 @@ impl Simulation {
 
     /// Adds a kind of entity, like [`NodeBuilder::entity`]. `env` creates the environment, at each
     /// start of a node.
-    pub fn entity<P: Process<Args = ()> + Default>(
-        mut self,
-        env: impl Fn(&Testbed) -> P::Env + Send + Sync + 'static,
+    pub fn entity<E: Entity>(
+        self,
+        env: impl Fn(&Testbed) -> E::Env + Send + Sync + 'static,
     ) -> Self {
-        self.release().add_kind::<P>(NodeBuilder::entity::<P>, env);
-        self.release().has_entities = true;
+        self.entity_with::<E>(env, EntityConfig::new())
+    }
+
+    /// Like [`entity`](Self::entity), with other settings than the default ones.
+    pub fn entity_with<E: Entity>(
+        mut self,
+        env: impl Fn(&Testbed) -> E::Env + Send + Sync + 'static,
+        config: EntityConfig,
+    ) -> Self {
+        self.release().add_entity::<E>(Box::new(env), config);
         self
     }
 
@@ -89,7 +97,7 @@ impl Simulation {
         mut self,
         env: impl Fn(&Testbed) -> P::Env + Send + Sync + 'static,
     ) -> Self {
-        self.release().add_kind::<P>(NodeBuilder::kind::<P>, env);
+        self.release().add_process::<P>(Box::new(env));
         self
     }
 

@@ -9,14 +9,12 @@ use madsim::time::TimeHandle;
 use ordu::simulation::{Activity, Fact, Observer, Reading};
 use ordu::store::MemoryStore;
 use ordu_core::flight::{Dump, DumpReason, Recorder, RecorderSettings};
-use ordu_core::{
-    Blob, CallError, CallFailure, ChildId, Config, Input, Node, Scope, Time, WallTime, hash64,
-};
+use ordu_core::{Blob, CallError, CallFailure, ChildId, Config, Input, Node, Scope, Time, hash64};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
 use crate::kit::history::{
-    CallRecord, Caller, ChildRecord, History, MergeRecord, Tick, TimerRecord, TurnRecord,
+    CallRecord, Caller, ChildRecord, History, MergeRecord, Tick, TurnRecord,
 };
 
 /// The writer of one history. Clones write to the same one.
@@ -44,7 +42,6 @@ enum Topic {
     Turn(usize),
     Call(usize),
     Process(usize),
-    Timer(usize),
 }
 
 /// The observer of one incarnation.
@@ -228,20 +225,6 @@ impl Observer for NodeWitness {
                 });
                 Topic::Call(calls.len() - 1)
             }
-            Activity::Timer { kind, key, message, delay, set_at: (now, wall) } => {
-                let wall = WallTime::from_millis(wall.as_millis() + delay.as_millis() as u64);
-                let (entity, due) = ((kind.to_owned(), key), (now + delay, wall));
-                let timers = &mut testimony.history.timers;
-                timers.push(TimerRecord {
-                    began,
-                    entity,
-                    message,
-                    due,
-                    is_settled: false,
-                    ended: None,
-                });
-                Topic::Timer(timers.len() - 1)
-            }
         };
         testimony.add(subject)
     }
@@ -253,7 +236,7 @@ impl Observer for NodeWitness {
     fn note(&self, activity: Option<usize>, fact: Fact) {
         let testimony = &mut *locked(&self.witness.0);
         let (now, activity) = (testimony.tick(), activity.or(testimony.current));
-        let History { turns, calls, processes, timers, .. } = &mut testimony.history;
+        let History { turns, calls, processes, .. } = &mut testimony.history;
         match (activity.map(|number| testimony.activities[number]), fact) {
             (_, Fact::Undecodable(what)) => {
                 let reason = format!("{} cannot decode {what}", self.host);
@@ -271,7 +254,7 @@ impl Observer for NodeWitness {
                     Err(CallError::Failed {
                         failure: CallFailure::UnknownMethod { .. }, ..
                     }) => self.release == 1,
-                    outcome => *outcome == Err(CallError::IdReused),
+                    outcome => *outcome == Err(CallError::IdempotencyKeyReused),
                 };
                 calls[call].outcome = Some((now, outcome));
                 if is_mistake {
@@ -285,8 +268,6 @@ impl Observer for NodeWitness {
                 testimony.handle_merge(now, of, loser)
             }
             (Some(Topic::Process(of)), Fact::Ended) => processes[of].has_ended = true,
-            (Some(Topic::Timer(timer)), Fact::Settled) => timers[timer].is_settled = true,
-            (Some(Topic::Timer(timer)), Fact::Ended) => timers[timer].ended = Some(now),
             (_, _) => {}
         }
     }

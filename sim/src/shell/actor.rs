@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::manual::{Handler, Method, State};
+use ordu::manual::{Actor as _, Handler, Method, State};
 use ordu::{Context, Handle, Later, NodeBuilder, Process, StartError, StopReason};
 use serde::{Deserialize, Serialize};
 
@@ -48,15 +48,18 @@ pub(crate) struct Actor<const KIND: usize> {
     total: u64,
 }
 
-impl<const KIND: usize> Process for Actor<KIND> {
+impl<const KIND: usize> ordu::manual::Actor for Actor<KIND> {
     const KIND: &'static str = if KIND < KINDS.len() { KINDS[KIND].0 } else { "" };
     const STATE: Option<State<Self>> = Some(State::new().with_merge(Self::merge));
     const METHODS: &'static [Handler<Self>] =
         &[Handler::of::<Add>(), Handler::of::<Publication>(), Handler::of::<End>()];
     type Env = Ledger;
     type Args = ();
+    type Context = Context<Self>;
     type Handle = Handle<Self>;
+}
 
+impl<const KIND: usize> Process for Actor<KIND> {
     async fn create((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
         Ok(Self { presence: None, total: 0 })
     }

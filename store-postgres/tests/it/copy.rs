@@ -46,7 +46,7 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
             Ok(key)
         );
         let other = tally(&node, key).add(key + 1).idempotency_key("first").timeout(TIMEOUT);
-        assert_eq!(other.await, Err(ordu::CallError::IdReused));
+        assert_eq!(other.await, Err(ordu::CallError::IdempotencyKeyReused));
         assert_eq!(tally(&node, key).add(0).timeout(TIMEOUT).await, Ok(key));
     }
     node

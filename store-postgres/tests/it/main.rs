@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError, conformance};
-use ordu::{CallError, Context, Node, NodeBuilder, StartNodeError, WallTime};
+use ordu::{CallError, Node, NodeBuilder, StartNodeError, Turn, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -24,14 +24,14 @@ const NO_FSYNC: &str = "fsync = off";
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Tally(u64);
 
-#[ordu::process(kind = "tally")]
+#[ordu::entity(kind = "tally")]
 impl Tally {
     fn add(&mut self, more: u64) -> u64 {
         self.0 += more;
         self.0
     }
 
-    fn arm(&mut self, delay: Duration, cx: &mut Context<Self>) {
+    fn arm(&mut self, delay: Duration, cx: &mut Turn<Self>) {
         cx.set_timer("gift", delay, cx.handle().add(100));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu::config::{BoxFuture, Runtime};
 use ordu::inspect::Problem;
 use ordu::store::Store;
-use ordu::{Address, Blob, CallError, Context, Node, NodeBuilder, NodeId, Time, WallTime};
+use ordu::{Address, Blob, CallError, Node, NodeBuilder, NodeId, Time, Turn, WallTime};
 use ordu_store_raft::{Raft, SimulatedDisk};
 use ordu_transport_mem::{Config, Hub, Mem};
 use ordu_transport_tcp::TokioNet;
@@ -22,14 +22,14 @@ pub(crate) struct Counter {
     ballast: Blob,
 }
 
-#[ordu::process(kind = "counter")]
+#[ordu::entity(kind = "counter")]
 impl Counter {
     pub(crate) fn add(&mut self) -> u64 {
         self.count += 1;
         self.count
     }
 
-    pub(crate) fn add_later(&mut self, cx: &mut Context<Self>) {
+    pub(crate) fn add_later(&mut self, cx: &mut Turn<Self>) {
         cx.set_timer("add", Duration::from_secs(3_600), cx.handle().add());
     }
 

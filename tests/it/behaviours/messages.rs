@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::manual::{Handler, Method, State};
+use ordu::manual::{Actor, Handler, Method, State};
 use ordu::{
     CallError, CallFailure, Context, Handle, Later, Process, StartError, Timer, TraceContext,
 };
@@ -14,14 +14,17 @@ use super::harness::{Clerk, on_all_transports};
 /// Addresses a process of any kind.
 struct AnyKind;
 
-impl Process for AnyKind {
+impl Actor for AnyKind {
     const KIND: &'static str = "";
     const STATE: Option<State<Self>> = None;
     const METHODS: &'static [Handler<Self>] = &[];
     type Env = ();
     type Args = ();
+    type Context = Context<Self>;
     type Handle = Handle<Self>;
+}
 
+impl Process for AnyKind {
     async fn create((): (), _: &mut Context<Self>) -> Result<Self, StartError> {
         Ok(Self)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::config::Runtime;
-use ordu::{CallError, Context, Later, Node, NodeBuilder};
+use ordu::{CallError, EntityConfig, Later, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
@@ -26,7 +26,7 @@ struct List {
     periods: BTreeMap<u64, u64>,
 }
 
-#[ordu::process(kind = "list", env = Arc<Load>)]
+#[ordu::entity(kind = "list", env = Arc<Load>)]
 impl List {
     /// Some sleeps write, and so race with the next wake.
     #[ordu(stop)]
@@ -42,17 +42,17 @@ impl List {
         Later::new(std::future::ready(self.read()))
     }
 
-    async fn show(&self, key: u64, cx: &Context<Self>) -> Outcome {
+    async fn show(&self, key: u64, cx: &Turn<Self>) -> Outcome {
         let call = list(cx.node(), KEYS).see(key, self.tokens.clone());
         drop(call.timeout(Duration::from_millis(100)).await);
         self.read()
     }
 
-    fn see(&self, key: u64, tokens: Vec<Token>, cx: &Context<Self>) {
+    fn see(&self, key: u64, tokens: Vec<Token>, cx: &Turn<Self>) {
         cx.env().record(Event::Output(key, tokens));
     }
 
-    async fn append(&mut self, request: Request, cx: &mut Context<Self>) -> Outcome {
+    async fn append(&mut self, request: Request, cx: &mut Turn<Self>) -> Outcome {
         let Request { key, number, action } = request;
         self.tokens.push(request.token());
         if matches!(action, Action::Arm | Action::Panic) && number % 2 == 1 {
@@ -65,7 +65,7 @@ impl List {
         }
         if matches!(action, Action::Tell | Action::Panic) {
             let message = list(cx.node(), request.receiver()).receive(request, self.tokens.clone());
-            message.send().await.expect("the gate holds the message");
+            cx.send(message);
             drop(cx.node().groups("default").publish("lists", &(key, &self.tokens)).await);
         }
         if action == Action::Panic {
@@ -73,24 +73,24 @@ impl List {
             resume_unwind(Box::new("on demand"));
         }
         if number.is_multiple_of(5) {
-            cx.stop();
+            cx.go_to_sleep();
         }
         self.read()
     }
 
-    fn receive(&mut self, cause: Request, tokens: Vec<Token>, cx: &Context<Self>) {
+    fn receive(&mut self, cause: Request, tokens: Vec<Token>, cx: &Turn<Self>) {
         self.see(cause.key, tokens, cx);
         self.tokens.push(Token::Sent(cause.number));
     }
 
-    fn ring(&mut self, number: u64, fails_until_ms: u64, cx: &Context<Self>) {
+    fn ring(&mut self, number: u64, fails_until_ms: u64, cx: &Turn<Self>) {
         self.tokens.push(Token::Fired(number));
         if cx.wall_time().as_millis() < fails_until_ms {
             cx.fail("on demand");
         }
     }
 
-    fn beat(&mut self, number: u64, set_ms: u64, period_ms: u64, cx: &mut Context<Self>) {
+    fn beat(&mut self, number: u64, set_ms: u64, period_ms: u64, cx: &mut Turn<Self>) {
         let periods = self.periods.entry(number).or_default();
         *periods += 1 + cx.missed_periods();
         let (due, now) = (set_ms + *periods * period_ms, cx.wall_time().as_millis());
@@ -109,7 +109,7 @@ impl List {
         }
     }
 
-    fn clear(&mut self, cx: &mut Context<Self>) -> bool {
+    fn clear(&mut self, cx: &mut Turn<Self>) -> bool {
         cx.delete();
         !self.tokens.is_empty()
     }
@@ -141,7 +141,7 @@ impl Load {
 
     pub(super) fn add_entities(self: &Arc<Self>, builder: NodeBuilder) -> NodeBuilder {
         let idle = Duration::from_millis([0, 100, 5_000, 60_000][self.below(4) as usize]);
-        builder.entity::<List>(Arc::clone(self)).sleep_after(idle)
+        builder.entity_with::<List>(Arc::clone(self), EntityConfig::new().sleep_after(idle))
     }
 
     /// Runs three callers until [`Load::stop`]. Each pauses for up to `pause` between its bursts.

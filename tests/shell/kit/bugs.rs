@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu::{Context, Process};
+use ordu::{Process, Turn};
 use ordu_sim::kit::{Simulation, eventually};
 use serde::{Deserialize, Serialize};
 
@@ -69,9 +69,9 @@ fn state_outside_the_struct() {
     #[derive(Default, Serialize, Deserialize)]
     struct Invoices(Vec<u64>);
 
-    #[ordu::process(kind = "invoices", env = AtomicU64)]
+    #[ordu::entity(kind = "invoices", env = AtomicU64)]
     impl Invoices {
-        fn issue(&mut self, cx: &mut Context<Self>) -> u64 {
+        fn issue(&mut self, cx: &mut Turn<Self>) -> u64 {
             let number = cx.env().fetch_add(1, Ordering::Relaxed);
             self.0.push(number);
             number
@@ -81,7 +81,7 @@ fn state_outside_the_struct() {
     #[derive(Default, Serialize, Deserialize)]
     struct Numbered(Vec<u64>);
 
-    #[ordu::process(kind = "invoices")]
+    #[ordu::entity(kind = "invoices")]
     impl Numbered {
         fn issue(&mut self) -> u64 {
             let number = self.0.len() as u64;
@@ -100,31 +100,15 @@ fn state_outside_the_struct() {
     assert_mended(buggy, "no sequential run", simulation().entity::<Numbered>(|_| ()));
 }
 
+/// The version with `send_after` does not compile.
 #[test]
-fn timer_that_is_not_durable() {
+fn durable_timer_frees_each_seat() {
     #[derive(Default, Serialize, Deserialize)]
     struct Seat(Option<u64>);
 
-    #[ordu::process(kind = "seat")]
+    #[ordu::entity(kind = "seat")]
     impl Seat {
-        fn hold(&mut self, user: u64, cx: &mut Context<Self>) -> bool {
-            if self.0.is_none() {
-                cx.send_after(5 * SECOND, cx.handle().release());
-            }
-            *self.0.get_or_insert(user) == user
-        }
-
-        fn release(&mut self) {
-            self.0 = None;
-        }
-    }
-
-    #[derive(Default, Serialize, Deserialize)]
-    struct DurableSeat(Option<u64>);
-
-    #[ordu::process(kind = "seat")]
-    impl DurableSeat {
-        fn hold(&mut self, user: u64, cx: &mut Context<Self>) -> bool {
+        fn hold(&mut self, user: u64, cx: &mut Turn<Self>) -> bool {
             if self.0.is_none() {
                 cx.set_timer("release", 5 * SECOND, cx.handle().release());
             }
@@ -144,11 +128,12 @@ fn timer_that_is_not_durable() {
         })
     };
     let all_free = eventually("all seats are free", |moment| {
-        let held = moment.entities::<DurableSeat>().into_iter().find(|(_, seat)| seat.0.is_some());
+        let held = moment.entities::<Seat>().into_iter().find(|(_, seat)| seat.0.is_some());
         held.map_or(Ok(()), |(key, _)| Err(format!("seat {key} is held")))
     });
-    let mended = simulation().entity::<DurableSeat>(|_| ()).expect(all_free);
-    assert_mended(simulation().entity::<Seat>(|_| ()), "has lost a timer", mended);
+    let mended = simulation().entity::<Seat>(|_| ()).expect(all_free);
+    let summary = mended.seeds(SEEDS).run();
+    assert!(summary.unharmed_runs() < summary.runs(), "{summary}");
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -156,16 +141,16 @@ struct Account {
     balance: i64,
 }
 
-#[ordu::process(kind = "account")]
+#[ordu::entity(kind = "account")]
 impl Account {
     fn deposit(&mut self, amount: i64) -> i64 {
         self.balance += amount;
         self.balance
     }
 
-    async fn transfer_by_send(&mut self, to: String, amount: i64, cx: &mut Context<Self>) {
+    fn transfer_by_send(&mut self, to: String, amount: i64, cx: &mut Turn<Self>) {
         self.balance -= amount;
-        _ = cx.node().entity::<Self>(to).deposit(amount).send().await;
+        cx.send(cx.entity::<Self>(to).deposit(amount));
     }
 }
 
@@ -195,7 +180,7 @@ fn transfer_that_is_not_atomic() {
         balances: BTreeMap<String, i64>,
     }
 
-    #[ordu::process(kind = "bank")]
+    #[ordu::entity(kind = "bank")]
     impl Bank {
         fn transfer(&mut self, from: String, to: String, amount: i64) {
             *self.balances.entry(from).or_default() -= amount;
@@ -229,7 +214,7 @@ fn new_field_without_a_default() {
         items: Vec<u64>,
     }
 
-    #[ordu::process(kind = "cart")]
+    #[ordu::entity(kind = "cart")]
     impl Cart {
         fn add(&mut self, item: u64) -> usize {
             self.items.push(item);
@@ -252,7 +237,7 @@ fn new_field_without_a_default() {
 
     macro_rules! with_points {
         ($($cart:ident),*) => {$(
-            #[ordu::process(kind = "cart")]
+            #[ordu::entity(kind = "cart")]
             impl $cart {
                 fn add(&mut self, item: u64) -> usize {
                     self.points += 1;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::config::Rule;
-use ordu::{Context, Process, SupervisorConfig};
+use ordu::{Process, SupervisorConfig, Turn};
 use ordu_sim::kit::{
     RandomFault, Simulation, always, at_most_one, at_most_one_per_side, eventually, lossless_merges,
 };
@@ -41,6 +41,16 @@ struct Unmerged(BTreeSet<u64>);
 
 #[ordu::process(kind = "cart")]
 impl Unmerged {
+    fn add(&mut self, item: u64) {
+        self.0.insert(item);
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct DurableCart(BTreeSet<u64>);
+
+#[ordu::entity(kind = "cart")]
+impl DurableCart {
     fn add(&mut self, item: u64) {
         self.0.insert(item);
     }
@@ -88,7 +98,7 @@ fn finished_runs_drop_their_nodes() {
     #[derive(Default, Serialize, Deserialize)]
     struct Idle;
 
-    #[ordu::process(kind = "idle", env = Arc<()>)]
+    #[ordu::entity(kind = "idle", env = Arc<()>)]
     impl Idle {
         fn ping(&self) {}
     }
@@ -126,25 +136,32 @@ fn summary_counts_the_merges_with_turns_that_cannot_be_repeated() {
 }
 
 #[test]
-fn lost_timer_that_cannot_be_repeated_fails() {
+fn lost_send_that_cannot_be_repeated_fails() {
     #[derive(Default, Serialize, Deserialize)]
     struct Order(bool);
 
-    #[ordu::process(kind = "order")]
+    #[ordu::entity(kind = "order")]
     impl Order {
-        fn place(&mut self, cx: &mut Context<Self>) {
+        fn place(&mut self, cx: &mut Turn<Self>) {
             if !std::mem::replace(&mut self.0, true) {
-                cx.send_after(60 * SECOND, cx.handle().ship());
+                // The first send holds the second one back until the kill.
+                cx.send(cx.handle().pack());
+                cx.send(cx.handle().ship());
             }
         }
 
-        async fn ship(&mut self, cx: &mut Context<Self>) {
-            if let Err(error) = cx.node().entity::<Cart>("7").add(1).await {
+        async fn pack(&self, cx: &Turn<Self>) {
+            cx.sleep(30 * SECOND).await;
+        }
+
+        async fn ship(&mut self, cx: &mut Turn<Self>) {
+            if let Err(error) = cx.entity::<DurableCart>("7").add(1).await {
                 cx.fail(error.to_string());
             }
         }
     }
-    let orders = Simulation::new(2).entity::<Order>(|_| ()).entity::<Cart>(|_| ()).faults([]);
+    let orders =
+        Simulation::new(2).entity::<Order>(|_| ()).entity::<DurableCart>(|_| ()).faults([]);
     let orders = orders
         .client(SECOND, async |client| Ok(client.node().entity::<Order>("1").place().await?));
     let kills = [N1, N2].into_iter().fold(orders, |of, host| of.at(3 * SECOND, Fault::Kill(host)));
@@ -182,15 +199,20 @@ fn set_with_removals_passes_only_if_it_keeps_them() {
 
 #[test]
 fn reused_id_and_missing_method_fail() {
-    let reused = Simulation::new(2).entity::<Cart>(|_| ()).client(SECOND, async |client| {
-        Ok(client.node().entity::<Cart>("7").add(client.below(100)).idempotency_key("same").await?)
+    let reused = Simulation::new(2).entity::<DurableCart>(|_| ()).client(SECOND, async |client| {
+        Ok(client
+            .node()
+            .entity::<DurableCart>("7")
+            .add(client.below(100))
+            .idempotency_key("same")
+            .await?)
     });
     assert_fails(reused.duration(5 * SECOND).faults([]), Class::Safety, "no fault explains");
 
     #[derive(Default, Serialize, Deserialize)]
     struct Renamed;
 
-    #[ordu::process(kind = "room")]
+    #[ordu::entity(kind = "room")]
     impl Renamed {
         fn throw(&self) {}
     }
@@ -235,7 +257,7 @@ struct Room {
     count: usize,
 }
 
-#[ordu::process(kind = "room")]
+#[ordu::entity(kind = "room")]
 impl Room {
     #[ordu(start)]
     fn count_guests(&mut self) {
@@ -243,16 +265,16 @@ impl Room {
     }
 
     #[ordu(stop)]
-    fn forget_last(&mut self, _: ordu::StopReason) {
+    fn forget_last(&mut self) {
         self.last = None;
     }
 
-    async fn enter(&mut self, guest: u64, cx: &mut Context<Self>) -> Option<usize> {
+    async fn enter(&mut self, guest: u64, cx: &mut Turn<Self>) -> Option<usize> {
         cx.sleep(Duration::from_millis(5)).await;
         self.last = Some((cx.node().id().to_string(), cx.wall_time().as_millis()));
         self.count += usize::from(self.guests.insert(guest));
         cx.set_timer("close", 7 * SECOND, cx.handle().close());
-        let others = cx.node().entity::<Self>("lobby").guests().await.ok()?;
+        let others = cx.entity::<Self>("lobby").guests().await.ok()?;
         Some(self.count + others.len())
     }
 
@@ -260,7 +282,7 @@ impl Room {
         self.guests.clone()
     }
 
-    fn close(&mut self, cx: &mut Context<Self>) {
+    fn close(&mut self, cx: &mut Turn<Self>) {
         cx.delete();
     }
 
@@ -277,7 +299,9 @@ impl Room {
     }
 }
 
-fn rooms(call: impl Fn(RoomHandle) -> ordu::Call<u64> + Send + Sync + 'static) -> Simulation {
+fn rooms(
+    call: impl Fn(RoomHandle) -> ordu::EntityCall<Room, u64> + Send + Sync + 'static,
+) -> Simulation {
     let simulation = Simulation::new(2).entity::<Room>(|_| ()).duration(3 * SECOND).faults([]);
     simulation.seeds(1).client(SECOND / 2, async move |client| {
         call(client.node().entity::<Room>("1")).await?;
@@ -287,16 +311,18 @@ fn rooms(call: impl Fn(RoomHandle) -> ordu::Call<u64> + Send + Sync + 'static) -
 
 #[test]
 fn entity_with_hooks_clocks_calls_and_a_cache_is_linearizable() {
-    let simulation = Simulation::new(3).entity::<Room>(|_| ()).client(SECOND / 3, async |client| {
+    let config = ordu::EntityConfig::new().sleep_after(2 * SECOND);
+    let simulation = Simulation::new(3).entity_with::<Room>(|_| (), config);
+    let simulation = simulation.client(SECOND / 3, async |client| {
         let room = client.node().entity::<Room>(client.below(3).to_string());
         match client.below(10) {
-            0 => drop(room.0.delete().await?),
+            0 => drop(room.as_handle().delete().await?),
             1..5 => drop(room.guests().await?),
             _ => drop(room.enter(client.below(20)).await?),
         }
         Ok(())
     });
-    let summary = simulation.configure(|node| node.sleep_after(2 * SECOND)).seeds(24).run();
+    let summary = simulation.seeds(24).run();
     assert!(0 < summary.restarts() && 0 < summary.failed(), "{summary}");
 }
 
@@ -318,8 +344,8 @@ fn panics_of_processes_and_of_clients_fail() {
 
 #[test]
 fn run_without_a_hit_says_so() {
-    let quiet = Simulation::new(3).entity::<Cart>(|_| ()).client(SECOND, async |client| {
-        Ok(client.node().entity::<Cart>(client.below(9).to_string()).add(1).await?)
+    let quiet = Simulation::new(3).entity::<DurableCart>(|_| ()).client(SECOND, async |client| {
+        Ok(client.node().entity::<DurableCart>(client.below(9).to_string()).add(1).await?)
     });
     let quiet = quiet.faults([]).seeds(1).at(SECOND, Fault::WallOffset(N1, 5));
     assert!(quiet.check().expect("it passes").to_string().ends_with("no fault hit anything"));
@@ -333,7 +359,7 @@ fn run_without_a_hit_says_so() {
 fn simulation_without_an_answer_fails() {
     let simulation =
         Simulation::new(2).duration(3 * SECOND).seeds(1).client(SECOND, async |client| {
-            Ok(client.node().entity::<Cart>("of no kind").add(1).await?)
+            Ok(client.node().entity::<DurableCart>("of no kind").add(1).await?)
         });
     simulation.run();
 }

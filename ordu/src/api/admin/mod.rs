@@ -224,7 +224,7 @@ impl Admin {
     }
 
     /// Runs `percent` percent of the children of `kind` on the members with its highest
-    /// [version](crate::Process::VERSION), and the others on the remaining members. Default
+    /// [version](crate::manual::Actor::VERSION), and the others on the remaining members. Default
     /// timeout: 5 s.
     ///
     /// The children move with their states. A higher percentage only adds children, and 0 moves all

@@ -70,7 +70,7 @@ impl Admin {
         kind: &str,
         key: impl TryInto<Name, Error: Into<NameError>>,
     ) -> Operation<Result<Option<EntityView>, CallError>> {
-        entity::operation(&self.node, To::entity(kind, Name::new(key)), Action::Inspect)
+        entity::operation(&self.node, kind, Name::new(key), Action::Inspect)
     }
 
     /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.

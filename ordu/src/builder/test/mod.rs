@@ -34,6 +34,7 @@ pub use crate::builder::test::network::Network;
 pub use crate::builder::test::samples::{SampleError, Samples};
 use crate::node::Node;
 use crate::process::Process;
+use crate::process::entity::Entity;
 use crate::store::MemoryStore;
 
 /// Starts a `P` as the child `test`, on a node of its own. The node ends with the tokio runtime.
@@ -48,9 +49,9 @@ pub async fn start<P: Process>(env: P::Env, args: P::Args) -> P::Handle {
 }
 
 /// Returns the entity `test`, on a node with a [`MemoryStore`]. Panics like [`start`].
-pub async fn entity<P: Process<Args = ()> + Default>(env: P::Env) -> P::Handle {
-    let node = node().store(MemoryStore::new()).shards(1).entity::<P>(env).start().await;
-    node.expect("the node of the test starts").entity::<P>("test")
+pub async fn entity<E: Entity>(env: E::Env) -> E::Handle {
+    let node = node().store(MemoryStore::new()).shards(1).entity::<E>(env).start().await;
+    node.expect("the node of the test starts").entity::<E>("test")
 }
 
 /// Returns the builder of a node without a network, for tests with several kinds.

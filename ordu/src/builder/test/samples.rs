@@ -5,19 +5,19 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::{fs, io};
 
-use ordu_core::{Blob, Name, NodeId};
+use ordu_core::NodeId;
 
 use crate::builder::sandbox::{idle_node, unpack};
 use crate::call::Call;
-use crate::call::recipient::To;
+use crate::call::entity_call::EntityCall;
 use crate::encoding::message::Message;
 use crate::encoding::parts::digest;
 use crate::encoding::{Data, encode};
 use crate::node::Node;
-use crate::process::Process;
-use crate::process::handle::Handle;
+use crate::process::entity::Entity;
 use crate::process::method::read;
 use crate::process::state::fields_of;
+use crate::process::{Actor, Process};
 
 const BLESS: &str = "ORDU_BLESS";
 
@@ -64,7 +64,7 @@ pub struct SampleError {
     reason: String,
 }
 
-impl<P: Process> Samples<P> {
+impl<P: Actor> Samples<P> {
     /// Uses the file at `path`. In a test, a relative path begins in the folder of its package.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let node = idle_node(&NodeId::new("test").expect("valid name"), None);
@@ -81,18 +81,43 @@ impl<P: Process> Samples<P> {
     }
 
     /// Adds the arguments of a child, which the cluster keeps until the child ends.
-    pub fn args(self, args: &P::Args) -> Self {
+    pub fn args(self, args: &P::Args) -> Self
+    where
+        P: Process,
+    {
         self.add("args", &format!("v{}", P::VERSION), encode(args).map_err(|of| of.to_string()))
     }
 
-    /// Adds a call and its reply. Old nodes send both, and the timers of entities keep calls.
-    pub fn call<R: Data>(self, call: impl FnOnce(&P::Handle) -> Call<R>, reply: &R) -> Self {
-        let to = To::entity(P::KIND, Name::new("sample"));
-        let message = call(&Handle::to(&self.node, to.clone()).into()).into_timer(&to);
-        let message = Message::Encoded(message.unwrap_or_else(|_| Blob::default()).into());
-        let Some(((_, method), offset)) = message.header() else {
-            let advice = "a call must use the given handle, and encode";
-            return self.add("call", "", Err(advice.into()));
+    /// Adds a call to a process, and its reply. Old nodes send both.
+    pub fn call<R: Data>(self, call: impl FnOnce(&P::Handle) -> Call<R>, reply: &R) -> Self
+    where
+        P: Process,
+    {
+        let handle = self.node.supervisor("default").get::<P>("sample");
+        self.add_call(&call(&handle).into_message(), reply)
+    }
+
+    /// Adds a call to an entity, and its reply. Old nodes send both, and timers keep calls.
+    pub fn entity_call<R: Data>(
+        self,
+        call: impl FnOnce(&P::Handle) -> EntityCall<P, R>,
+        reply: &R,
+    ) -> Self
+    where
+        P: Entity,
+    {
+        let handle = self.node.entity::<P>("sample");
+        self.add_call(&call(&handle).into_message(), reply)
+    }
+
+    fn add_call(self, message: &Message, reply: &impl Data) -> Self {
+        let message = match message.encode() {
+            Ok(bytes) => Message::Encoded(bytes),
+            Err(error) => return self.add("call", "", Err(error.to_string())),
+        };
+        let header = message.header().filter(|((kind, _), _)| *kind == P::KIND);
+        let Some(((_, method), offset)) = header else {
+            return self.add("call", "", Err("a call must use the given handle".into()));
         };
         let reply = encode(reply).map_err(|error| error.to_string());
         self.add("call", method, Ok(message.bytes()[offset..].to_vec())).add("reply", method, reply)

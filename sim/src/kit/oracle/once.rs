@@ -1,13 +1,10 @@
-//! Whether each call, send and timer has changed its entity once, as it does without faults.
+//! Whether each call and send has changed its entity once, as it does without faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu::simulation::Reading;
 use ordu_core::Blob;
 
-use crate::kit::history::{
-    CallRecord, Caller, EntityId, TurnRecord, is_same_state, line, show_message, show_state,
-};
+use crate::kit::history::{CallRecord, Caller, EntityId, TurnRecord, is_same_state, show_state};
 use crate::kit::oracle::linearizable::NO_ARGS;
 use crate::kit::oracle::replica::Replica;
 use crate::kit::oracle::{Case, Finding};
@@ -16,7 +13,6 @@ pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
     let entities = case.history.entities();
     for (entity, turns) in &entities {
         check_repetitions(case, entity, turns)?;
-        check_timers(case, entity, turns)?;
     }
     check_sends(case, &entities)
 }
@@ -62,32 +58,6 @@ fn is_repetition(case: Case<'_>, a: &CallRecord, b: &CallRecord) -> bool {
     }
 }
 
-fn check_timers(case: Case<'_>, entity: &EntityId, turns: &[&TurnRecord]) -> Result<(), Finding> {
-    let Some(last) = turns.iter().rfind(|turn| turn.has_committed) else { return Ok(()) };
-    let lost = case.history.timers.iter().filter(|of| of.entity == *entity && !of.is_settled);
-    for timer in lost.filter(|_| last.state().is_some()) {
-        let Some(ended) = timer.ended else { continue };
-        // A later turn or a start hook can set the timer again.
-        let mut later = case.history.timers.iter().filter(|other| ended < other.began);
-        if later.any(|other| (&other.entity, &other.message) == (entity, &timer.message)) {
-            continue;
-        }
-        if let Some(harm) = harm(case, entity, last, &timer.message, timer.due) {
-            let claim = format!("{} {} has lost a timer:", entity.0, entity.1);
-            let lines = [
-                line(
-                    timer.began,
-                    format_args!("it sets a timer for {}", show_message(&timer.message)),
-                ),
-                line(ended, "it leaves the memory: its shard moves, its node dies, or it sleeps"),
-            ];
-            let advice = format!("{harm}\nUse `cx.set_timer`, which commits with the turn.");
-            return Err(Finding::new(ended, &claim, lines, &advice));
-        }
-    }
-    Ok(())
-}
-
 fn check_sends(
     case: Case<'_>,
     entities: &BTreeMap<&EntityId, Vec<&TurnRecord>>,
@@ -121,7 +91,7 @@ fn check_sends(
         };
         let Some((_, (call, sender))) = equal.iter().enumerate().rfind(is_lost) else { continue };
         let last = turns.and_then(|turns| turns.iter().rfind(|turn| turn.has_committed));
-        if let Some(harm) = harm(case, entity, last.unwrap_or(sender), message, <_>::default()) {
+        if let Some(harm) = harm(case, entity, last.unwrap_or(sender), message) {
             let (kind, key) = sender.entity.as_ref().unwrap_or(entity);
             let claim = format!("a turn of {kind} {key} has committed, but its send is lost:");
             let advice = format!(
@@ -139,20 +109,12 @@ fn check_sends(
 }
 
 /// Explains why the loss of `message` matters, unless it would leave `entity` as it is at the end
-/// of the run. It runs not before the time `due`. `last` is the last write of the entity, or else a
-/// turn of another entity.
-fn harm(
-    case: Case<'_>,
-    entity: &EntityId,
-    last: &TurnRecord,
-    message: &Blob,
-    due: Reading,
-) -> Option<String> {
+/// of the run. `last` is the last write of the entity, or else a turn of another entity.
+fn harm(case: Case<'_>, entity: &EntityId, last: &TurnRecord, message: &Blob) -> Option<String> {
     let repeat = || {
         let place = (last.host, last.release, &last.process);
         let replica = Replica::new(case, (&entity.0, entity.1.clone()), place);
         let mut replica = replica.ok_or("its kind was not added with `.entity`")?;
-        replica.advance_to(due);
         replica.load(last.state().filter(|_| last.entity.as_ref() == Some(entity)), NO_ARGS)?;
         replica.run(|sandbox| sandbox.start())?;
         let before = replica.state()?;

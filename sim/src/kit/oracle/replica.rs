@@ -69,13 +69,6 @@ impl<'a> Replica<'a> {
         cues.outcomes = turn.calls.iter().map(outcome).collect();
     }
 
-    /// Lets the clock show at least `reading`.
-    pub(super) fn advance_to(&mut self, (now, wall): Reading) {
-        let cues = &mut *locked(&self.prompter.0);
-        cues.readings.clear();
-        cues.last = (cues.last.0.max(now), cues.last.1.max(wall));
-    }
-
     /// Repeats the method of `turn`, and returns its reply unless that comes later.
     pub(super) fn repeat(&mut self, turn: &TurnRecord) -> Result<Option<Blob>, String> {
         let Work::Method { message, missed } = &turn.work else { return Ok(None) };

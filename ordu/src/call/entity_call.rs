@@ -1,0 +1,199 @@
+//! Calls of the methods of entities.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use ordu_core::messages::{AnswerWhen, TraceContext};
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallError, Name, NameError, RequestError};
+
+use crate::call::entity::{self, Action};
+use crate::call::options::CallOptions;
+use crate::call::{report_failed_output, simulate};
+use crate::encoding::message::Message;
+use crate::encoding::{Data, EncodingError, encode};
+use crate::node::Node;
+use crate::node::decoder::decode_on;
+use crate::telemetry::observer::{Activity, Fact, Watch};
+
+/// A call of a method of the entity `E`, with the reply `R`. Await it for the reply. A turn can
+/// also [send](crate::Turn::send) it, or [set a timer](crate::Turn::set_timer) for it.
+///
+/// A reply means that the turn has committed. The method's own `Err` is an ordinary reply. The call
+/// outlives a crash of the entity's node: the caller's node repeats it until the timeout, and it
+/// takes effect at most once. After an error, [`CallError::is_safe_to_retry`] tells whether the
+/// outcome is unknown.
+///
+/// The encoded arguments and the encoded reply can each have 1,020 KiB.
+#[must_use = "nothing happens before it is awaited, or passed to `Turn::send`"]
+pub struct EntityCall<E, R> {
+    untyped: UntypedEntityCall,
+    types: PhantomData<fn() -> (E, R)>,
+}
+
+/// The part that is compiled once for all kinds and replies.
+struct UntypedEntityCall {
+    node: Node,
+    kind: &'static str,
+    key: Result<Name, NameError>,
+    message: Message,
+    timeout: Option<Duration>,
+    trace: Option<TraceContext>,
+    idempotency_key: Option<Result<Name, NameError>>,
+}
+
+impl<E, R> EntityCall<E, R> {
+    pub(crate) fn new(
+        node: Node,
+        kind: &'static str,
+        key: Result<Name, NameError>,
+        message: Message,
+    ) -> Self {
+        let untyped = UntypedEntityCall {
+            node,
+            kind,
+            key,
+            message,
+            timeout: None,
+            trace: None,
+            idempotency_key: None,
+        };
+        Self { untyped, types: PhantomData }
+    }
+
+    /// Sets the maximum time to wait. Default: 5 s. If a method calls while it handles a call, the
+    /// default ends at the [deadline](crate::Turn::deadline) of that call at the latest.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.untyped.timeout = Some(timeout);
+        self
+    }
+
+    /// Makes the call a part of a distributed trace. The entity reads the position in the trace
+    /// with [`Turn::trace`](crate::Turn::trace), and the calls that it awaits continue the trace.
+    pub fn trace(mut self, trace: TraceContext) -> Self {
+        self.untyped.trace = Some(trace);
+        self
+    }
+
+    /// Gives the call a key of up to 512 bytes, such as that of an HTTP request. A later call with
+    /// the same key does not run and gets the same reply, from any node. So the caller can repeat
+    /// it after each error, while the entity remembers the key.
+    ///
+    /// A call with the same key and another method or other arguments fails with
+    /// [`CallError::IdempotencyKeyReused`]. The encodings are compared, so avoid a `HashMap` in the
+    /// arguments.
+    ///
+    /// An entity remembers its last 128 keys, each for 24 hours by the wall clock. It keeps
+    /// the last 1,020 KiB of replies. Without the reply, a repetition fails with
+    /// [`CallError::InDoubt`]. **Without the key, it runs again.** A busy entity can forget a key
+    /// before the first attempt has timed out.
+    pub fn idempotency_key(mut self, key: impl TryInto<Name, Error: Into<NameError>>) -> Self {
+        self.untyped.idempotency_key = Some(Name::new(key));
+        self
+    }
+
+    pub(crate) fn into_message(self) -> Message {
+        self.untyped.message
+    }
+
+    /// Returns the encoded message, if the call goes to the entity `own`.
+    pub(crate) fn into_timer(self, own: &Name) -> Result<Blob, String> {
+        if self.untyped.key.as_ref() != Ok(own) {
+            return Err("a timer calls its own entity; use `cx.handle()`".into());
+        }
+        let message = self.untyped.message.encode().map_err(|error| error.to_string())?;
+        Ok(Blob::from(&*message))
+    }
+
+    /// Returns the future that makes the call for a committed turn.
+    pub(crate) fn into_output(self) -> Result<BoxFuture<()>, RequestError> {
+        self.untyped.into_output()
+    }
+}
+
+impl UntypedEntityCall {
+    fn action(&self) -> Result<Action, RequestError> {
+        let message = self.message.encode()?;
+        let idempotency_key = self.idempotency_key.clone().transpose()?;
+        Ok(Action::Call(Blob::from(&*message), idempotency_key))
+    }
+
+    /// Returns the encoded reply. The borrow is exclusive because the arguments are not `Sync`.
+    async fn request(&mut self, options: &CallOptions) -> Result<Blob, CallError> {
+        let key = self.key.clone().map_err(RequestError::from)?;
+        let action = self.action()?;
+        options.wait_for_earlier_turns(&self.node).await?;
+        entity::request(&self.node, self.kind, &key, action, options).await
+    }
+
+    fn into_output(self) -> Result<BoxFuture<()>, RequestError> {
+        let key = self.key.clone()?;
+        let action = self.action()?;
+        // A simulation has one outcome for each call of a turn, also when it repeats the turn.
+        let watch = self.watch(true);
+        drop(watch.substitute());
+        watch.note(|| Fact::Outcome(Ok(encode(&()).unwrap_or_default().into())));
+        let Self { node, kind, timeout, trace, .. } = self;
+        Ok(Box::pin(async move {
+            let options = CallOptions::for_output(&node, timeout, trace);
+            if let Err(error) = entity::request(&node, kind, &key, action, &options).await {
+                report_failed_output(&node, kind, &key, &error);
+            }
+        }))
+    }
+
+    fn describe(&self) -> String {
+        match &self.key {
+            Ok(key) => format!("{} {key}", self.kind),
+            Err(_) => format!("{} with an invalid key", self.kind),
+        }
+    }
+
+    fn watch(&self, is_send: bool) -> Watch {
+        self.node.watch(|| {
+            Some(Activity::Call {
+                to: self.describe(),
+                entity: self.key.clone().ok().map(|key| (self.kind.to_owned(), key)),
+                message: self.message.observed()?,
+                id: self.idempotency_key.clone().and_then(Result::ok),
+                is_send,
+            })
+        })
+    }
+
+    fn report_malformed_reply(&self, error: &EncodingError) -> CallError {
+        let what = format!("a reply of {}: {error}", self.describe());
+        CallError::MalformedReply { reason: self.node.record_undecodable(what) }
+    }
+
+    async fn reply<R: Data>(mut self) -> Result<R, CallError> {
+        let until = Some(AnswerWhen::Handled);
+        let options = CallOptions::for_message(&self.node, until, self.timeout, self.trace);
+        let reply = self.request(&options).await.and_then(|reply| {
+            decode_on(&self.node, &reply).map_err(|error| self.report_malformed_reply(&error))
+        });
+        options.count_call(&self.node, reply.as_ref().err());
+        reply
+    }
+}
+
+impl<E, R: Data> IntoFuture for EntityCall<E, R> {
+    type Output = Result<R, CallError>;
+    type IntoFuture = BoxFuture<Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let call = self.untyped;
+        if !call.node.runtime().is_simulated() {
+            return Box::pin(call.reply());
+        }
+        Box::pin(simulate(call.node.clone(), call.watch(false), Box::pin(call.reply())))
+    }
+}
+
+impl<E, R> fmt::Debug for EntityCall<E, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let call = &self.untyped;
+        f.debug_tuple("EntityCall").field(&call.describe()).field(&call.message).finish()
+    }
+}

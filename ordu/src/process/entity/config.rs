@@ -1,0 +1,80 @@
+//! The settings of one kind of entity.
+
+use std::time::Duration;
+
+use ordu_core::ConfigError;
+
+const MAX_TURN_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The settings of one kind of entity on one node, for
+/// [`NodeBuilder::entity_with`](crate::NodeBuilder::entity_with). The start of the node refuses a
+/// value outside its range.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// let config = ordu::EntityConfig::new()
+///     .sleep_after(Duration::from_secs(600))
+///     .turn_timeout(Duration::from_secs(5));
+/// ```
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[must_use = "pass it to `NodeBuilder::entity_with`"]
+pub struct EntityConfig {
+    pub(crate) sleep_after: Duration,
+    pub(crate) turn_timeout: Duration,
+    pub(crate) max_concurrent_timers: usize,
+}
+
+impl EntityConfig {
+    /// Returns the default settings.
+    pub const fn new() -> Self {
+        Self {
+            sleep_after: Duration::from_secs(60),
+            turn_timeout: Duration::from_secs(60),
+            max_concurrent_timers: 1_024,
+        }
+    }
+
+    /// Sets how long an entity stays in memory after its last turn. Default: 60 s.
+    pub const fn sleep_after(mut self, idle: Duration) -> Self {
+        self.sleep_after = idle;
+        self
+    }
+
+    /// Sets how long a turn may run before it is discarded: above zero, and at most one hour. The
+    /// entity answers no other call meanwhile. Default: 60 s.
+    pub const fn turn_timeout(mut self, timeout: Duration) -> Self {
+        self.turn_timeout = timeout;
+        self
+    }
+
+    /// Sets how many timers of this kind run on one node at a time: at least one. Further timers
+    /// fire late. Default: 1,024.
+    pub const fn max_concurrent_timers(mut self, timers: usize) -> Self {
+        self.max_concurrent_timers = timers;
+        self
+    }
+
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        if self.turn_timeout.is_zero() {
+            return Err(ConfigError::Zero { what: "turn_timeout" });
+        }
+        if MAX_TURN_TIMEOUT < self.turn_timeout {
+            return Err(ConfigError::TooLong {
+                what: "turn_timeout",
+                value: self.turn_timeout,
+                max: MAX_TURN_TIMEOUT,
+            });
+        }
+        if self.max_concurrent_timers == 0 {
+            return Err(ConfigError::Zero { what: "max_concurrent_timers" });
+        }
+        Ok(())
+    }
+}
+
+impl Default for EntityConfig {
+    fn default() -> Self {
+        Self::new()
+    }
+}

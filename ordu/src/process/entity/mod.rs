@@ -1,0 +1,58 @@
+//! The trait [`Entity`], which the attribute `#[ordu::entity]` implements.
+
+pub(crate) mod config;
+pub(crate) mod handle;
+pub(crate) mod turn;
+
+use crate::process::entity::handle::EntityHandle;
+use crate::process::entity::turn::Turn;
+use crate::process::{Actor, StartError};
+
+/// A struct with methods and a key, which keeps its state in a [store](crate::store). The attribute
+/// [`entity`](macro@crate::entity) implements this trait, and [`manual`](crate::manual) shows how
+/// to do that by hand.
+///
+/// Nothing starts an entity: a call wakes it, and it sleeps when it is idle. It has the default
+/// value until a turn changes it. Each run of a method or a hook is one [`Turn`].
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an entity",
+    label = "add `#[ordu::entity(kind = \"..\")]` to its `impl` block",
+    note = "a process needs `NodeBuilder::kind` and a supervisor instead"
+)]
+pub trait Entity:
+    Actor<Args = (), Context = Turn<Self>, Handle: From<EntityHandle<Self>>> + Default
+{
+    /// Whether [`stop`](Self::stop) does anything. With `false`, the node may skip that turn.
+    const HAS_STOP_HOOK: bool = true;
+
+    /// Runs each time that the entity wakes, before its first method. This is the place to fill
+    /// caches.
+    ///
+    /// # Errors
+    ///
+    /// An error fails the call that has woken the entity. The next call tries again.
+    fn start(
+        &mut self,
+        cx: &mut Turn<Self>,
+    ) -> impl Future<Output = Result<(), StartError>> + Send {
+        let _ = cx;
+        async { Ok(()) }
+    }
+
+    /// Runs before the entity sleeps, and its changes commit. It does not run after a crash, a
+    /// deletion or a discarded turn, so it must not have work that the entity relies on.
+    fn stop(&mut self, cx: &mut Turn<Self>) -> impl Future<Output = ()> + Send {
+        let _ = cx;
+        async {}
+    }
+
+    /// Returns JSON text that shows the entity to operators, in
+    /// [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity). By default, an entity shows
+    /// nothing.
+    ///
+    /// Every member of the cluster can read the text, so leave out secrets. A text of more than
+    /// 64 KiB is not sent. The start hook of a sleeping entity does not run before this method.
+    fn inspect(&self) -> Option<String> {
+        None
+    }
+}

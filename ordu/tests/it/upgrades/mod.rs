@@ -1,0 +1,4 @@
+//! Children and entities that move between releases of their code, with callers of each release.
+
+mod children;
+mod entities;
