@@ -94,10 +94,14 @@ impl From<Claimants> for Vec<Claimant> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ClaimIndex {
     claim_keys: Table<ClaimKey, Claimants>,
-    pub(crate) contested: Set<ClaimKey>,
+    contested: Set<ClaimKey>,
 }
 
 impl ClaimIndex {
+    pub(crate) fn contested(&self) -> &Set<ClaimKey> {
+        &self.contested
+    }
+
     pub(crate) fn new(secret: TableSecret) -> Self {
         Self { claim_keys: Table::new(secret), contested: Set::new() }
     }

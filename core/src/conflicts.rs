@@ -49,14 +49,14 @@ const REPEATS_MAX: usize = 64;
 pub(crate) struct Conflicts {
     /// The local processes that have lost a conflict and are stopping or stopped, by process
     /// number.
-    pub(crate) frozen: Map<u64, FrozenLoser>,
+    frozen: Map<u64, FrozenLoser>,
     /// Buffered messages that tell the loser of a conflict to stop. Each waits for the winner's
     /// claim or specification to arrive. The keys are the loser's process number and the winner's
     /// incarnation.
     notices: Map<u64, Map<MemberId, ConflictNotice>>,
     /// The conflict losers that had their state merged into a winning process on this node. The key
     /// is the loser's incarnation and process number.
-    pub(crate) merged: Map<(MemberKey, u64), MergedLoser>,
+    merged: Map<(MemberKey, u64), MergedLoser>,
     /// The offer for each transfer. Both maps have the same kind of key as `merged`.
     offers: Map<(MemberKey, u64), (MemberId, LoserState)>,
     transfers: Transfers<(MemberKey, u64)>,
@@ -71,13 +71,11 @@ pub(crate) struct Conflicts {
     heartbeats: u64,
     /// The number of the process at which the repetition of offers continues.
     next_offer: u64,
-    /// Effects that the node has not carried out yet, in order.
-    pub(crate) effects: VecDeque<Effect>,
 }
 
 /// A process on this node that has lost a conflict.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct FrozenLoser {
+struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
     round: u64,
@@ -108,6 +106,7 @@ pub(crate) struct LocalState<'a> {
     /// Whether each process wins all its conflicts. This cache avoids repeated scans of all names
     /// of a process.
     pub(crate) unbeaten: RefCell<Map<u64, bool>>,
+    pub(crate) effects: &'a mut VecDeque<Effect>,
 }
 
 impl LocalState<'_> {
@@ -120,7 +119,7 @@ impl LocalState<'_> {
         let claim_keys =
             self.instances.claim_key(number).into_iter().chain(self.registry.claim_keys(number));
         let mut contested =
-            claim_keys.filter(|claim_key| self.claim_index.contested.contains(claim_key));
+            claim_keys.filter(|claim_key| self.claim_index.contested().contains(claim_key));
         contested.all(|claim_key| {
             let claimants = self.claim_index.claimants(&claim_key);
             self.claim(&claim_key, self.me, number)
@@ -148,6 +147,24 @@ impl Conflicts {
         !self.notices.is_empty() || !self.frozen.is_empty()
     }
 
+    /// Returns whether the process `number` has lost a conflict, and waits for the merge.
+    pub(crate) fn is_frozen(&self, number: u64) -> bool {
+        self.frozen.contains_key(&number)
+    }
+
+    /// Forgets the conflict that the process `number` has lost, because the process is gone.
+    pub(crate) fn handle_ended(&mut self, number: u64) {
+        self.frozen.remove(&number);
+    }
+
+    pub(crate) fn unmerged_losers(&self) -> usize {
+        self.frozen.len()
+    }
+
+    pub(crate) fn merged_losers(&self) -> usize {
+        self.merged.len()
+    }
+
     pub(crate) fn notices(&self) -> usize {
         self.notices.values().map(Map::len).sum()
     }
@@ -157,7 +174,7 @@ impl Conflicts {
     /// winner. `expects_claims` tells whether the claims of a member are about to appear.
     pub(crate) fn handle_heartbeat(
         &mut self,
-        own: &LocalState<'_>,
+        own: &mut LocalState<'_>,
         interval: Duration,
         expects_claims: bool,
     ) {
@@ -165,10 +182,10 @@ impl Conflicts {
             if self.rivals(own, &from, &offer).is_some() {
                 self.offers.insert(key, (from, offer));
             } else {
-                self.transfers.remove(&key, &mut self.effects);
+                self.transfers.remove(&key, own.effects);
             }
         }
-        self.transfers.retry(own.now, interval / 2, &mut self.effects);
+        self.transfers.retry(own.now, interval / 2, own.effects);
         // Each buffered notice tells a process that it has lost a conflict. Dropping the notices is
         // safe, because the winner repeats them while it runs.
         if !expects_claims {
@@ -182,7 +199,7 @@ impl Conflicts {
         }
         // Finish a pass over the conflicts before the next begins, so that each has its turn.
         if self.due.is_empty() {
-            let contested = own.claim_index.contested.iter();
+            let contested = own.claim_index.contested().iter();
             self.due.extend(contested.filter(|key| !self.notified.contains_key(key)).cloned());
         }
         let numbers = self.frozen.keys().copied();
@@ -205,11 +222,11 @@ impl Conflicts {
     }
 
     /// Notifies the losers of at most `limit` due conflicts. Returns how many it has looked at.
-    pub(crate) fn notify_due(&mut self, own: &LocalState<'_>, limit: usize) -> usize {
+    pub(crate) fn notify_due(&mut self, own: &mut LocalState<'_>, limit: usize) -> usize {
         let mut count = 0_usize;
         while count < limit && self.may_notify() {
             let claim_key = self.due.pop_first().expect("a conflict is due");
-            if own.claim_index.contested.contains(&claim_key) {
+            if own.claim_index.contested().contains(&claim_key) {
                 self.notify(own, &claim_key);
             }
             count = count.saturating_add(1);
@@ -217,8 +234,8 @@ impl Conflicts {
         count
     }
 
-    pub(crate) fn handle_claims_changed(&mut self, own: &LocalState<'_>, claim_key: &ClaimKey) {
-        if own.claim_index.contested.contains(claim_key) {
+    pub(crate) fn handle_claims_changed(&mut self, own: &mut LocalState<'_>, claim_key: &ClaimKey) {
+        if own.claim_index.contested().contains(claim_key) {
             self.due.insert(claim_key.clone());
         } else {
             self.notified.remove(claim_key);
@@ -239,7 +256,7 @@ impl Conflicts {
     /// that process. `from` is the member that runs the winner.
     pub(crate) fn handle_notice(
         &mut self,
-        own: &LocalState<'_>,
+        own: &mut LocalState<'_>,
         from: &MemberId,
         notice: ConflictNotice,
     ) {
@@ -270,15 +287,15 @@ impl Conflicts {
         let conflict = NameConflict { claim_key: claim_key.clone(), winner: winner.clone() };
         let (round, state) = (self.rounds, None);
         self.frozen.insert(number, FrozenLoser { claim_key, winner, round, state });
-        self.effects.push_back(Effect::Freeze { number, conflict });
-        self.effects.push_back(Effect::event(Event::Conflict(event)));
+        own.effects.push_back(Effect::Freeze { number, conflict });
+        own.effects.push_back(Effect::event(Event::Conflict(event)));
     }
 
     /// Records that the local process `number` has stopped after losing a conflict. Offers the
     /// process's `state` to the winner of the conflict.
     pub(crate) fn handle_frozen(
         &mut self,
-        own: &LocalState<'_>,
+        own: &mut LocalState<'_>,
         number: u64,
         mut state: Option<Blob>,
     ) {
@@ -287,7 +304,7 @@ impl Conflicts {
         // The supervisor keeps the state of a child, in case the loser resumes.
         if let Some(state) = oversized.filter(|_| own.registry.is_unsupervised(number)) {
             let reason = StateLoss::TooLarge { bytes: state.len(), max: STATE_BYTES_MAX };
-            self.effects.push_back(Effect::event(Event::StateLost { child: None, number, reason }));
+            own.effects.push_back(Effect::event(Event::StateLost { child: None, number, reason }));
         }
         frozen_loser.state = Some(state);
         self.offer(own, number);
@@ -296,7 +313,7 @@ impl Conflicts {
     /// Handles the offer of a loser on `from` to a winner on this node. Begins to fetch the state.
     pub(crate) fn handle_offer(
         &mut self,
-        own: &LocalState<'_>,
+        own: &mut LocalState<'_>,
         from: &MemberId,
         offer: LoserState,
     ) {
@@ -305,33 +322,37 @@ impl Conflicts {
         let is_new = self.offers.get(&key).is_none_or(|(_, known)| known.round < offer.round);
         if is_new && bytes <= STATE_BYTES_MAX as u64 && self.rivals(own, from, &offer).is_some() {
             let source = (from.clone(), StateId::Lost(offer.loser, offer.round));
-            self.transfers.begin(own.now, key, source, bytes as usize, &mut self.effects);
+            self.transfers.begin(own.now, key, source, bytes as usize, own.effects);
             self.offers.insert(key, (from.clone(), offer));
         }
     }
 
     /// Sends a chunk of the state of a local loser, if `to` runs its winner.
-    pub(crate) fn send_chunk(&mut self, to: &MemberId, id: ChunkId) {
+    pub(crate) fn send_chunk(
+        &mut self,
+        to: &MemberId,
+        id: ChunkId,
+        effects: &mut VecDeque<Effect>,
+    ) {
         if let StateId::Lost(loser, round) = id.state
             && let Some(frozen) = self.frozen.get(&loser)
             && let Some(Some(state)) = &frozen.state
             && (&frozen.winner.member_id, frozen.round) == (to, round)
         {
-            self.effects.extend(send_chunk(to, id, state));
+            effects.extend(send_chunk(to, id, state));
         }
     }
 
     /// Handles a chunk of the state of a loser on `from`. Merges after the last chunk.
     pub(crate) fn handle_chunk(
         &mut self,
-        own: &LocalState<'_>,
+        own: &mut LocalState<'_>,
         from: &MemberId,
         chunk: StateChunk,
     ) {
         let StateId::Lost(loser, _) = chunk.id.state else { return };
         let key = (from.key(), loser);
-        if let Some(state) =
-            self.transfers.handle_chunk(own.now, (from, key), chunk, &mut self.effects)
+        if let Some(state) = self.transfers.handle_chunk(own.now, (from, key), chunk, own.effects)
             && let Some((_, offer)) = self.offers.remove(&key)
         {
             self.merge(own, from, &offer, Some(state));
@@ -361,7 +382,7 @@ impl Conflicts {
 
     fn merge(
         &mut self,
-        own: &LocalState<'_>,
+        own: &mut LocalState<'_>,
         from: &MemberId,
         offer: &LoserState,
         state: Option<Blob>,
@@ -369,7 +390,7 @@ impl Conflicts {
         let Some((winner, loser)) = self.rivals(own, from, offer) else { return };
         let (number, key) = (offer.winner, (from.key(), offer.loser));
         let conflict = conflict_on(own.rule, &offer.claim_key, &winner, &loser);
-        self.effects.push_back(Effect::event(Event::Conflict(conflict)));
+        own.effects.push_back(Effect::event(Event::Conflict(conflict)));
         let claim_key = match &offer.claim_key {
             ClaimKey::Child(scope, child) => Key::Claim(*scope, *child),
             ClaimKey::Name(scope, name) => Key::Name(*scope, name.clone()),
@@ -377,16 +398,22 @@ impl Conflicts {
         let claim = claim_key.encode();
         self.merged.insert(key, MergedLoser { round: offer.round, winner: number, claim });
         if let Some(state) = state {
-            self.effects.push_back(Effect::Emit(Output::Merge { number, state }));
+            own.effects.push_back(Effect::Emit(Output::Merge { number, state }));
         }
         let entry = MergedEntry { winner: number, round: offer.round };
-        self.effects.push_back(Effect::put(&Key::Merged(key.0, key.1), &entry));
-        self.effects.push_back(Effect::Merged { number });
+        own.effects.push_back(Effect::put(&Key::Merged(key.0, key.1), &entry));
+        own.effects.push_back(Effect::Merged { number });
     }
 
     /// Removes the local process `number`, which lost a conflict. `entry` confirms that the winner
     /// on `member_id` has merged the loser's state.
-    pub(crate) fn handle_merged(&mut self, member_id: &MemberId, number: u64, entry: MergedEntry) {
+    pub(crate) fn handle_merged(
+        &mut self,
+        member_id: &MemberId,
+        number: u64,
+        entry: MergedEntry,
+        effects: &mut VecDeque<Effect>,
+    ) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let winner = ProcessId { member_id: member_id.clone(), number: entry.winner };
         let is_ours = frozen_loser.winner == winner
@@ -396,14 +423,17 @@ impl Conflicts {
             return;
         }
         self.frozen.remove(&number);
-        self.effects.push_back(Effect::Release { number });
-        self.effects.push_back(Effect::event(Event::Merged { winner, loser: number }));
+        effects.push_back(Effect::Release { number });
+        effects.push_back(Effect::event(Event::Merged { winner, loser: number }));
     }
 
     /// Removes the records in `merged` for which `is_needed` returns `false`. Each record says that
     /// the process that won a conflict has merged the loser's state.
-    pub(crate) fn collect(&mut self, is_needed: impl Fn(MemberKey, u64, &MergedLoser) -> bool) {
-        let effects = &mut self.effects;
+    pub(crate) fn collect(
+        &mut self,
+        effects: &mut VecDeque<Effect>,
+        is_needed: impl Fn(MemberKey, u64, &MergedLoser) -> bool,
+    ) {
         self.merged.retain(|&(member_id, number), merged_loser| {
             let stays = is_needed(member_id, number, merged_loser);
             if !stays {
@@ -416,7 +446,7 @@ impl Conflicts {
 
     /// Notifies all losers of the conflict over `claim_key`, if the winner runs on this node and
     /// has lost no other conflict.
-    fn notify(&mut self, own: &LocalState<'_>, claim_key: &ClaimKey) {
+    fn notify(&mut self, own: &mut LocalState<'_>, claim_key: &ClaimKey) {
         let claimants = own.claim_index.claimants(claim_key);
         let Some(best) = claimants.first() else { return };
         let winner = best.rank.process.number;
@@ -434,14 +464,14 @@ impl Conflicts {
             let ProcessId { member_id, number } = &rival.rank.process;
             let notice = ConflictNotice { claim_key: claim_key.clone(), winner, loser: *number };
             let (to, message) = (member_id.clone(), Message::ConflictNotice(notice));
-            self.effects.push_back(Effect::SendToIncarnation { to, message });
+            own.effects.push_back(Effect::SendToIncarnation { to, message });
         }
     }
 
     /// Offers the state of the process `number`, which has lost a conflict, to the winning process.
     /// Sends nothing until the loser has stopped. Both processes must still claim the contested
     /// child or name.
-    fn offer(&mut self, own: &LocalState<'_>, number: u64) {
+    fn offer(&mut self, own: &mut LocalState<'_>, number: u64) {
         self.resume_if_over(own, number);
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let FrozenLoser { claim_key, winner, round, state: Some(state), .. } = frozen_loser else {
@@ -451,13 +481,13 @@ impl Conflicts {
         let bytes = state.as_ref().map(|state| state.len() as u64);
         let offer = LoserState { claim_key, winner: winner.number, loser: number, round, bytes };
         let (to, message) = (winner.member_id.clone(), Message::LoserState(offer));
-        self.effects.push_back(Effect::SendToIncarnation { to, message });
+        own.effects.push_back(Effect::SendToIncarnation { to, message });
     }
 
     /// Cancels the conflict that process `number` has lost, if the winner or the loser no longer
     /// claims the contested child or name. The winner then does not merge the loser's state. The
     /// loser, which has stopped, restarts if it is supervised.
-    fn resume_if_over(&mut self, own: &LocalState<'_>, number: u64) {
+    fn resume_if_over(&mut self, own: &mut LocalState<'_>, number: u64) {
         let Some(frozen_loser) = self.frozen.get(&number) else { return };
         let FrozenLoser { claim_key, winner, state: Some(state), .. } = frozen_loser else {
             return;
@@ -466,10 +496,10 @@ impl Conflicts {
         if winner.is_none() || own.claim(claim_key, own.me, number).is_none() {
             if state.is_some() && own.registry.is_unsupervised(number) {
                 let event = Event::StateLost { child: None, number, reason: StateLoss::NotMerged };
-                self.effects.push_back(Effect::event(event));
+                own.effects.push_back(Effect::event(event));
             }
             self.frozen.remove(&number);
-            self.effects.push_back(Effect::Resume { number });
+            own.effects.push_back(Effect::Resume { number });
         }
     }
 }

@@ -21,7 +21,6 @@ use crate::wire::message::{ClaimKey, Operation, Refusal};
 pub(crate) struct Registry {
     /// The processes are boxed, so that the map moves few bytes when it removes a process.
     processes: Map<u64, Box<LocalProcess>>,
-    pub(crate) effects: VecDeque<Effect>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,6 +50,7 @@ impl Registry {
         me: &MemberId,
         claims: &ClaimIndex,
         operation: Operation,
+        effects: &mut VecDeque<Effect>,
     ) -> Result<(), Refusal> {
         let effect = match operation {
             Operation::RestartChild { .. } => return Err(Refusal::NoProcess),
@@ -104,7 +104,7 @@ impl Registry {
                 Effect::delete(&Key::Group(scope, group, number), DeletionReason::Unregistered)
             }
         };
-        self.effects.push_back(effect);
+        effects.push_back(effect);
         Ok(())
     }
 
@@ -128,15 +128,15 @@ impl Registry {
         }
     }
 
-    pub(crate) fn handle_ended(&mut self, number: u64) {
+    pub(crate) fn handle_ended(&mut self, number: u64, effects: &mut VecDeque<Effect>) {
         let Some(local) = self.processes.remove(&number) else { return };
         let reason =
             if local.is_frozen { DeletionReason::LostConflict } else { DeletionReason::Ended };
         for (scope, name) in local.names {
-            self.effects.push_back(Effect::delete(&Key::Name(scope, name), reason));
+            effects.push_back(Effect::delete(&Key::Name(scope, name), reason));
         }
         for (scope, group) in local.groups {
-            self.effects.push_back(Effect::delete(&Key::Group(scope, group, number), reason));
+            effects.push_back(Effect::delete(&Key::Group(scope, group, number), reason));
         }
     }
 

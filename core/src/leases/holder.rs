@@ -37,7 +37,7 @@ pub(crate) struct LeaseHolder {
     /// Whether this node has made a claim since it sent its last lease request.
     has_unsent_claims: bool,
     earliest: Option<Time>,
-    pub(crate) outputs: VecDeque<LeaseOutput>,
+    outputs: VecDeque<LeaseOutput>,
 }
 
 /// A lease request, and the answers of the voters.
@@ -145,6 +145,14 @@ impl LeaseHolder {
             earliest: None,
             outputs: VecDeque::new(),
         }
+    }
+
+    pub(crate) fn poll_output(&mut self) -> Option<LeaseOutput> {
+        self.outputs.pop_front()
+    }
+
+    pub(crate) fn has_output(&self) -> bool {
+        !self.outputs.is_empty()
     }
 
     /// Switches to the voter set `voters`. Granted leases stay valid until they expire. Answers to

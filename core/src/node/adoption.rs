@@ -41,7 +41,6 @@ pub(super) struct Adoption {
     /// members: their keys and total size.
     unknown_keys: Set<Blob>,
     unknown_bytes: usize,
-    pub(super) effects: VecDeque<Effect>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -86,7 +85,7 @@ impl Adoption {
 
     /// Copies an entry to this node's journal. This node also copies entries that it cannot decode,
     /// but only until their total size reaches [`UNKNOWN_BYTES_MAX`].
-    fn copy(&mut self, key: &Blob, value: &Blob) {
+    fn copy(&mut self, key: &Blob, value: &Blob, effects: &mut VecDeque<Effect>) {
         if Key::is_unknown_shared(key, value) {
             // Count each key once, although several stopped members can have the same entry.
             if UNKNOWN_BYTES_MAX <= self.unknown_bytes || !self.unknown_keys.insert(key.clone()) {
@@ -94,7 +93,7 @@ impl Adoption {
             }
             self.unknown_bytes = self.unknown_bytes.saturating_add(entry_bytes(key, value));
         }
-        self.effects.push_back(Effect::Put { key: key.clone(), value: value.clone() });
+        effects.push_back(Effect::Put { key: key.clone(), value: value.clone() });
     }
 
     /// Handles a new incarnation of this node, which starts with an empty journal.
@@ -121,6 +120,7 @@ impl Adoption {
         &mut self,
         cluster: &Cluster<'_>,
         is_joining: bool,
+        effects: &mut VecDeque<Effect>,
     ) -> Vec<(MemberId, String)> {
         let mut refusals = Vec::new();
         let Some(me) = cluster.me else { return refusals };
@@ -146,7 +146,7 @@ impl Adoption {
                         continue;
                     }
                     room -= bytes;
-                    self.copy(key, value);
+                    self.copy(key, value, effects);
                 }
             }
             if lacks_room && !mem::replace(&mut writer.is_reported, true) {
@@ -176,7 +176,7 @@ impl Adoption {
             // to learn which children ran on that member.
             if (is_adopted || is_unused) && !is_outdated && !is_joining {
                 let member_id = member_id.clone();
-                self.effects.push_back(Effect::DeleteJournal { member_id });
+                effects.push_back(Effect::DeleteJournal { member_id });
             }
         }
         self.writers = writers;
@@ -287,17 +287,18 @@ mod tests {
     #[test]
     fn journal_of_a_stopped_member_stays_while_the_view_or_a_join_needs_it() {
         let (mut node, mut adoption, writer) = (founder(), Adoption::default(), member(1, 1));
+        let mut effects = VecDeque::new();
         node.view.handle_stopped(&writer, true);
         // The journal has no entry under this key, so no copy is needed.
         adoption.handle_inactive(Time::ZERO, &writer, [Key::Member.encode()].into());
         assert_eq!(adoption.is_open(&writer), Some(true));
-        adoption.adopt(&node.cluster(), false);
-        assert_eq!((adoption.is_open(&writer), adoption.effects.len()), (Some(false), 0));
+        adoption.adopt(&node.cluster(), false, &mut effects);
+        assert_eq!((adoption.is_open(&writer), effects.len()), (Some(false), 0));
 
         node.view.next_outdated(&node.replication);
-        adoption.adopt(&node.cluster(), true);
-        assert_eq!(adoption.effects, []);
-        adoption.adopt(&node.cluster(), false);
-        assert_eq!(adoption.effects, [Effect::DeleteJournal { member_id: writer }]);
+        adoption.adopt(&node.cluster(), true, &mut effects);
+        assert_eq!(effects, []);
+        adoption.adopt(&node.cluster(), false, &mut effects);
+        assert_eq!(effects, [Effect::DeleteJournal { member_id: writer }]);
     }
 }

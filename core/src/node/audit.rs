@@ -191,7 +191,7 @@ mod tests {
     fn join_group(node: &mut Node, me: &MemberId, group: &str) {
         let (group, metadata) = (Name::new(group).unwrap(), Blob::default());
         let operation = Operation::JoinGroup { scope: scope(), group, number: 1, metadata };
-        node.registry.apply(me, node.view.claims(), operation).unwrap();
+        node.registry.apply(me, node.view.claims(), operation, &mut node.effects).unwrap();
     }
 
     #[test]

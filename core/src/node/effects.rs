@@ -2,9 +2,26 @@
 //! that derive something from it.
 //!
 //! `complete_input` carries out the effects of each input. Other code calls `carry_out_effects`
-//! only if it must read the result of its own effects, such as the version of a write.
+//! only if it must read the result of its own effects, such as the version of a write. No effect
+//! calls it: work that must follow other effects waits in a queue.
+//!
+//! # Order
+//!
+//! The supervisor, the registry, the conflicts, the adoption and the shared entries append to one
+//! sink, `Node::effects`. Membership, replication and the holder of leases are protocols below
+//! the node, with their own `poll_output`. Each round does the first work of this list that exists:
+//!
+//! 1. An output of membership. All else depends on which members are up.
+//! 2. An output of replication. So the parts see each own write before the next effect runs.
+//! 3. The oldest effect of the sink. So the journal has the writes in the order of their decisions.
+//! 4. An output of the holder of leases.
+//! 5. The start of the next incarnation, now that no effect of the previous one is left.
+//! 6. A changed shared entry, and then the report of a child that this node has given up.
+//! 7. A step of bulk work: the backlog, the view, conflict notices, moves, and placement. One
+//!    input takes at most `STEPS_MAX` steps.
+//! 8. At the end of an input: configured values, `FOLLOW_UPS`, and requests with outdated replies.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -84,6 +101,8 @@ impl Node {
     }
 
     pub(super) fn carry_out_effects(&mut self) {
+        assert!(!self.is_carrying_out, "no effect enters the loop over the effects again");
+        self.is_carrying_out = true;
         // Detect an endless loop by checking that the queues keep shrinking. A fixed limit on
         // iterations would not work, because a received journal can queue any number of effects.
         let mut before = usize::MAX;
@@ -92,22 +111,18 @@ impl Node {
             assert!(queued < before, "one input causes an endless loop of effects");
             before = queued;
         }
+        self.is_carrying_out = false;
     }
 
     pub(super) fn queued_effects(&self) -> usize {
-        self.replication.queued()
-            + self.effects.len()
-            + self.registry.effects.len()
-            + self.conflicts.effects.len()
-            + self.adoption.effects.len()
-            + self.shared_entries.effects.len()
+        self.replication.queued() + self.effects.len()
     }
 
     /// Carries out at most `rounds` effects. Returns whether the node has finished the work for its
     /// current `Input`.
     fn carry_out_up_to(&mut self, rounds: u64) -> bool {
         for _ in 0..rounds {
-            if self.carry_out_next() || self.handle_shared_change() {
+            if self.carry_out_next() || self.handle_shared_change() || self.report_given_up() {
                 // Run `handle_shared_change` before assigning children to nodes. Placement must
                 // skip the nodes on which a child has exceeded its restart budget, and
                 // `handle_shared_change` updates the list of those nodes.
@@ -155,24 +170,19 @@ impl Node {
             if let Some(output) = self.view.backlog_mut().defer(output, self.me.as_ref()) {
                 self.carry_out_replication(output);
             }
-        } else if let Some(effect) = self.next_effect() {
+        } else if let Some(effect) = self.effects.pop_front() {
             self.carry_out(effect);
-        } else if let Some(output) = self.leasing.holder_mut().outputs.pop_front() {
+        } else if let Some(output) = self.leasing.holder_mut().poll_output() {
             self.carry_out_lease_output(output);
+        } else if let Some(member_id) = self.next_incarnation.take() {
+            self.begin(member_id);
         } else {
             return false;
         }
         true
     }
 
-    pub(super) fn next_effect(&mut self) -> Option<Effect> {
-        let queues = [&mut self.effects, &mut self.registry.effects, &mut self.conflicts.effects];
-        let effect = queues.into_iter().find_map(VecDeque::pop_front);
-        let effect = effect.or_else(|| self.adoption.effects.pop_front());
-        effect.or_else(|| self.shared_entries.effects.pop_front())
-    }
-
-    pub(super) fn carry_out(&mut self, effect: Effect) {
+    fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Put { key, value } => {
                 let own = self.me.as_ref().and_then(|me| self.replication.value(me, &key));
@@ -216,7 +226,7 @@ impl Node {
                 } else {
                     // The process `number` no longer exists. Its child has restarted as a new
                     // process while the node handled the current input.
-                    self.conflicts.frozen.remove(&number);
+                    self.conflicts.handle_ended(number);
                 }
             }
             Effect::Frozen { number, state } => {
@@ -272,8 +282,8 @@ impl Node {
     }
 
     pub(super) fn handle_ended(&mut self, number: u64) {
-        self.registry.handle_ended(number);
-        self.conflicts.frozen.remove(&number);
+        self.registry.handle_ended(number, &mut self.effects);
+        self.conflicts.handle_ended(number);
     }
 
     /// Stops restarting a child on this node. `number` identifies the child's process. `reason`
@@ -289,17 +299,20 @@ impl Node {
         shorten(&mut reason);
         let entry = GivenUpEntry { generation, incarnation, failures, reason: reason.clone() };
         self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), Some(entry.encode()));
-        while let Some(effect) = self.shared_entries.effects.pop_front() {
-            self.carry_out(effect);
-        }
         self.with_runs(|runs, context| runs.give_up(context, number));
-        self.carry_out_effects();
+        self.given_up.push_back((key, reason));
+    }
 
-        let Some(child) = self.children.child(&key) else { return };
-        let quarantined = child.is_in_quarantine(key.1, self.placement_view.candidates());
-        let (child, given_up_by) = (key.1, child.given_up().count());
-        let event = Event::ChildGivenUp { child, reason, given_up_by, quarantined };
-        self.outputs.push_back(Output::Event(event));
+    /// Reports the next child that this node has given up. Returns `false` if there is none.
+    fn report_given_up(&mut self) -> bool {
+        let Some((key, reason)) = self.given_up.pop_front() else { return false };
+        if let Some(child) = self.children.child(&key) {
+            let quarantined = child.is_in_quarantine(key.1, self.placement_view.candidates());
+            let given_up_by = child.given_up().count();
+            let event = Event::ChildGivenUp { child: key.1, reason, given_up_by, quarantined };
+            self.outputs.push_back(Output::Event(event));
+        }
+        true
     }
 
     pub(super) fn carry_out_backlog(&mut self) -> bool {
@@ -348,7 +361,7 @@ impl Node {
                 while let Some(output) = self.replication.poll_output() {
                     self.carry_out_replication(output);
                 }
-                self.begin(member_id);
+                self.handle_joined(member_id);
             }
             // A node that still copies the journals may have only an old member list.
             // `check_bootstrap` checks the list again.
@@ -413,7 +426,7 @@ impl Node {
     }
 
     pub(super) fn carry_out_proposer(&mut self) {
-        while let Some(verdict) = self.leasing.proposer_mut().outputs.pop_front() {
+        while let Some(verdict) = self.leasing.proposer_mut().poll_output() {
             match verdict {
                 ProposerOutput::Send(to, proposal) => {
                     self.send_to_voter(&to, Message::Proposal(proposal));
@@ -502,7 +515,7 @@ impl Node {
 
     pub(super) fn write_shared_entry(&mut self, key: &SharedKey, value: Option<Blob>) {
         let me = self.me.as_ref().expect("only a node that has joined writes");
-        self.shared_entries.write(me, self.clock.stamp(), key, value);
+        self.shared_entries.write(me, self.clock.stamp(), key, value, &mut self.effects);
     }
 
     fn write_member(&mut self, presence: Presence) {
@@ -697,7 +710,7 @@ impl Node {
             Key::Merged(loser, number) => {
                 let is_ours = self.me.as_ref().is_some_and(|me| me.key() == loser);
                 if let Some(entry) = decode(shown).filter(|_| is_ours) {
-                    self.conflicts.handle_merged(member_id, number, entry);
+                    self.conflicts.handle_merged(member_id, number, entry, &mut self.effects);
                 }
             }
             Key::Group(scope, group, number) if before.is_some() || shown.is_some() => {
@@ -781,7 +794,7 @@ impl Node {
     }
 
     fn check_conflict(&mut self, claim_key: &ClaimKey) {
-        if !self.view.claims().contested.is_empty() || self.conflicts.has_losers() {
+        if !self.view.claims().contested().is_empty() || self.conflicts.has_losers() {
             self.with_conflicts(|conflicts, own| conflicts.handle_claims_changed(own, claim_key));
         }
     }
@@ -806,8 +819,9 @@ impl Node {
     /// work is pending.
     fn handle_shared_change(&mut self) -> bool {
         let shared_entries = &mut self.shared_entries;
-        let Some((key, value)) = shared_entries.poll_change(self.me.as_ref()) else {
-            return !shared_entries.effects.is_empty();
+        let Some((key, value)) = shared_entries.poll_change(self.me.as_ref(), &mut self.effects)
+        else {
+            return !self.effects.is_empty();
         };
         match key {
             SharedKey::Meta(scope, key) => {
@@ -961,18 +975,30 @@ impl Node {
         }
     }
 
-    /// Ends the previous incarnation of this node, and starts a new incarnation with an empty
-    /// journal. If the node was leaving, the new incarnation leaves too.
-    fn begin(&mut self, member_id: MemberId) {
+    /// Opens the empty journal of a new incarnation, and ends the previous incarnation if any.
+    fn handle_joined(&mut self, member_id: MemberId) {
         // This flag delays the placement of children until the node has updated its list of members
         // that can run them.
         self.placement_view.mark_changed();
-        let before = self.me.clone();
-        if let Some(before) = &before {
+        // One input can replace the incarnation twice.
+        if let Some(replaced) = self.next_incarnation.take() {
+            self.begin(replaced);
+        }
+        if self.me.is_some() {
             self.replication.begin_again(self.now, member_id.clone());
-            self.end_incarnation(before);
+            self.end_incarnation();
+            self.next_incarnation = Some(member_id);
         } else {
             self.replication.begin(self.now, member_id.clone());
+            self.begin(member_id);
+        }
+    }
+
+    /// Makes `member_id` the incarnation of this node. If the node was leaving, it leaves too.
+    fn begin(&mut self, member_id: MemberId) {
+        let before = self.me.clone();
+        if let Some(before) = &before {
+            self.retire(before);
         }
         let is_leaving = self.announcement.is_leaving();
         self.view.begin(member_id.clone());
@@ -992,8 +1018,8 @@ impl Node {
         self.outputs.push_back(Output::Event(Event::Joined { member_id }));
     }
 
-    /// Ends this node's previous incarnation (`before`) and stops its processes.
-    fn end_incarnation(&mut self, before: &MemberId) {
+    /// Ends this node's previous incarnation and stops its processes.
+    fn end_incarnation(&mut self) {
         let mut numbers = self.with_supervisor(Supervisor::abandon);
         numbers.extend(self.registry.unsupervised());
         self.leasing.abandon(self.now);
@@ -1002,8 +1028,6 @@ impl Node {
             self.outputs.push_back(Output::Stop { number, reason, grace });
             self.handle_ended(number);
         }
-        self.carry_out_effects();
-        self.retire(before);
     }
 
     /// Completes the current bootstrap phase if this node has copied the state of the other
@@ -1072,13 +1096,19 @@ impl Node {
             if !entries.has_value(&key) && entries.count(scope) < METADATA_ENTRIES_MAX {
                 let stamp =
                     if entries.is_known(&key) { self.clock.stamp() } else { Stamp::default() };
-                entries.write(me, stamp, &key, Some(value));
+                entries.write(me, stamp, &key, Some(value), &mut self.effects);
                 return true;
             }
         }
         let listed = self.config.members.take().filter(|_| !entries.is_known(&SharedKey::Members));
         let Some(nodes) = listed else { return false };
-        entries.write(me, Stamp::default(), &SharedKey::Members, Some(nodes.encode()));
+        entries.write(
+            me,
+            Stamp::default(),
+            &SharedKey::Members,
+            Some(nodes.encode()),
+            &mut self.effects,
+        );
         true
     }
 

@@ -129,7 +129,11 @@ impl Node {
         });
         // Both compare the journals with the view, which lags behind them during a backlog.
         if self.view.backlog().is_empty() {
-            let refusals = self.adoption.adopt(&cluster!(self), self.readiness.is_copying());
+            let refusals = self.adoption.adopt(
+                &cluster!(self),
+                self.readiness.is_copying(),
+                &mut self.effects,
+            );
             refusals.iter().for_each(|(writer, reason)| self.refuse(writer, reason));
             self.collect();
         }
@@ -157,7 +161,7 @@ impl Node {
 
     pub(super) fn collect(&mut self) {
         let (cluster, registry) = (cluster!(self), &self.registry);
-        self.conflicts.collect(|loser, number, merged| {
+        self.conflicts.collect(&mut self.effects, |loser, number, merged| {
             is_merge_needed(&cluster, registry, (loser, number), merged)
         });
         let (ends, old) = self.cleanup.handle_heartbeat(&cluster!(self));
@@ -169,14 +173,16 @@ impl Node {
         }
         let Some(me) = self.me.clone() else { return };
         let mut shared_entries = mem::take(&mut self.shared_entries);
+        let mut effects = mem::take(&mut self.effects);
         let head = |journal: &MemberId| (journal.clone(), self.replication.closed_head(journal));
         let journals = JournalView {
             version: &|holder, key| self.replication.journal(holder)?.version(key),
             heads: &|| self.replication.writers().map(head).collect(),
             is_everywhere: &|journal, version| self.cluster().is_everywhere(journal, version),
         };
-        shared_entries.handle_heartbeat(&me, old, &journals);
+        shared_entries.handle_heartbeat(&me, old, &journals, &mut effects);
         self.shared_entries = shared_entries;
+        self.effects = effects;
         for key in obsolete_decisions(&self.cluster(), &me) {
             self.write_shared_entry(&key, None);
         }
@@ -197,7 +203,7 @@ impl Node {
         if !self.registry.is_unsupervised(number) {
             self.with_supervisor(|own, context| own.handle_process(context, number, event));
         } else if let ProcessEvent::Stopped { state, is_state_lost } = event
-            && self.conflicts.frozen.contains_key(&number)
+            && self.conflicts.is_frozen(number)
         {
             if is_state_lost {
                 let event = Event::StateLost { child: None, number, reason: StateLoss::Failed };
@@ -438,7 +444,7 @@ impl Node {
     fn send_chunk(&mut self, to: &MemberId, id: ChunkId) {
         match id.state {
             StateId::Moved(..) => self.with_runs(|runs, context| runs.send_chunk(context, to, id)),
-            StateId::Lost(..) => self.conflicts.send_chunk(to, id),
+            StateId::Lost(..) => self.conflicts.send_chunk(to, id, &mut self.effects),
         }
     }
 
@@ -665,7 +671,7 @@ impl Node {
     fn apply_operation(&mut self, operation: Operation) -> Result<(), Refusal> {
         let Operation::RestartChild { scope, child } = operation else {
             let me = self.me.as_ref().expect("only a node that has joined runs processes");
-            return self.registry.apply(me, self.view.claims(), operation);
+            return self.registry.apply(me, self.view.claims(), operation, &mut self.effects);
         };
         let restarts = self.with_runs(|runs, context| runs.restart_child(context, (scope, child)));
         if restarts { Ok(()) } else { Err(Refusal::NoProcess) }

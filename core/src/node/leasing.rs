@@ -87,7 +87,7 @@ impl Leasing {
     /// Ends the expired leases. Returns whether outputs wait.
     pub(super) fn expire(&mut self, now: Time) -> bool {
         self.holder.expire_leases(now);
-        !self.holder.outputs.is_empty()
+        self.holder.has_output()
     }
 
     /// Drops the leases and the proposal of an incarnation of this node that has ended.
@@ -377,7 +377,7 @@ impl Leasing {
         if !voters.nodes.contains(&cluster.config.id) {
             self.voter = None;
         } else if self.voter.is_none() {
-            let mut voter = Voter::new(voters, cluster.quorums.began);
+            let mut voter = Voter::new(voters, cluster.quorums.began());
             self.add_claims_to_voter(cluster, &mut voter);
             self.voter = Some(voter);
         }
@@ -403,7 +403,7 @@ mod tests {
         let mut leasing = Leasing::new(&config, None, 1, Time::ZERO);
         leasing.holder.handle_claimed(Time::ZERO, (scope(), ChildId::from_bytes([3; 16])), 1, 1, 7);
         leasing.holder.handle_flush(Time::ZERO, 1);
-        leasing.holder.outputs.clear();
+        while leasing.holder.poll_output().is_some() {}
         let mut answer = |session: &MemberId| {
             let reply = LeaseReply {
                 session: session.key(),
@@ -416,7 +416,7 @@ mod tests {
                 abstains_ms: 0,
             };
             voters.iter().for_each(|voter| leasing.handle_reply(&cluster, voter, reply.clone()));
-            leasing.holder.outputs.pop_front()
+            leasing.holder.poll_output()
         };
         assert_eq!(answer(&earlier), None);
         let granted = answer(&present);

@@ -239,8 +239,14 @@ pub struct Node {
     joins: Joins,
     forwards_seen: RecentRequests,
 
-    /// The effects of the supervisor that the node has not carried out yet, in order.
+    /// The sink to which the parts append their effects. The module `effects` states the order.
     effects: VecDeque<Effect>,
+    /// The incarnation that begins once the effects of the previous one are carried out.
+    next_incarnation: Option<MemberId>,
+    /// The children that this node has given up but not yet reported, each with its last failure.
+    given_up: VecDeque<(ChildKey, String)>,
+    /// Whether the loop over the effects runs. Only an assertion reads it.
+    is_carrying_out: bool,
     outputs: VecDeque<Output>,
 }
 
@@ -309,6 +315,9 @@ impl Node {
             joins: Joins::default(),
             forwards_seen: RecentRequests::default(),
             effects: VecDeque::new(),
+            next_incarnation: None,
+            given_up: VecDeque::new(),
+            is_carrying_out: false,
             outputs: VecDeque::new(),
             config,
         }
@@ -451,9 +460,9 @@ impl Node {
         self.with_supervisor(|supervisor, context| act(supervisor.runs_mut(), context))
     }
 
-    fn with_conflicts(&mut self, act: impl FnOnce(&mut Conflicts, &LocalState<'_>)) {
+    fn with_conflicts(&mut self, act: impl FnOnce(&mut Conflicts, &mut LocalState<'_>)) {
         let Some(me) = &self.me else { return };
-        let own = LocalState {
+        let mut own = LocalState {
             now: self.now,
             me,
             rule: &self.config.rule,
@@ -462,8 +471,9 @@ impl Node {
             children: &self.children,
             instances: self.supervisor.runs().instances(),
             unbeaten: RefCell::default(),
+            effects: &mut self.effects,
         };
-        act(&mut self.conflicts, &own);
+        act(&mut self.conflicts, &mut own);
     }
 
     /// Counts the operations in progress on this node. Takes O(m + c) time, where m is the number
@@ -473,7 +483,7 @@ impl Node {
         let pending = self.view.pending()
             + unconfirmed_members(&cluster)
             + usize::from(self.is_announcement_due())
-            + self.conflicts.frozen.len()
+            + self.conflicts.unmerged_losers()
             + self.adoption.pending()
             + cluster.reports().unplaced()
             + self.supervisor.pending(&cluster.reports(), &self.shared_entries);
@@ -593,8 +603,8 @@ impl Node {
     /// Returns the quorum status of a supervisor. The status tells whether this node may run the
     /// supervisor's children.
     pub fn quorum_of(&self, scope: Scope) -> QuorumView {
-        let tracked = self.quorums.tracked.get(&scope).copied().unwrap_or_else(|| {
-            let ((up, of), since) = (self.cluster().quorum(), self.quorums.began);
+        let tracked = self.quorums.state(scope).unwrap_or_else(|| {
+            let ((up, of), since) = (self.cluster().quorum(), self.quorums.began());
             let tally = Tally { is_met: true, is_met_without_suspects: true, up, of };
             QuorumState { mode: Mode::default(), tally, since }
         });
@@ -771,7 +781,7 @@ impl Node {
     /// processes, with the highest rank first.
     pub fn contested(&self) -> impl Iterator<Item = (&ClaimKey, Vec<&ProcessId>)> {
         let claims = self.view.claims();
-        let contested = claims.contested.iter();
+        let contested = claims.contested().iter();
         contested.map(move |claim_key| (claim_key, claims.processes(claim_key).collect()))
     }
 
@@ -857,10 +867,10 @@ impl Node {
         let (staged, journal_requests) = self.replication.pending();
         Tables {
             requests: self.requests.ids(|_| true).len(),
-            unmerged_losers: self.conflicts.frozen.len(),
+            unmerged_losers: self.conflicts.unmerged_losers(),
             notices: self.conflicts.notices(),
-            merged_losers: self.conflicts.merged.len(),
-            contested: self.view.claims().contested.len(),
+            merged_losers: self.conflicts.merged_losers(),
+            contested: self.view.claims().contested().len(),
             orphans: self.adoption.pending(),
             not_running: self.supervisor.runs().instances().not_running().len(),
             handovers: self.supervisor.runs().pending_handovers(&self.children),
@@ -925,7 +935,7 @@ impl Node {
     /// outputs, because it must not depend on how many outputs have already been polled.
     pub(crate) fn redact(&mut self, mut visit: impl FnMut(&mut Blob)) {
         self.outputs.clear();
-        assert!(self.next_effect().is_none(), "no effects are pending between two inputs");
+        assert!(self.effects.is_empty(), "no effects are pending between two inputs");
         self.conflicts.visit_payloads(&mut visit);
         self.supervisor.runs_mut().visit_payloads(&mut visit);
     }

@@ -76,7 +76,7 @@ impl View {
 
     /// Counts the conflicts, and the unfinished updates of this view.
     pub(super) fn pending(&self) -> usize {
-        self.claims.contested.len() + self.outdated.len() + usize::from(!self.backlog.is_empty())
+        self.claims.contested().len() + self.outdated.len() + usize::from(!self.backlog.is_empty())
     }
 
     /// Adds a new incarnation of this node, which has an empty journal.

@@ -46,8 +46,8 @@ pub struct QuorumView {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Quorums {
     /// The time at which this node started.
-    pub(crate) began: Time,
-    pub(crate) tracked: Map<Scope, QuorumState>,
+    began: Time,
+    tracked: Map<Scope, QuorumState>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -59,6 +59,14 @@ pub(crate) struct QuorumState {
 }
 
 impl Quorums {
+    pub(crate) fn began(&self) -> Time {
+        self.began
+    }
+
+    pub(crate) fn state(&self, scope: Scope) -> Option<QuorumState> {
+        self.tracked.get(&scope).copied()
+    }
+
     /// Creates the quorum state of a node that has seen no members yet, and therefore has no
     /// quorum. `modes` contains the configured mode of each supervisor.
     pub(crate) fn new(modes: &BTreeMap<Scope, Mode>, now: Time) -> Self {

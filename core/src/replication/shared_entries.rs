@@ -27,7 +27,6 @@ pub(crate) struct SharedEntries {
     /// key.
     changed: Set<SharedKey>,
     pending_cleanup: Option<PendingCleanup>,
-    pub(crate) effects: VecDeque<Effect>,
 }
 
 /// Writes in this node's journal that wait for cleanup. Cleanup runs when every member has copied
@@ -58,9 +57,10 @@ impl SharedEntries {
     pub(crate) fn poll_change(
         &mut self,
         me: Option<&MemberId>,
+        effects: &mut VecDeque<Effect>,
     ) -> Option<(SharedKey, Option<Blob>)> {
         while let Some(key) = self.changed.pop_first() {
-            self.find_obsolete(me, &key);
+            self.find_obsolete(me, &key, effects);
             let value = self.entries.get(&key).and_then(SharedEntry::value).cloned();
             if self.reported.set(key.clone(), value.clone()) != value {
                 return Some((key, value));
@@ -71,7 +71,12 @@ impl SharedEntries {
 
     /// Adds `key` to `cleanup_candidates` if this node's journal has writes of `key` that may need
     /// a cleanup, such as superseded writes.
-    fn find_obsolete(&mut self, me: Option<&MemberId>, key: &SharedKey) {
+    fn find_obsolete(
+        &mut self,
+        me: Option<&MemberId>,
+        key: &SharedKey,
+        effects: &mut VecDeque<Effect>,
+    ) {
         self.cleanup_candidates.remove(key);
         let (Some(me), Some(entry)) = (me, self.entries.get(key)) else { return };
         let is_final = |held: &&HeldWrite| held.holder == *me && !held.write.needs_cleanup();
@@ -82,7 +87,7 @@ impl SharedEntries {
             // immediately. Otherwise they could reappear, because a peer may drop the delete once
             // this node has acknowledged it.
             let deleted = entry.outdated(me, |_| false);
-            self.effects.extend(deleted.map(|dot| delete(key, dot)));
+            effects.extend(deleted.map(|dot| delete(key, dot)));
         }
     }
 
@@ -149,13 +154,14 @@ impl SharedEntries {
         stamp: Stamp,
         key: &SharedKey,
         value: Option<Blob>,
+        effects: &mut VecDeque<Effect>,
     ) {
         let none = SharedEntry::default();
         let entry = self.entries.get(key).unwrap_or(&none);
         let HeldWrite { dot, write, .. } = entry.prepare(me, stamp, value);
         let value = write.encode();
-        self.effects.push_back(Effect::Put { key: encode(key, dot), value });
-        self.effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
+        effects.push_back(Effect::Put { key: encode(key, dot), value });
+        effects.extend(entry.of(me).map(|replaced| delete(key, replaced.dot)));
     }
 
     /// Returns the current (not superseded) writes of `key` that are in no live member's journal. A
@@ -189,6 +195,7 @@ impl SharedEntries {
         me: &MemberId,
         old: Version,
         journals: &JournalView<'_>,
+        effects: &mut VecDeque<Effect>,
     ) {
         let version = |key: &SharedKey, held: &HeldWrite| {
             (journals.version)(&held.holder, &encode(key, held.dot))
@@ -208,7 +215,7 @@ impl SharedEntries {
                     outlived.insert((key.clone(), held.dot));
                 }
             }
-            self.effects.extend(outdated.iter().map(|dot| delete(key, *dot)));
+            effects.extend(outdated.iter().map(|dot| delete(key, *dot)));
         }
         let is_ready = |pending: &mut PendingCleanup| {
             let mut heads = pending.heads.iter();
@@ -216,7 +223,7 @@ impl SharedEntries {
         };
         if let Some(ready) = self.pending_cleanup.take_if(is_ready) {
             for (key, dot) in ready.writes.iter().filter(|write| outlived.contains(write)) {
-                self.clean_up(me, key, *dot);
+                self.clean_up(me, key, *dot, effects);
             }
         } else if self.pending_cleanup.is_none() && !outlived.is_empty() {
             let heads = (journals.heads)();
@@ -227,9 +234,15 @@ impl SharedEntries {
     /// Cleans up the write with the id `dot` in this node's journal. Removes the write if it is a
     /// delete. Any other write keeps its value, but loses `seen`, the list of the writes that it
     /// replaced.
-    fn clean_up(&mut self, me: &MemberId, key: &SharedKey, dot: Dot) {
+    fn clean_up(
+        &mut self,
+        me: &MemberId,
+        key: &SharedKey,
+        dot: Dot,
+        effects: &mut VecDeque<Effect>,
+    ) {
         let value = self.entries[key].get(me, dot).and_then(|write| write.value.clone());
-        self.effects.push_back(if value.is_some() {
+        effects.push_back(if value.is_some() {
             Effect::Put { key: encode(key, dot), value: Write { value, seen: vec![] }.encode() }
         } else {
             delete(key, dot)

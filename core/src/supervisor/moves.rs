@@ -117,7 +117,7 @@ impl Moves {
         let Some(number) = self.due.pop_first() else { return };
         let Some(instance) = runs.instances().get(number) else { return };
         // The winner of a conflict merges only the state of a loser that stops for that conflict.
-        let contested = &context.claim_index.contested;
+        let contested = context.claim_index.contested();
         let is_in_conflict = instance.phase.is_frozen()
             || contested.contains(&ClaimKey::Child(instance.key.0, instance.key.1));
         let can_move = if context.is_leaving {

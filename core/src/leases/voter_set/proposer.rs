@@ -51,7 +51,7 @@ pub(crate) struct Proposer {
     unfinished: Option<BTreeSet<NodeId>>,
     /// The time by which all leases of the previous voter set have expired, as reported by voters.
     lease_expiry: Option<Time>,
-    pub(crate) outputs: VecDeque<ProposerOutput>,
+    outputs: VecDeque<ProposerOutput>,
 }
 
 /// An attempt to change the voters, in the two phases of Paxos.
@@ -88,6 +88,10 @@ impl Proposer {
             lease_expiry: None,
             outputs: VecDeque::new(),
         }
+    }
+
+    pub(crate) fn poll_output(&mut self) -> Option<ProposerOutput> {
+        self.outputs.pop_front()
     }
 
     pub(crate) fn ask(&mut self, now: Time, request_id: u64, change: VoterChange) {

@@ -118,7 +118,7 @@ impl Machine for Member {
     fn drain(&mut self, now: Time, actions: &mut Vec<Action<Self>>) {
         actions.append(&mut self.answers);
         self.proposer.handle_timeout(now, self.key(), self.acceptor.voter_set());
-        while let Some(output) = self.proposer.outputs.pop_front() {
+        while let Some(output) = self.proposer.poll_output() {
             if let ProposerOutput::Send(to, proposal) = output {
                 actions.push(Action::Send(to, Packet::Proposal(proposal)));
                 continue;
@@ -247,7 +247,7 @@ fn accepted_change_is_completed_by_next_proposer() {
     proposer.ask(now, 7, VoterChange::Remove(id(0)));
     proposer.handle_timeout(now, MemberKey(1), &first(3));
     let mut decided = None;
-    while let Some(verdict) = proposer.outputs.pop_front() {
+    while let Some(verdict) = proposer.poll_output() {
         match verdict {
             // Node 0 does not answer. Node 3 is the new voter of the unfinished change.
             ProposerOutput::Send(to, _) if to == id(0) => continue,
@@ -332,7 +332,7 @@ fn change_fails_without_a_majority_of_stores() {
         let vote = Vote { epoch: 1, ballot, answer: VoteAnswer::NoStore };
         proposer.handle_vote(Time::ZERO, &id(voter), vote);
     }
-    let answer = proposer.outputs.pop_back().unwrap();
+    let answer = core::iter::from_fn(|| proposer.poll_output()).last().unwrap();
     let nodes = Vec::from([id(0), id(1)]);
     assert_eq!(answer, ProposerOutput::Answer(7, Err(ChangeVotersError::NoStore { nodes })));
     assert_eq!(proposer.next, None);

@@ -20,6 +20,7 @@ type Entries = BTreeMap<Blob, (Version, Blob)>;
 struct Site {
     me: MemberId,
     entries: SharedEntries,
+    effects: VecDeque<Effect>,
     history: Vec<Entries>,
     copies: [usize; SITES],
     /// `acks[a][b]` is the version up to which node `a` has copied the journal of node `b`, as far
@@ -54,6 +55,7 @@ impl Simulation {
         let site = |number: usize| Site {
             me: member(number, 1),
             entries: SharedEntries::default(),
+            effects: VecDeque::new(),
             history: vec![Entries::new()],
             copies: [0; SITES],
             acks: [[0; SITES]; SITES],
@@ -91,13 +93,13 @@ impl Simulation {
         let site = &mut self.sites[at];
         let stamp = Stamp::from_u64(self.clock);
         let dot = Dot { stamp, writer: site.me.key() };
-        site.entries.write(&site.me, stamp, &key, value.clone());
+        site.entries.write(&site.me, stamp, &key, value.clone(), &mut site.effects);
         self.written.insert((key, dot), (value, superseded));
         self.carry_out(at);
     }
 
     fn carry_out(&mut self, at: usize) {
-        while let Some(effect) = self.sites[at].entries.effects.pop_front() {
+        while let Some(effect) = self.sites[at].effects.pop_front() {
             let site = &mut self.sites[at];
             let mut entries = site.history.last().unwrap().clone();
             let version = site.history.len() as Version;
@@ -112,9 +114,9 @@ impl Simulation {
             let head = site.history.len() - 1;
             self.advance_copy(at, at, head);
         }
-        let Site { me, entries, .. } = &mut self.sites[at];
-        while entries.poll_change(Some(me)).is_some() {}
-        if !entries.effects.is_empty() {
+        let Site { me, entries, effects, .. } = &mut self.sites[at];
+        while entries.poll_change(Some(me), effects).is_some() {}
+        if !effects.is_empty() {
             self.carry_out(at);
         }
     }
@@ -176,8 +178,10 @@ impl Simulation {
                 acks.iter().all(|has| version <= has[of] as Version)
             },
         };
-        entries.handle_heartbeat(&self.sites[at].me, Version::MAX, &journals);
+        let mut effects = VecDeque::new();
+        entries.handle_heartbeat(&self.sites[at].me, Version::MAX, &journals, &mut effects);
         self.sites[at].entries = entries;
+        self.sites[at].effects.extend(effects);
         self.carry_out(at);
     }
 
