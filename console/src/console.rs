@@ -118,7 +118,6 @@ impl fmt::Debug for Console {
 /// Why a console cannot be served. The node is not affected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ConsoleError {
     /// The router would be open to all clients that reach the program.
     #[error("the console has no token; set one, or call `without_token` if it is protected")]
@@ -130,7 +129,10 @@ pub enum ConsoleError {
     InvalidToken,
     /// The server would be open to the network.
     #[error("the console has no token, so it cannot listen on {address}; set one, or use loopback")]
-    NotLoopback { address: SocketAddr },
+    NotLoopback {
+        /// The configured address, which other machines can reach.
+        address: SocketAddr,
+    },
     /// The address is in use, or does not belong to this machine.
     #[error("the console cannot listen on its address")]
     Listen(#[source] io::Error),

@@ -142,9 +142,11 @@ impl Drop for Mem {
 /// Why a transport was not bound. The hub is unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum BindError {
     /// Another transport is bound to the address. Close or drop it, or choose another address.
     #[error("address {address} is already in use")]
-    AddrInUse { address: Address },
+    AddrInUse {
+        /// The address that the caller asked for.
+        address: Address,
+    },
 }

@@ -112,27 +112,41 @@ impl Default for Limits {
 /// The reason why a transport did not start. No part of the transport is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum BindError {
     /// The name of the cluster is empty or longer than 64 bytes.
     #[error("cluster name has {bytes} bytes, expected 1 to {CLUSTER_BYTES_MAX}")]
-    ClusterName { bytes: usize },
+    ClusterName {
+        /// The length of the name.
+        bytes: usize,
+    },
     /// Other machines could connect without authentication. Set a secret or a certificate, or
     /// listen on loopback.
     #[error(
         "listening on {listen} requires a secret or a certificate; set one, or listen on loopback"
     )]
-    NoSecret { listen: SocketAddr },
+    NoSecret {
+        /// The address on which the transport was to listen.
+        listen: SocketAddr,
+    },
     /// The credentials do not fit this node.
     #[error("invalid credentials")]
-    Credentials { source: CredentialsError },
+    Credentials {
+        /// Why the credentials do not fit.
+        source: CredentialsError,
+    },
     /// The node listens on all interfaces, so it does not know the address that peers must dial.
     /// Set [`Config::advertise`].
     #[error("peers cannot dial {listen}; set `advertise` to an address that they can reach")]
-    NoAdvertise { listen: SocketAddr },
+    NoAdvertise {
+        /// The address on which the transport was to listen.
+        listen: SocketAddr,
+    },
     /// [`Config::advertise`] is not a valid address.
     #[error("invalid advertised address")]
-    Advertise { source: IdError },
+    Advertise {
+        /// The rule that the address breaks.
+        source: IdError,
+    },
     /// A limit is zero.
     #[error("limit {limit} must not be zero")]
     ZeroLimit {
@@ -142,10 +156,18 @@ pub enum BindError {
     /// Another process or node already listens on the address. Stop the other process, or choose
     /// another port.
     #[error("address {listen} is already in use; stop the other process, or choose another port")]
-    AddrInUse { listen: SocketAddr },
+    AddrInUse {
+        /// The address on which the transport was to listen.
+        listen: SocketAddr,
+    },
     /// The system refused to listen on the address.
     #[error("cannot listen on {listen}")]
-    Io { listen: SocketAddr, source: io::Error },
+    Io {
+        /// The address on which the transport was to listen.
+        listen: SocketAddr,
+        /// The error of the operating system.
+        source: io::Error,
+    },
 }
 
 #[cfg(test)]

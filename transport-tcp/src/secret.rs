@@ -84,21 +84,29 @@ impl fmt::Debug for Secret {
 /// The reason why a secret was rejected. Errors never contain a part of the secret.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum SecretError {
     /// The environment variable is not set. Set the variable to the secret of the cluster.
     #[error("environment variable {variable} is not set; set it to the secret of the cluster")]
-    NotSet { variable: String },
+    NotSet {
+        /// The name of the environment variable.
+        variable: String,
+    },
     /// The environment variable is not valid Unicode. Write binary secrets in hexadecimal digits.
     #[error("environment variable {variable} is not Unicode; write the secret in hexadecimal")]
-    NotText { variable: String },
+    NotText {
+        /// The name of the environment variable.
+        variable: String,
+    },
     /// The secret is too short. Generate at least 32 random bytes.
     #[error(
         "a secret of {bytes} bytes is too short; use at least {} random bytes, for example from \
          `openssl rand -hex 32`",
         Secret::BYTES_MIN
     )]
-    TooShort { bytes: usize },
+    TooShort {
+        /// The length of the secret.
+        bytes: usize,
+    },
     /// The secret repeats a few bytes, so it is easy to guess. Generate at least 32 random bytes.
     #[error(
         "the secret repeats a few bytes; use random bytes, for example from `openssl rand -hex 32`"

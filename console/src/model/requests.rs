@@ -7,23 +7,43 @@ use serde::{Deserialize, Serialize};
 // Serde ignores the unknown fields of a variant without braces.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Action {
     /// Restarts the process of a child.
-    Restart { child: String },
+    Restart {
+        /// The id of the child, as the snapshot shows it.
+        child: String,
+    },
     /// Releases a child from quarantine.
-    Release { child: String },
+    Release {
+        /// The id of the child, as the snapshot shows it.
+        child: String,
+    },
     /// Starts to move all children away from a member. [`Member::cordon`](super::Member::cordon)
     /// shows the progress.
-    Drain { node: String },
+    Drain {
+        /// The name of the member.
+        node: String,
+    },
     /// Closes a member to further children.
-    Cordon { node: String },
+    Cordon {
+        /// The name of the member.
+        node: String,
+    },
     /// Removes a cordon, and cancels a drain.
-    Uncordon { node: String },
+    Uncordon {
+        /// The name of the member.
+        node: String,
+    },
     /// Pauses the rebalancing of a supervisor.
-    PauseMoves { supervisor: String },
+    PauseMoves {
+        /// The name of the supervisor.
+        supervisor: String,
+    },
     /// Resumes the rebalancing of a supervisor.
-    ResumeMoves { supervisor: String },
+    ResumeMoves {
+        /// The name of the supervisor.
+        supervisor: String,
+    },
     /// Writes a flight dump of the observer, on its machine.
     Dump {},
 }
@@ -32,7 +52,6 @@ pub enum Action {
 /// contains its name. Unknown fields are an error.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "control", rename_all = "snake_case", deny_unknown_fields)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Control {
     /// Goes to another time.
     Seek {
@@ -47,27 +66,52 @@ pub enum Control {
         speed: f64,
     },
     /// Stops time, or lets it continue.
-    Pause { paused: bool },
+    Pause {
+        /// `true` stops the time of the simulation.
+        paused: bool,
+    },
     /// Shows the cluster as another node sees it.
-    Observe { node: String },
+    Observe {
+        /// The name of the simulated node.
+        node: String,
+    },
     /// Makes a link lose all frames.
     Cut {
+        /// The name of the sending node.
         from: String,
+        /// The name of the receiving node.
         to: String,
         /// Whether the opposite direction keeps working. Default: `false`.
         #[serde(default)]
         one_way: bool,
     },
     /// Repairs both directions of a link.
-    Heal { from: String, to: String },
+    Heal {
+        /// The name of the node at one end.
+        from: String,
+        /// The name of the node at the other end.
+        to: String,
+    },
     /// Stops a node as in a crash.
-    Kill { node: String },
+    Kill {
+        /// The name of the simulated node.
+        node: String,
+    },
     /// Suspends a node.
-    Freeze { node: String },
+    Freeze {
+        /// The name of the simulated node.
+        node: String,
+    },
     /// Lets a suspended node continue.
-    Resume { node: String },
+    Resume {
+        /// The name of the simulated node.
+        node: String,
+    },
     /// Starts a node again, as a new incarnation.
-    RestartNode { node: String },
+    RestartNode {
+        /// The name of the simulated node.
+        node: String,
+    },
     /// Replaces the run by the one of a shared link.
     Load {
         /// The text from [`Controls::script`](super::Controls::script).

@@ -13,30 +13,40 @@ use crate::model::snapshot::{Child, Controls, Event, Health, Link, Member, Snaps
 /// name in the [`Snapshot`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub struct Update {
     /// The time of the later snapshot. It is lower than before after a step back.
     pub time_ms: u64,
+    /// The name of the node that now supplies the view.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observer: Option<String>,
+    /// The requests that the page may now send.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub can: Option<Vec<String>>,
+    /// The new health of the observer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
+    /// All members, if one has changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<Member>>,
+    /// All links, if one has changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub links: Option<Vec<Link>>,
+    /// All supervisors, if one has changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub supervisors: Option<Vec<Supervisor>>,
+    /// The names of all registries, if the list has changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registries: Option<Vec<String>>,
+    /// The new or changed children, and the ids of the removed ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub children: Option<Changes<Child, String>>,
+    /// The new summary of the entities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub entities: Option<Entities>,
+    /// The new events, and the ids of the removed ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub events: Option<Changes<Event, u64>>,
+    /// The new state of the simulation's controls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub controls: Option<Controls>,
 }

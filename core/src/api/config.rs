@@ -342,22 +342,33 @@ impl Config {
 /// A field `what` names the setting.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ConfigError {
     /// A setting is zero, or a duration is below one millisecond.
     #[error("{what} must not be zero")]
-    Zero { what: &'static str },
+    Zero {
+        /// The name of the setting.
+        what: &'static str,
+    },
     /// A setting is above its limit. If the setting is `Config::metadata`, store that data outside
     /// the cluster instead.
     #[error("{what} of {value} exceeds the limit of {max}")]
-    TooLarge { what: &'static str, value: usize, max: usize },
+    TooLarge {
+        /// The name of the setting.
+        what: &'static str,
+        /// The configured value, in the unit of the setting.
+        value: usize,
+        /// The highest valid value, in the same unit.
+        max: usize,
+    },
     /// `failure_timeout` is below three heartbeat intervals, or `forget_after` is below four
     /// failure timeouts. A shorter `failure_timeout` could mark members as down after one lost
     /// heartbeat. With a shorter `forget_after`, one node could forget a silent member while other
     /// nodes still wait for that member.
     #[error("{what} of {value:?} is below the minimum of {min:?}")]
     TooShort {
+        /// The name of the setting.
         what: &'static str,
+        /// The configured duration.
         value: Duration,
         /// The minimum, which depends on other settings.
         min: Duration,
@@ -374,19 +385,30 @@ pub enum ConfigError {
     },
     /// The node is not on its own list of members, so it would leave at once.
     #[error("{node} is not on the list of members; add it")]
-    NotListed { node: NodeId },
+    NotListed {
+        /// The name of this node.
+        node: NodeId,
+    },
     /// A supervisor needs voters, for leases or for its quorum, but no voters are configured.
     #[error(
         "supervisor {supervisor:?} needs voters for leases or its quorum, but none are configured"
     )]
-    NoVoters { supervisor: Scope },
+    NoVoters {
+        /// The supervisor with a mode that needs voters.
+        supervisor: Scope,
+    },
     /// The stored voter set is neither the configured set nor a later version of it. Change the
     /// configuration to match the stored voter set.
     ///
     /// To replace the stored voter set instead, stop all nodes and wait for the duration that
     /// [`Voters::promise`] returns. Then configure the new voters with a higher epoch.
     #[error("the stored voters ({stored}) do not follow from the configured ones ({named})")]
-    VoterSetMismatch { stored: String, named: String },
+    VoterSetMismatch {
+        /// The stored voter set, as text.
+        stored: String,
+        /// The configured voter set, as text.
+        named: String,
+    },
     /// The voters are invalid.
     #[error(transparent)]
     Voters(#[from] VotersError),
@@ -395,6 +417,7 @@ pub enum ConfigError {
     InvalidName {
         /// The kind of item that has the invalid name: "conflict rule" or "placement strategy".
         what: &'static str,
+        /// The name of the rule or strategy.
         name: String,
     },
     /// The configuration names a conflict rule or placement strategy, but lacks its implementation.
@@ -404,6 +427,7 @@ pub enum ConfigError {
     CodeMissing {
         /// What is missing: "conflict rule" or "placement strategy".
         what: &'static str,
+        /// The name of the rule or strategy.
         name: String,
     },
 }

@@ -96,20 +96,28 @@ impl RequestError {
 /// otherwise, nothing was changed.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum WriteError {
     /// Another process holds the name. Retry when the name is free.
     #[error("name {name} is taken by process {holder}")]
-    NameTaken { name: Name, holder: ProcessId },
+    NameTaken {
+        /// The name that the request tried to register.
+        name: Name,
+        /// The process that has the name now.
+        holder: ProcessId,
+    },
     /// The process has stopped, so it cannot hold the name or join the group.
     #[error("process {process} has stopped")]
-    NoProcess { process: ProcessId },
+    NoProcess {
+        /// The process that the request names.
+        process: ProcessId,
+    },
     /// The process does not hold the name, or is not a member of the group. Only the holder can
     /// unregister a name or change its value.
     #[error("process {process} is not registered as {name}")]
     NotHolder {
         /// The registered name or the group that the request refers to.
         name: Name,
+        /// The process that the request names.
         process: ProcessId,
     },
     /// The value of the name differs from the expected value. Retry with the current value.
@@ -125,16 +133,28 @@ pub enum WriteError {
         "the registry has {max} metadata entries, the maximum, including recently deleted ones; \
          delete some and wait, or combine several in one value"
     )]
-    TooMuchMetadata { max: usize },
+    TooMuchMetadata {
+        /// The most entries that a registry can have.
+        max: usize,
+    },
     /// The request would set or remove the cordon of a node that is not a member.
     #[error("{node} is not a member")]
-    UnknownNode { node: NodeId },
+    UnknownNode {
+        /// The node that the request names.
+        node: NodeId,
+    },
     /// The request would upgrade the children of `kind`, but all members have its first version.
     #[error("no member has a higher version of the kind {kind}; start such a member first")]
-    NoNewVersion { kind: Name },
+    NoNewVersion {
+        /// The kind that the rollout names.
+        kind: Name,
+    },
     /// A rollout was requested for more than 100 percent of the children.
     #[error("a rollout of {percent} percent exceeds 100 percent")]
-    BadPercentage { percent: u8 },
+    BadPercentage {
+        /// The requested share of the children.
+        percent: u8,
+    },
     /// The list of members names nodes that are not members. The previous list still applies.
     #[error(
         "not members: {}; the members are {}; correct the names, join these nodes first, or set \
@@ -157,7 +177,12 @@ pub enum WriteError {
     /// The list of members contains more nodes than a cluster may have. The previous list still
     /// applies.
     #[error("the member list has {count} names; the maximum is {max}")]
-    TooManyMembers { count: usize, max: usize },
+    TooManyMembers {
+        /// The number of nodes on the refused list.
+        count: usize,
+        /// The most members that a cluster can have.
+        max: usize,
+    },
     /// The deadline passed before enough members reported that they had stored the change. The
     /// change may still take effect. If the request changed metadata or the member list, this node
     /// has already stored the change. In that case, repeat the request to wait for the other

@@ -15,31 +15,47 @@ use crate::wire::message::CallFailure;
 /// An event for logs, metrics and tests.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Event {
     /// This node joined the cluster.
-    Joined { member_id: MemberId },
+    Joined {
+        /// The new incarnation of this node.
+        member_id: MemberId,
+    },
     /// This node has received the current state of the cluster from its peers. The node now starts
     /// children and registers names.
-    Ready { member_id: MemberId },
+    Ready {
+        /// The current incarnation of this node.
+        member_id: MemberId,
+    },
     /// A member is up: it is new, or its heartbeats arrive again.
-    MemberUp { member_id: MemberId },
+    MemberUp {
+        /// The name and the incarnation of the member.
+        member_id: MemberId,
+    },
     /// A member has been silent for half of the failure timeout.
-    MemberSuspect { member_id: MemberId },
+    MemberSuspect {
+        /// The name and the incarnation of the member.
+        member_id: MemberId,
+    },
     /// A member is down: its heartbeats do not arrive, not even through other members.
     MemberDown {
+        /// The name and the incarnation of the member.
         member_id: MemberId,
         /// How long the member has been silent.
         silent: Duration,
     },
     /// An incarnation of a member has ended: the member left, was evicted, or runs as a newer
     /// incarnation.
-    MemberRetired { member_id: MemberId },
+    MemberRetired {
+        /// The incarnation that has ended.
+        member_id: MemberId,
+    },
     /// Two processes claim the same child or name. The loser's node reports this event when it
     /// stops the loser. The winner's node reports it when it merges the loser's state.
     Conflict(Conflict),
     /// A process of this node lost a conflict, and its state was merged into the winning process.
     Merged {
+        /// The process that received the state.
         winner: ProcessId,
         /// Local id of the process that lost the conflict.
         loser: u64,
@@ -47,12 +63,14 @@ pub enum Event {
     /// A child has moved. Its old process ran on this node, and its new process has received the
     /// state of the old process.
     StateMoved {
+        /// The id of the child, which is the same on all nodes.
         child: ChildId,
         /// Local id of the stopped process that produced the state.
         number: u64,
         /// The node that runs the child's new process. This can be the local node, if the child has
         /// moved back.
         to: NodeId,
+        /// The size of the encoded state.
         bytes: usize,
         /// The time since the old process stopped.
         duration: Duration,
@@ -63,13 +81,16 @@ pub enum Event {
         child: Option<ChildId>,
         /// Local id of the process that had the state, or of the winner that did not merge it.
         number: u64,
+        /// Why the state did not arrive.
         reason: StateLoss,
     },
     /// A child is moving to this node, but its state did not arrive from the node `source`. Either
     /// this node has no session with `source`, or no chunk of the state has arrived within the
     /// failure timeout.
     MoveAborted {
+        /// The id of the child, which is the same on all nodes.
         child: ChildId,
+        /// The node that keeps the state.
         source: NodeId,
         /// The node that now starts the child. It is either `source` or a member that is connected
         /// to `source`.
@@ -77,9 +98,17 @@ pub enum Event {
     },
     /// On this node, the process of a child ended or failed to start. The node restarts the child
     /// after `backoff`.
-    ChildFailed { child: ChildId, reason: String, backoff: Duration },
+    ChildFailed {
+        /// The id of the child, which is the same on all nodes.
+        child: ChildId,
+        /// The failure, as text for people.
+        reason: String,
+        /// The delay before the next start.
+        backoff: Duration,
+    },
     /// This node no longer restarts a child, because the child exceeded its restart budget here.
     ChildGivenUp {
+        /// The id of the child, which is the same on all nodes.
         child: ChildId,
         /// The last failure.
         reason: String,
@@ -91,7 +120,9 @@ pub enum Event {
     /// There is a child that no member can run. Only one node reports this event. That node does
     /// not repeat the event until the child has run again.
     ChildStranded {
+        /// The id of the child, which is the same on all nodes.
         child: ChildId,
+        /// The kind in the child's specification.
         kind: String,
         /// The placement check that failed for the member that came closest to qualifying. `None`
         /// if a member could run the child, but the placement strategy chose no member.
@@ -103,7 +134,10 @@ pub enum Event {
     /// [`Config::may_create_cluster`].
     ///
     /// [`Config::may_create_cluster`]: crate::Config::may_create_cluster
-    StartedAlone { seeds: Vec<Address> },
+    StartedAlone {
+        /// The addresses that did not answer.
+        seeds: Vec<Address>,
+    },
     /// This node has become ready without the state that `nodes` had. Either all nodes with that
     /// state have restarted or were removed, or the state has reached no ready member.
     StateMissing {
@@ -113,17 +147,28 @@ pub enum Event {
     /// The wall clocks of this node and a peer differ by more than
     /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). A conflict rule that compares
     /// the ages of processes may then choose the wrong winner. Synchronise the clocks.
-    ClockDiffers { peer: NodeId, ours: WallTime, theirs: WallTime },
+    ClockDiffers {
+        /// The name of the other node.
+        peer: NodeId,
+        /// The reading of this node's clock.
+        ours: WallTime,
+        /// The reading that the peer has sent.
+        theirs: WallTime,
+    },
     /// This node refused a session, because the settings of the peer are incompatible. All nodes
     /// must have the same conflict rule, hash ring version, voters, lease settings and partition
     /// modes. Otherwise, they could run the same child twice.
     Incompatible {
+        /// The name of the other node.
         peer: NodeId,
         /// The setting that differs, with its value on this node and on the peer.
         reason: String,
     },
     /// The voter set has changed.
-    VotersChanged { voter_set: VoterSet },
+    VotersChanged {
+        /// The voters from now on.
+        voter_set: VoterSet,
+    },
     /// This node's lease on a child has expired, because no majority of the voters renewed the
     /// lease.
     LeaseExpired(ChildId),
@@ -144,11 +189,17 @@ pub enum Event {
     MessageDropped {
         /// Local id of the process.
         number: u64,
+        /// Why the process did not get the message.
         failure: CallFailure,
     },
     /// A peer has exceeded a limit, or this node has ignored an invalid message or session from a
     /// peer.
-    Refused { peer: NodeId, reason: String },
+    Refused {
+        /// The name of the other node.
+        peer: NodeId,
+        /// What the peer did, as text for people.
+        reason: String,
+    },
     /// The shell of a [`Driver`](crate::driver::Driver) has a bug, or one of its processes hangs.
     DutyMissed {
         /// What the shell must do.

@@ -17,17 +17,26 @@ use crate::wire::message::Envelope;
 
 /// An input of a [`Node`](crate::Node).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Input {
     /// A session with `peer` is open. The transport has authenticated the peer.
-    Connected { peer: NodeId },
+    Connected {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// The session with `peer` has ended.
-    Disconnected { peer: NodeId },
+    Disconnected {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// A connection to `address` was refused, because no process listens there.
-    Refused { address: Address },
+    Refused {
+        /// The address as [`Output::Dial`](crate::Output::Dial) gave it.
+        address: Address,
+    },
     /// The handshake with the peer at `address` failed, for example because the peer belongs to
     /// another cluster.
     Rejected {
+        /// The address as [`Output::Dial`](crate::Output::Dial) gave it.
         address: Address,
         /// The machine-readable kind of failure.
         kind: RejectionKind,
@@ -38,6 +47,7 @@ pub enum Input {
     Message {
         /// The sender, as authenticated by the transport.
         from: NodeId,
+        /// The decoded message, with the incarnation of its sender.
         envelope: Envelope,
     },
     /// A request of a user. The node answers with exactly one
@@ -46,13 +56,16 @@ pub enum Input {
     Request {
         /// The id of the request. The caller must choose a new id for each request.
         request_id: u64,
+        /// How long the request may take, from the time of this input.
         timeout: Duration,
+        /// What the user asks for.
         command: Command,
     },
     /// An event of a process on this node.
     Process {
         /// Local id of the process.
         number: u64,
+        /// What has happened to the process.
         event: ProcessEvent,
     },
     /// A reading of the wall clock.
@@ -89,7 +102,6 @@ pub enum Input {
 /// A field `scope` is the supervisor of a child, the registry of a name or of metadata, or the
 /// namespace of a group.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Command {
     /// Start a child, and keep it running on some member of the cluster. The node replies when the
     /// child has started. The start succeeds however soon the process then finishes or fails.
@@ -101,19 +113,47 @@ pub enum Command {
     ///
     /// Several nodes can create a named child at the same time. It is still one child. The conflict
     /// rule chooses the specification for its later processes.
-    Start { scope: Scope, spec: ChildSpec },
+    Start {
+        /// The supervisor of the child.
+        scope: Scope,
+        /// What to run, where it may run, and when to restart it.
+        spec: ChildSpec,
+    },
     /// Replace the process of a child, and reset the child's restart budget. If the child is
     /// waiting out a restart delay, the child starts immediately.
-    Restart { scope: Scope, child: ChildId },
+    Restart {
+        /// The supervisor of the child.
+        scope: Scope,
+        /// The id that the start of the child returned.
+        child: ChildId,
+    },
     /// Allow a child to start again on the nodes where the child exceeded its restart budget.
-    Release { scope: Scope, child: ChildId },
+    Release {
+        /// The supervisor of the child.
+        scope: Scope,
+        /// The id that the start of the child returned.
+        child: ChildId,
+    },
     /// Change the voter set. The node replies when the change is decided, or at the deadline.
-    ChangeVoters { change: VoterChange },
+    ChangeVoters {
+        /// How the next voter set differs from the current one.
+        change: VoterChange,
+    },
     /// Pause or resume the rebalancing of a supervisor's children, on all nodes.
-    PauseMoves { scope: Scope, is_paused: bool },
+    PauseMoves {
+        /// The supervisor of the children.
+        scope: Scope,
+        /// `true` pauses, and `false` resumes.
+        is_paused: bool,
+    },
     /// End a child. Only another [`Start`](Self::Start) of its name creates it again. That includes
     /// a start on another node that has not reached this node yet.
-    Terminate { scope: Scope, child: ChildId },
+    Terminate {
+        /// The supervisor of the child.
+        scope: Scope,
+        /// The id that the start of the child returned.
+        child: ChildId,
+    },
     /// Assign an id to an unsupervised process on this node.
     Spawn {
         /// Bytes that a custom conflict rule can compare to choose the winner of two conflicting
@@ -122,48 +162,66 @@ pub enum Command {
     },
     /// Register a name for a process, and store `value` with the name.
     Register {
+        /// The registry that holds the entry.
         scope: Scope,
+        /// The name, which is unique within the registry.
         name: Name,
         /// The process to register. It can run on any node.
         process: ProcessId,
+        /// The bytes that lookups of the name return from now on.
         value: Blob,
+        /// How many members must hold the write before the node replies.
         replicas: Replicas,
     },
     /// Unregister a name of a process.
     Unregister {
+        /// The registry that holds the entry.
         scope: Scope,
+        /// The name, which is unique within the registry.
         name: Name,
         /// The process that holds the name. The request fails if this process is not the holder.
         process: ProcessId,
     },
     /// Replace the value stored with a name, if the current value equals `expected`.
     Update {
+        /// The registry that holds the entry.
         scope: Scope,
+        /// The name, which is unique within the registry.
         name: Name,
         /// The process, which must hold the name.
         process: ProcessId,
+        /// The value that the caller has last read.
         expected: Blob,
+        /// The bytes that lookups of the name return from now on.
         value: Blob,
     },
     /// Add a process to a group. If the process is already in the group, replace its metadata.
     JoinGroup {
+        /// The namespace of the group.
         scope: Scope,
+        /// The name of the group.
         group: Name,
         /// The process that joins the group. It can run on any node.
         process: ProcessId,
         /// Bytes to store with the process's entry in the group.
         metadata: Blob,
+        /// How many members must hold the write before the node replies.
         replicas: Replicas,
     },
     /// End the membership of a process in a group.
     LeaveGroup {
+        /// The namespace of the group.
         scope: Scope,
+        /// The name of the group.
         group: Name,
         /// The process, which must be a member of the group.
         process: ProcessId,
     },
     /// Wait until this node has received all writes that `token` identifies.
-    CatchUp { token: CausalToken },
+    CatchUp {
+        /// The token that an earlier write returned, on any node.
+        token: CausalToken,
+    },
     /// Leave the cluster. Other members take over the children of this node, with their states.
     ///
     /// The timeout restarts whenever a child has moved or a part of a state was sent. At the
@@ -177,10 +235,13 @@ pub enum Command {
     Converged,
     /// Write or delete metadata of a registry.
     WriteMeta {
+        /// The registry that holds the entry.
         scope: Scope,
+        /// The key, which is unique within the registry's metadata.
         key: Name,
         /// The new value, or `None` to delete the current value.
         value: Option<Blob>,
+        /// How many members must hold the write before the node replies.
         replicas: Replicas,
     },
     /// Set the list of nodes that may be members. Members that are not listed leave. The list
@@ -190,10 +251,12 @@ pub enum Command {
         members: Option<BTreeSet<NodeId>>,
         /// Whether the list can name nodes that are not members yet.
         in_advance: bool,
+        /// How many members must hold the write before the node replies.
         replicas: Replicas,
     },
     /// Remove a member. The node can join again as a new incarnation.
     Evict {
+        /// The name of the member, which can be this node.
         node: NodeId,
         /// Whether to remove the member immediately. With `false`, a member that is up hands over
         /// its children first.
@@ -201,6 +264,7 @@ pub enum Command {
     },
     /// Restrict the placement of children on a node.
     SetCordon {
+        /// The name of the member, which can be this node.
         node: NodeId,
         /// The restriction on placing children on the node. `None` removes the restriction.
         cordon: Option<Cordon>,
@@ -209,6 +273,7 @@ pub enum Command {
     /// code](crate::Config::versions). The other children run the old code. A child may use
     /// the other version if no member with the intended version can run it.
     SetRollout {
+        /// The kind, as specifications of children name it.
         kind: Name,
         /// The percentage of children to upgrade, at most 100. `None` lets every child run either
         /// the old or the newer code.

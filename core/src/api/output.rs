@@ -27,16 +27,29 @@ use crate::wire::message::{ClaimKey, Envelope};
 /// An output of a [`Node`](crate::Node). The caller must carry out all outputs, in order.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[must_use]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Output {
     /// Send `envelope` to a peer. [`Transport`](crate::transport::Transport) states the contract.
-    Send { to: NodeId, envelope: Envelope },
+    Send {
+        /// The name of the receiving node.
+        to: NodeId,
+        /// The message, which is not encoded yet.
+        envelope: Envelope,
+    },
     /// Dial `address` until a session is open, or until [`Output::HangUp`].
-    Dial { address: Address },
+    Dial {
+        /// Where a seed or a member listens.
+        address: Address,
+    },
     /// Stop dialling `address`.
-    HangUp { address: Address },
+    HangUp {
+        /// The address as [`Output::Dial`] gave it.
+        address: Address,
+    },
     /// End the session with `peer`, because the peer is silent or was refused by this node.
-    Disconnect { peer: NodeId },
+    Disconnect {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// Start a process.
     Start(Start),
     /// Tell a process to stop for `reason`. If the process still runs after `grace`, stop it by
@@ -44,7 +57,9 @@ pub enum Output {
     Stop {
         /// Local id of the process.
         number: u64,
+        /// Why the process must stop.
         reason: StopReason,
+        /// How long the process may take to stop by itself.
         grace: Duration,
     },
     /// Extend the leases of all processes on this node, except the processes listed in `except`. A
@@ -62,6 +77,7 @@ pub enum Output {
     Persist {
         /// Id of this output. Pass the same id in [`Input::Persisted`](crate::Input::Persisted).
         number: u64,
+        /// The whole record, which must survive a crash.
         record: VoterRecord,
     },
     /// Give a running process the final state of another process. This happens when the other
@@ -70,10 +86,16 @@ pub enum Output {
     Merge {
         /// Local id of the running process.
         number: u64,
+        /// The bytes that the other process handed over.
         state: Blob,
     },
     /// Answer a request.
-    Reply { request_id: u64, reply: Reply },
+    Reply {
+        /// The id from [`Input::Request`](crate::Input::Request).
+        request_id: u64,
+        /// The result of the command.
+        reply: Reply,
+    },
     /// Update the local tables in which users look up names and members.
     View(ViewChange),
     /// Publish an event.
@@ -83,6 +105,7 @@ pub enum Output {
     /// This node has taken over the state of a child that cannot start, and keeps it unread. Needs
     /// no action. [`Event::StateMoved`] or [`Event::StateLost`] tells what becomes of the state.
     Keep {
+        /// The child to which the state belongs.
         child: ChildId,
         /// The final state of its last process.
         state: Blob,
@@ -224,17 +247,19 @@ pub struct StartedChild {
 ///
 /// A field `scope` has the same meaning as in a [`Command`](crate::Command).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ViewChange {
     /// A member was added, has changed, or was removed.
     Member {
+        /// The name of the member.
         node: NodeId,
         /// The new state of the member; `None` if it was removed.
         view: Option<MemberView>,
     },
     /// A registered name now belongs to a different process (or to none), or its value has changed.
     Name {
+        /// The registry that holds the entry.
         scope: Scope,
+        /// The name, which is unique within the registry.
         name: Name,
         /// The new holder; `None` if the name is free.
         holder: Option<Holder>,
@@ -243,8 +268,11 @@ pub enum ViewChange {
     },
     /// A process has joined a group, changed its metadata there, or left the group.
     Group {
+        /// The namespace of the group.
         scope: Scope,
+        /// The name of the group.
         group: Name,
+        /// The process, which can run on any node.
         process: ProcessId,
         /// The bytes that are stored with the process's entry in the group; `None` if the process
         /// has left the group.
@@ -252,14 +280,18 @@ pub enum ViewChange {
     },
     /// A child was added, has changed, or has ended.
     Child {
+        /// The supervisor of the child.
         scope: Scope,
+        /// The id of the child, which is the same on all nodes.
         child: ChildId,
         /// The new state of the child; `None` if it has ended.
         view: Option<ChildView>,
     },
     /// Metadata of a registry was added, changed or deleted.
     Meta {
+        /// The registry that holds the entry.
         scope: Scope,
+        /// The key, which is unique within the registry's metadata.
         key: Name,
         /// The new value; `None` if it was deleted.
         value: Option<Blob>,

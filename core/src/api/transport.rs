@@ -55,15 +55,23 @@ pub trait Runtime: Send + Sync + 'static {
 
 /// An event that a transport reports to its node.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum TransportEvent {
     /// A session with `peer` has started. Both sides have proven that they belong to the cluster.
-    Connected { peer: NodeId },
+    Connected {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// The session with `peer` has ended. Frames that were sent but not delivered are lost.
-    Disconnected { peer: NodeId },
+    Disconnected {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// The connection to `address` was refused, because no process listens there. A timeout is not
     /// reported as a refusal.
-    Refused { address: Address },
+    Refused {
+        /// The address exactly as the node has dialled it.
+        address: Address,
+    },
     /// The handshake with a peer failed, for example because the peer belongs to another cluster.
     Rejected {
         /// The dialled address, or `None` if the peer connected to this node.
@@ -76,9 +84,13 @@ pub enum TransportEvent {
         reason: String,
     },
     /// The node has dialled itself at `address`. The transport has stopped dialling this address.
-    OwnAddress { address: Address },
+    OwnAddress {
+        /// The address exactly as the node has dialled it.
+        address: Address,
+    },
     /// A frame from `peer` has arrived.
     Frame {
+        /// The name of the node at the other end.
         peer: NodeId,
         /// The frame, exactly as it was sent.
         frame: Blob,
@@ -158,17 +170,27 @@ pub trait Transport: Send + Sync + 'static {
 /// Why a frame was dropped before it was sent.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum SendError {
     /// There is no session with the peer. The node reconnects, and sends missing journal entries
     /// again.
     #[error("no session with node {peer}")]
-    NoSession { peer: NodeId },
+    NoSession {
+        /// The node for which the frame was meant.
+        peer: NodeId,
+    },
     /// The peer reads more slowly than this node sends. If the peer misses journal entries as a
     /// result, this node sends them again later.
     #[error("the queue to node {peer} is full")]
-    QueueFull { peer: NodeId },
+    QueueFull {
+        /// The node for which the frame was meant.
+        peer: NodeId,
+    },
     /// The frame is longer than the limit, and must be split.
     #[error("a frame of {bytes} bytes exceeds the limit of {max}")]
-    TooLong { bytes: usize, max: usize },
+    TooLong {
+        /// The length of the frame.
+        bytes: usize,
+        /// The greatest valid length, in bytes.
+        max: usize,
+    },
 }

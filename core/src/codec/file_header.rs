@@ -16,21 +16,36 @@ const FORMAT: u16 = 1;
 /// Why a dump of a flight recorder cannot be decoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum DecodeError {
     /// The bytes are not a file of the expected kind.
     #[error("the bytes are not a {expected}")]
-    OtherKind { expected: &'static str },
+    OtherKind {
+        /// The kind of file that the caller wanted, in words.
+        expected: &'static str,
+    },
     /// The file has a different format version. Read the file with the program that wrote it.
     #[error("the file has format {format}; this program reads format {ours}")]
-    OtherFormat { format: u16, ours: u16 },
+    OtherFormat {
+        /// The format version in the file's header.
+        format: u16,
+        /// The format version that this program reads.
+        ours: u16,
+    },
     /// A different version of this crate wrote the dump. That version may encode states and inputs
     /// differently. Read the dump with the program that wrote it.
     #[error("the dump was written by version {version}; this is version {ours}")]
-    OtherVersion { version: String, ours: &'static str },
+    OtherVersion {
+        /// The version of the crate that wrote the dump.
+        version: String,
+        /// The version of this crate.
+        ours: &'static str,
+    },
     /// The end of the file is missing. Look for a complete copy.
     #[error("the file is truncated after {bytes} bytes")]
-    Truncated { bytes: usize },
+    Truncated {
+        /// The length of the part that exists.
+        bytes: usize,
+    },
     /// The length in the header exceeds the maximum length of a file.
     #[error("a file of {bytes} bytes exceeds the limit of {max}")]
     TooLong {

@@ -176,14 +176,21 @@ impl Writer for BoundedWriter<'_> {
 /// The reason why bytes could not be decoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum WireError {
     /// The frame is shorter than its header.
     #[error("frame of {bytes} bytes is shorter than its header")]
-    Truncated { bytes: usize },
+    Truncated {
+        /// The length of the input.
+        bytes: usize,
+    },
     /// The input is longer than the limit.
     #[error("{bytes} bytes exceed the limit of {max}")]
-    TooLong { bytes: usize, max: usize },
+    TooLong {
+        /// The length of the input.
+        bytes: usize,
+        /// The greatest valid length, in bytes.
+        max: usize,
+    },
     /// The message type is unknown, and the flags of the frame do not allow the receiver to skip
     /// the message. The peer runs a newer version of Ordu.
     #[error("unknown message type {kind} from a newer peer; upgrade this node")]
@@ -196,5 +203,8 @@ pub enum WireError {
     Malformed,
     /// The message is followed by unexpected bytes.
     #[error("{bytes} unexpected bytes after the message")]
-    TrailingBytes { bytes: usize },
+    TrailingBytes {
+        /// The length of the excess.
+        bytes: usize,
+    },
 }

@@ -10,7 +10,6 @@ use crate::wire::message::CallFailure;
 ///
 /// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum RouterInput<T> {
     /// This node has joined the cluster as a new incarnation
     /// ([`Event::Joined`](crate::Event::Joined)).
@@ -19,55 +18,95 @@ pub enum RouterInput<T> {
     /// ([`Output::View`](crate::Output::View)).
     View(ViewChange),
     /// A session with `peer` is open.
-    Connected { peer: NodeId },
+    Connected {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// The session with `peer` has ended.
-    Disconnected { peer: NodeId },
+    Disconnected {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// A frame of the [data plane](crate::wire::plane_of) has arrived.
     Frame {
         /// The sender, as authenticated by the transport.
         from: NodeId,
+        /// The bytes as the transport has delivered them.
         frame: Blob,
     },
     /// A user calls a process. [`RouterOutput::Reply`] answers the call, at the latest when the
     /// call times out.
     Call {
+        /// The caller's id for the request, which the answer repeats.
         tag: T,
+        /// The recipient, which the router resolves to a process.
         to: Target,
         /// The metadata of the call. [`CallInfo::remaining`] is the timeout.
         info: CallInfo,
+        /// The encoded message, which the router does not read.
         payload: Blob,
     },
     /// A user sends a message to a process, and expects no reply. [`RouterOutput::Sent`] answers
     /// the request at once.
-    Send { tag: T, to: Target, payload: Blob },
+    Send {
+        /// The caller's id for the request, which the answer repeats.
+        tag: T,
+        /// The recipient, which the router resolves to a process.
+        to: Target,
+        /// The encoded message, which the router does not read.
+        payload: Blob,
+    },
     /// A user sends a message to all members of a group. [`RouterOutput::Sent`] answers the request
     /// at once.
     Publish {
+        /// The caller's id for the request, which the answer repeats.
         tag: T,
         /// The namespace of the group.
         scope: Scope,
+        /// The name of the group.
         group: Name,
+        /// The encoded message, which the router does not read.
         payload: Blob,
     },
     /// A user waits for a process to end. [`RouterOutput::Ended`] answers the request.
     Monitor {
+        /// The caller's id for the request, which the answer repeats.
         tag: T,
         /// The process to monitor. It can run on any node.
         process: ProcessId,
     },
     /// Cancels a call or monitor, because the user has stopped waiting for it. If the deadline of
     /// the call has already passed, the router still reports the timeout.
-    Cancel { tag: T },
+    Cancel {
+        /// The tag of the call or monitor.
+        tag: T,
+    },
     /// A process of this node has started, and can receive messages.
-    Started { number: u64 },
+    Started {
+        /// The local id of the process.
+        number: u64,
+    },
     /// A process of this node was told to stop. It receives no more messages, but can still answer
     /// its open calls.
-    Stopping { number: u64 },
+    Stopping {
+        /// The local id of the process.
+        number: u64,
+    },
     /// A process of this node has ended. Unanswered calls to the process fail with
     /// [`CallFailure::Ended`].
-    Ended { number: u64, reason: EndReason },
+    Ended {
+        /// The local id of the process.
+        number: u64,
+        /// The reason that monitors of the process receive.
+        reason: EndReason,
+    },
     /// A process of this node answers a call ([`RouterOutput::Deliver`]).
-    Answer { call: CallId, result: Result<Blob, CallFailure> },
+    Answer {
+        /// The id that came with the message.
+        call: CallId,
+        /// The encoded reply, or why there is none.
+        result: Result<Blob, CallFailure>,
+    },
     /// Only time has passed. The router handles expired deadlines.
     Tick,
 }
@@ -78,31 +117,56 @@ pub enum RouterInput<T> {
 /// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum RouterOutput<T> {
     /// Send a frame to a peer. The frames to one peer must keep their order.
-    Send { to: NodeId, frame: Blob },
+    Send {
+        /// The name of the receiving node.
+        to: NodeId,
+        /// The encoded frame, ready for the transport.
+        frame: Blob,
+    },
     /// End the session with a peer that has sent an invalid frame.
-    Disconnect { peer: NodeId },
+    Disconnect {
+        /// The name of the node at the other end.
+        peer: NodeId,
+    },
     /// Put a message into the mailbox of a process of this node.
     Deliver {
+        /// The local id of the recipient.
         number: u64,
+        /// The message as its sender has encoded it.
         payload: Payload,
         /// The call to answer with [`RouterInput::Answer`]; `None` if the sender expects no reply.
         call: Option<CallId>,
     },
     /// The result of a call.
-    Reply { tag: T, result: Result<Payload, CallError> },
+    Reply {
+        /// The tag of the request that this output answers.
+        tag: T,
+        /// The encoded reply, or why there is none.
+        result: Result<Payload, CallError>,
+    },
     /// The result of sending a message to a process or a group.
     Sent {
+        /// The tag of the request that this output answers.
         tag: T,
         /// How many processes the message was sent to, or why it was not sent.
         result: Result<Published, CallError>,
     },
     /// A monitored process has ended.
-    Ended { tag: T, reason: EndReason },
+    Ended {
+        /// The tag of the request that this output answers.
+        tag: T,
+        /// Why the process counts as ended.
+        reason: EndReason,
+    },
     /// A one-way message from a peer was not delivered.
-    Dropped { number: u64, failure: CallFailure },
+    Dropped {
+        /// The local id of the recipient.
+        number: u64,
+        /// Why the process did not get the message.
+        failure: CallFailure,
+    },
     /// The router has dropped a frame that arrived twice, or after a later one. The transport has
     /// broken its [contract](crate::transport::Transport), and a message may be lost.
     OutOfOrder {

@@ -88,11 +88,12 @@ struct Open<T> {
 /// A field `number` is the local id of a process.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Arrival<T> {
     /// A message for a process of this node.
     Message {
+        /// The local id of the process.
         number: u64,
+        /// The message as its sender has encoded it.
         payload: Payload,
         /// The call, or `None` if the sender expects no answer. Use [`Peer::reply`] to answer it.
         call: Option<(RemoteCall, CallInfo, AnswerWhen)>,
@@ -105,25 +106,51 @@ pub enum Arrival<T> {
         is_misaddressed: bool,
     },
     /// A message for a group's processes on this node.
-    Group { scope: Scope, group: Name, payload: Payload },
+    Group {
+        /// The namespace of the group.
+        scope: Scope,
+        /// The name of the group.
+        group: Name,
+        /// The message as its sender has encoded it.
+        payload: Payload,
+    },
     /// A request to notify the peer when a process on this node ends.
     Monitor {
+        /// The local id of the process.
         number: u64,
         /// The peer's request. Answer it with [`Peer::ended`] when the process ends. If the process
         /// is not running, answer at once.
         monitor: RemoteCall,
     },
     /// The peer has canceled a call or monitor, and no longer expects an answer.
-    Forget { number: u64, dropped: RemoteCall },
+    Forget {
+        /// The local id of the process.
+        number: u64,
+        /// The call or monitor that needs no answer any more.
+        dropped: RemoteCall,
+    },
     /// The result of a call.
-    Reply { tag: T, result: Result<Payload, CallFailure> },
+    Reply {
+        /// The tag that this node gave to its request.
+        tag: T,
+        /// The encoded reply, or why there is none.
+        result: Result<Payload, CallFailure>,
+    },
     /// A monitored process has ended.
-    Ended { tag: T, reason: EndReason },
+    Ended {
+        /// The tag that this node gave to its request.
+        tag: T,
+        /// Why the process counts as ended.
+        reason: EndReason,
+    },
     /// This node refuses a call or monitor. Either the request is addressed to another incarnation,
     /// or the peer has too many open requests. Send the contained frame to the peer.
     Refuse(Blob),
     /// A one-way message to a process of another incarnation. Count it as dropped.
-    Misaddressed { number: u64 },
+    Misaddressed {
+        /// The local id that the recipient had in that incarnation.
+        number: u64,
+    },
     /// The frame has arrived twice, or after a later one. Report that the transport is faulty.
     OutOfOrder,
     /// The frame is outdated, of an unknown type, or for a group of another incarnation.

@@ -123,21 +123,29 @@ pub enum Restart {
 /// Why a child has ended permanently.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Outcome {
     /// The child was terminated on request.
     Terminated,
     /// The process exited normally, and the restart policy allows no restart.
     Finished,
     /// The process failed, and the restart policy allows no restart.
-    Failed { reason: String },
+    Failed {
+        /// The failure, as text for people.
+        reason: String,
+    },
     /// The first start of the child failed.
-    StartFailed { reason: String },
+    StartFailed {
+        /// The failure, as text for people.
+        reason: String,
+    },
     /// The start function declined to start a process.
     Ignored,
     /// Another node has created a child of another kind under the same name at the same time, and
     /// the conflict rule has chosen that child.
     Superseded,
     /// The parent of the child has ended.
-    ParentEnded { parent: ChildId },
+    ParentEnded {
+        /// The parent that the child's specification names.
+        parent: ChildId,
+    },
 }

@@ -10,12 +10,21 @@ use crate::types::{Labels, NodeId};
 /// A requirement on the member that runs a child.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Requirement {
     /// The member has this label.
-    Label { key: String, value: String },
+    Label {
+        /// The key of the label, such as `zone`.
+        key: String,
+        /// The value that the key must have.
+        value: String,
+    },
     /// The member does not have this label.
-    NoLabel { key: String, value: String },
+    NoLabel {
+        /// The key of the label, such as `zone`.
+        key: String,
+        /// The value that the key must not have.
+        value: String,
+    },
     /// The member has this node id.
     Node(NodeId),
 }

@@ -141,24 +141,48 @@ impl From<Infallible> for VotersError {
 /// An invalid configuration of voters.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum VotersError {
     /// The name of a voter is invalid.
     #[error("invalid voter name {voter:?}")]
-    NodeId { voter: String, source: IdError },
+    NodeId {
+        /// The name as it was configured.
+        voter: String,
+        /// The rule that the name breaks.
+        source: IdError,
+    },
     /// There are no voters, or too many.
     #[error("{count} voters configured; use 1 to {most}, preferably 3 or 5")]
-    Count { count: usize, most: usize },
+    Count {
+        /// The number of configured voters.
+        count: usize,
+        /// The most voters that a cluster can have.
+        most: usize,
+    },
     /// The lease is too short to be renewed in time, or too long.
     #[error("lease duration {lease:?} is out of range: use {least:?} to {most:?}")]
-    Lease { lease: Duration, least: Duration, most: Duration },
+    Lease {
+        /// The configured duration.
+        lease: Duration,
+        /// The shortest valid duration.
+        least: Duration,
+        /// The longest valid duration.
+        most: Duration,
+    },
     /// The epoch is too high. Each change of the voters increases the epoch, which must not
     /// overflow.
     #[error("voter set epoch {epoch} is too high; number voter sets from 1")]
-    Epoch { epoch: u64 },
+    Epoch {
+        /// The configured epoch.
+        epoch: u64,
+    },
     /// The configured bound on the clock rate error is too high for leases.
     #[error("clock rate error of {ppm} ppm is too high for leases; use at most {most}")]
-    RateError { ppm: u32, most: u32 },
+    RateError {
+        /// The configured bound, in parts per million.
+        ppm: u32,
+        /// The highest valid bound, in parts per million.
+        most: u32,
+    },
 }
 
 /// The fencing token of a lease. Later holders of the lease have higher tokens.

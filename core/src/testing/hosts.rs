@@ -66,12 +66,15 @@ pub trait Tap {
 
 /// A [`Node`]. It reports its replies, its events and its exit.
 pub struct Host<P> {
+    /// The state machine under test.
     pub node: Node,
+    /// Sees what passes in and out of the node.
     pub tap: P,
     outputs: Vec<Output>,
 }
 
 impl<P: Tap> Host<P> {
+    /// Passes `input` to the node at the time `now`.
     pub fn input(&mut self, now: Time, input: Input) {
         self.tap.handle(&mut self.node, now, input, &mut self.outputs);
     }
@@ -115,6 +118,7 @@ impl<P: Tap> Network<Host<P>> {
         self.input(number, BOOT);
     }
 
+    /// Passes `input` to the node of the host `number`.
     pub fn input(&mut self, number: usize, input: Input) {
         self.with(number, |host, now| host.input(now, input));
     }
@@ -142,12 +146,14 @@ impl<P: Tap> Network<Host<P>> {
 /// Both [`Planes`] of a node. Each of its processes answers a call with its payload, unless that is
 /// empty. It reports all outputs but frames.
 pub struct PlanesHost {
+    /// The state machines under test.
     pub planes: Planes<u64>,
     /// How often a timer has fired.
     pub ticks: usize,
 }
 
 impl PlanesHost {
+    /// Creates a host that draws its random numbers from `seed`.
     pub fn new(config: Config, seed: u64) -> Self {
         let mut planes = Planes::new(config, seed, Time::ZERO);
         planes.handle(Time::ZERO, BOOT);

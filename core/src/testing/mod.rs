@@ -1,8 +1,8 @@
 //! The virtual network of this crate's tests.
 
 #[cfg(feature = "network")]
-#[allow(missing_docs, clippy::arithmetic_side_effects, reason = "only tests use it")]
+#[allow(clippy::arithmetic_side_effects, reason = "only tests use it")]
 pub mod hosts;
 #[cfg(feature = "network")]
-#[allow(missing_docs, clippy::arithmetic_side_effects, reason = "only tests use it")]
+#[allow(clippy::arithmetic_side_effects, reason = "only tests use it")]
 pub mod network;

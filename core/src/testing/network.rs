@@ -17,6 +17,7 @@ pub fn id(number: usize) -> NodeId {
     NodeId::new(format!("n{number}")).expect("the id is valid")
 }
 
+/// Returns the address at which the host `number` listens.
 pub fn address(number: usize) -> Address {
     Address::new(id(number).as_str()).expect("the address is valid")
 }
@@ -73,10 +74,13 @@ struct Station<M: Machine> {
 
 /// Machines by their numbers, and the frames between them.
 pub struct Network<M: Machine> {
+    /// The virtual time.
     pub now: Time,
+    /// The source of all random decisions of the network.
     pub random: Random,
     /// The shortest and the longest time that a frame or a dial takes.
     pub delay: [Duration; 2],
+    /// The share of the frames that the network drops, from 0 to 100.
     pub loss_percent: u64,
     /// Whether a dial to an address without a machine is refused. Otherwise it gets no answer.
     pub refuses: bool,
@@ -174,6 +178,7 @@ impl<M: Machine> Network<M> {
         self.pass_signals();
     }
 
+    /// Returns whether a session between the hosts `a` and `b` is open.
     pub fn has_session(&self, a: usize, b: usize) -> bool {
         self.sessions.contains(&pair(a, b))
     }
@@ -215,10 +220,12 @@ impl<M: Machine> Network<M> {
         self.numbers().into_iter().for_each(|other| self.cut_link(number, other));
     }
 
+    /// Repairs all cut links.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
 
+    /// Suspends the host `number`.
     pub fn freeze(&mut self, number: usize) {
         self.station(number).backlog.get_or_insert_default();
     }
@@ -243,6 +250,7 @@ impl<M: Machine> Network<M> {
         }
     }
 
+    /// Lets `duration` of virtual time pass.
     pub fn run_for(&mut self, duration: Duration) {
         let end = self.now + duration;
         while self.step(end) {}

@@ -359,17 +359,29 @@ impl Generation {
 /// A field `what` is the kind of the value, such as "node id".
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum IdError {
     /// The value is empty.
     #[error("{what} is empty")]
-    Empty { what: &'static str },
+    Empty {
+        /// What the value stands for, in words.
+        what: &'static str,
+    },
     /// The value is too long.
     #[error("{what} of {bytes} bytes exceeds the limit of {max}")]
-    TooLong { what: &'static str, bytes: usize, max: usize },
+    TooLong {
+        /// What the value stands for, in words.
+        what: &'static str,
+        /// The length of the value.
+        bytes: usize,
+        /// The greatest valid length, in bytes.
+        max: usize,
+    },
     /// The value contains a control character, which would garble logs. Remove the character.
     #[error("{what} contains a control character")]
-    ControlCharacter { what: &'static str },
+    ControlCharacter {
+        /// What the value stands for, in words.
+        what: &'static str,
+    },
 }
 
 /// Checks that `text` has 1 to `max` bytes and no control characters. `what` names the text in

@@ -107,14 +107,21 @@ impl<'de> Deserialize<'de> for Labels {
 /// Why a label was refused. The existing labels are unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum LabelError {
     /// The key or the value is invalid.
     #[error("label {key:?} is invalid")]
-    Invalid { key: String, source: IdError },
+    Invalid {
+        /// The key of the refused label.
+        key: String,
+        /// The rule that the key or the value breaks.
+        source: IdError,
+    },
     /// The member already has the maximum number of labels. Remove a label first.
     #[error("too many labels: at most {max} allowed")]
-    TooMany { max: usize },
+    TooMany {
+        /// The most labels that a member can have.
+        max: usize,
+    },
 }
 
 #[cfg(test)]

@@ -90,21 +90,29 @@ impl Greeting {
 /// The reason why a session was refused.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum GreetingError {
     /// The peer belongs to another cluster. Correct the peer's address or the cluster name.
     #[error("the peer belongs to cluster {theirs:?}, not {ours:?}")]
-    ClusterMismatch { ours: String, theirs: String },
+    ClusterMismatch {
+        /// The name of this node's cluster.
+        ours: String,
+        /// The name of the cluster in the peer's greeting.
+        theirs: String,
+    },
     /// The peer has the same name as this node, or this node has dialled itself. Names must be
     /// unique.
     #[error("the peer and this node are both named {node}; give every node a name of its own")]
-    DuplicateNodeName { node: NodeId },
+    DuplicateNodeName {
+        /// The name in the peer's greeting.
+        node: NodeId,
+    },
     /// The nodes have no protocol version in common. Upgrade the older node.
     #[error(
         "node {node} supports protocols {min} to {max}, this node {PROTOCOL_MIN} to \
          {PROTOCOL_MAX}; upgrade the older node"
     )]
     NoCommonVersion {
+        /// The name in the peer's greeting.
         node: NodeId,
         /// The oldest version that the peer supports.
         min: u16,

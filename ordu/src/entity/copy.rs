@@ -28,26 +28,45 @@ pub struct Copied {
 /// Why [`copy_store`] has failed. No node starts on a target that has only a part of the records.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum CopyError {
+    /// The requested number of shards is not within 1 to 1024.
     #[error("{0} is no valid number of shards; use 1 to 1024")]
     InvalidShards(u32),
+    /// An operation of the source has failed.
     #[error("the source has failed: {0}")]
     Source(StoreError),
+    /// The source has no records, so its address is probably wrong.
     #[error("the source has no records; check its address")]
     SourceEmpty,
+    /// The source is the target of a copy that has not ended. Copy from the original.
     #[error("the source is an unfinished copy; copy from the original")]
     SourceUnfinished,
+    /// A node still uses the source. Stop all nodes, and repeat the copy.
     #[error("a node still uses the source; stop all nodes, and repeat the copy")]
     SourceInUse,
+    /// The record that a shard keeps about itself cannot be decoded.
     #[error("a shard of kind {kind:?} cannot read its own record: {reason}")]
-    SourceUnreadable { kind: String, reason: String },
+    SourceUnreadable {
+        /// The kind of the shard's entities.
+        kind: String,
+        /// Why the record cannot be decoded.
+        reason: String,
+    },
+    /// An operation of the target has failed.
     #[error("the target has failed: {0}")]
     Target(StoreError),
+    /// The target already has records. Copy into a new store.
     #[error("the target already has records; copy into a new store")]
     TargetNotEmpty,
+    /// The target has another cluster name or number of shards. Copy into a new store.
     #[error("the target belongs to cluster {cluster:?} with {shards} shards; use a new store")]
-    TargetDiffers { cluster: String, shards: u32 },
+    TargetDiffers {
+        /// The name of the cluster in the target's manifest.
+        cluster: String,
+        /// The number of shards in the target's manifest.
+        shards: u32,
+    },
+    /// A node or another copy uses the target. Stop it, and repeat the copy.
     #[error("a node or another copy uses the target; stop it, and repeat the copy")]
     TargetInUse,
 }

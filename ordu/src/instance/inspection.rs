@@ -25,7 +25,6 @@ const SHOWN_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum NoState {
     /// [`Process::inspect`](crate::Process::inspect) has returned `None`, or the process is an
     /// `async fn`.
@@ -36,7 +35,10 @@ pub enum NoState {
     Busy,
     /// The text exceeds the limit.
     #[error("the state has {bytes} bytes, over the limit of {SHOWN_BYTES_MAX}; show a summary")]
-    TooLarge { bytes: usize },
+    TooLarge {
+        /// The length of the text.
+        bytes: usize,
+    },
     /// [`Process::inspect`](crate::Process::inspect) has panicked. The process continues.
     #[error("`Process::inspect` has panicked; see the log of the node")]
     Panicked,

@@ -241,7 +241,6 @@ fn stem_of(node: &NodeId) -> String {
 /// The reason why no dump was written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum DumpFlightError {
     /// The node has no flight recorder. Add one with
     /// [`NodeBuilder::flight_recorder`](crate::NodeBuilder::flight_recorder).
@@ -252,13 +251,20 @@ pub enum DumpFlightError {
     Stopped,
     /// The recorder holds no inputs.
     #[error("the flight recorder holds no inputs")]
-    NothingRecorded { source: DumpError },
+    NothingRecorded {
+        /// Why the recorder has no dump.
+        source: DumpError,
+    },
     /// The directory holds the maximum number of dumps of this node. Delete some of the files.
     #[error("the directory already holds {files_max} dumps of this node; delete some")]
-    TooManyFiles { files_max: usize },
+    TooManyFiles {
+        /// The configured limit on the number of files.
+        files_max: usize,
+    },
     /// The dump file cannot be written. The node and its recorder continue.
     #[error("cannot write to the directory of the flight recorder: {source}")]
     Write {
+        /// The error of the file system.
         #[from]
         source: io::Error,
     },

@@ -41,26 +41,47 @@ pub type Reading = (Time, WallTime);
 
 /// Something that begins and ends. States are packed, and messages encoded.
 #[derive(Debug)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Activity {
     /// A process of a child, which starts from `state` or else from `args`.
     Process {
+        /// The id of the new process.
         id: ProcessId,
+        /// The name of the kind.
         kind: &'static str,
+        /// The supervisor and the id of the child.
         child: (Scope, ChildId),
+        /// The name of the child, if it has one.
         name: Option<Name>,
+        /// The encoded arguments of the start.
         args: Blob,
+        /// The encoded state of the previous process, if there is one.
         state: Option<Blob>,
     },
     /// One run of a method or a hook. Only an entity has a `key`. Runs with the same `cause` repeat
     /// one request or one firing of a timer.
-    Turn { process: ProcessId, kind: &'static str, key: Option<Name>, work: Work, cause: Cause },
+    Turn {
+        /// The process of the child, or that of the entity's shard.
+        process: ProcessId,
+        /// The name of the kind.
+        kind: &'static str,
+        /// The key of the entity; `None` for a child.
+        key: Option<Name>,
+        /// The method or hook that runs.
+        work: Work,
+        /// The request or the firing that has led to the turn.
+        cause: Cause,
+    },
     /// A call or a send, `to` a recipient in words. An entity has a kind and a key.
     Call {
+        /// The recipient, as text for people.
         to: String,
+        /// The kind and the key, if the recipient is an entity.
         entity: Option<(String, Name)>,
+        /// The encoded method with its arguments.
         message: Blob,
+        /// The idempotency key, if the caller has set one.
         id: Option<Name>,
+        /// Whether the caller expects no reply.
         is_send: bool,
     },
 }
@@ -70,28 +91,43 @@ pub type Cause = Option<(u64, u64)>;
 
 /// What a turn runs.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Work {
     /// The start hook.
-    Start { is_new: bool },
+    Start {
+        /// Whether the hook begins without an earlier state.
+        is_new: bool,
+    },
     /// The stop hook.
     Stop,
     /// A method, for a caller or for a timer that has `missed` so many periods.
-    Method { message: Blob, missed: u64 },
+    Method {
+        /// The encoded method with its arguments.
+        message: Blob,
+        /// The number of periods that a timer has skipped; 0 for a call.
+        missed: u64,
+    },
     /// The deletion of an entity from outside.
     Delete,
 }
 
 /// What happens in an [`Activity`].
 #[derive(Debug)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Fact {
     /// A process has this state now.
     State(Option<Blob>),
     /// A process has received this state of a loser. Its next state is the result.
     Merged(Blob),
     /// A turn has added `state` to a commit, which the store may still refuse.
-    Staged { state: Option<Blob>, shard: Shard, epoch: u64, sequence: u64 },
+    Staged {
+        /// The encoded state; `None` if the entity has none after the turn.
+        state: Option<Blob>,
+        /// The shard of the entity.
+        shard: Shard,
+        /// The epoch in which this node has opened the shard.
+        epoch: u64,
+        /// The number of the commit within the epoch.
+        sequence: u64,
+    },
     /// A call goes to an entity as this request.
     Request(Cause),
     /// An entity has replied this.

@@ -22,7 +22,6 @@ use crate::telemetry::queues::QueueView;
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, thiserror::Error)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Problem {
     /// The node has stopped.
     #[error("the node has stopped: {}; restart it once the cause is removed", exit_text(.reason))]
@@ -41,7 +40,10 @@ pub enum Problem {
     },
     /// The node has joined, but does not have the state of the cluster yet.
     #[error("the node is not ready: {progress}")]
-    Bootstrapping { progress: BootstrapProgress },
+    Bootstrapping {
+        /// How far the copy of the state has come.
+        progress: BootstrapProgress,
+    },
     /// The node has started its own cluster, although it has seeds or a discovery.
     #[error(
         "the node reached no seed and runs alone{}; correct the seeds, or start their nodes",
@@ -53,11 +55,17 @@ pub enum Problem {
     },
     /// The last call of a [`Discovery`](crate::config::Discovery) has failed.
     #[error("a discovery fails: {error}; check its settings")]
-    DiscoveryFails { error: String },
+    DiscoveryFails {
+        /// The text of the last error.
+        error: String,
+    },
     /// The [credential files](crate::config::CredentialFiles) have become unreadable or invalid, or
     /// their certificate has expired. The node still has the credentials that it applied last.
     #[error("the node cannot use its credential files: {error}")]
-    InvalidCredentials { error: String },
+    InvalidCredentials {
+        /// The text of the last error.
+        error: String,
+    },
     /// The certificate that the node uses has expired, or is in the last tenth of its validity and
     /// has at most 30 days left. Peers refuse new sessions with an expired certificate.
     #[error("the certificate of this node {}; renew it", expiry_text(*.hours_left))]
@@ -68,23 +76,51 @@ pub enum Problem {
     /// A peer has another secret, or only one of the two nodes has a secret. With secrets, the
     /// dialled node also reports this problem if only the names of the clusters differ.
     #[error("no session with {peer}: {reason}")]
-    WrongSecret { peer: String, reason: String },
+    WrongSecret {
+        /// The name or the address of the other node.
+        peer: String,
+        /// Why the session was refused, as text for people.
+        reason: String,
+    },
     /// This node has refused the certificate of a peer, or the peer has refused that of this node,
     /// or only one of the two nodes has a certificate.
     #[error("no session with {peer}: {reason}")]
-    WrongCertificate { peer: String, reason: String },
+    WrongCertificate {
+        /// The name or the address of the other node.
+        peer: String,
+        /// Why the session was refused, as text for people.
+        reason: String,
+    },
     /// A peer belongs to a cluster with another name.
     #[error("no session with {peer}: {reason}; correct the name of the cluster, or the seeds")]
-    OtherCluster { peer: String, reason: String },
+    OtherCluster {
+        /// The name or the address of the other node.
+        peer: String,
+        /// Why the session was refused, as text for people.
+        reason: String,
+    },
     /// Two programs have run under one node name at the same time.
     #[error("two nodes are named {node}; give every node a name of its own")]
-    DuplicateName { node: NodeId },
+    DuplicateName {
+        /// The name that both programs use.
+        node: NodeId,
+    },
     /// A peer has another protocol version, conflict rule, voter set or mode.
     #[error("no session with {peer}: {reason}; use compatible versions and the same settings")]
-    Incompatible { peer: String, reason: String },
+    Incompatible {
+        /// The name or the address of the other node.
+        peer: String,
+        /// Why the session was refused, as text for people.
+        reason: String,
+    },
     /// The handshake with a dialled address has failed for another reason.
     #[error("no session with {peer}: {reason}")]
-    HandshakeFailed { peer: String, reason: String },
+    HandshakeFailed {
+        /// The name or the address of the other node.
+        peer: String,
+        /// Why the session was refused, as text for people.
+        reason: String,
+    },
     /// The connection for messages to a peer does not open. Messages still arrive, but share the
     /// connection and the thread of the heartbeats. The nodes keep trying.
     #[error(
@@ -103,6 +139,7 @@ pub enum Problem {
          nodes, or repair the network"
     )]
     NoQuorum {
+        /// The name of the supervisor.
         supervisor: String,
         /// See [`QuorumView::up`](crate::inspect::QuorumView::up).
         up: usize,
@@ -116,10 +153,15 @@ pub enum Problem {
         .name.clone().unwrap_or_else(|| first_text(.children))
     )]
     Stranded {
+        /// The name of the supervisor.
         supervisor: String,
+        /// The number of children with this problem.
         count: usize,
+        /// The first of these children. The list can be shorter than `count`.
         children: Vec<ChildId>,
+        /// The name of the first child, if it has one.
         name: Option<String>,
+        /// The kind of the first child.
         kind: String,
     },
     /// Some children do not start, although a member can run them.
@@ -127,7 +169,16 @@ pub enum Problem {
         "{count} of the children of supervisor {supervisor:?} do not start, such as {}: {}",
         first_text(.children), delay_text(*.delay)
     )]
-    Delayed { supervisor: String, count: usize, children: Vec<ChildId>, delay: Delay },
+    Delayed {
+        /// The name of the supervisor.
+        supervisor: String,
+        /// The number of children with this problem.
+        count: usize,
+        /// The first of these children. The list can be shorter than `count`.
+        children: Vec<ChildId>,
+        /// What the first child waits for.
+        delay: Delay,
+    },
     /// Some children of one kind have failed on this node at least three times in a row, with or
     /// without a [budget](crate::Budget). A child has recovered once it has run for
     /// [`Config::backoff_max`](crate::Config::backoff_max). The child that failed last comes first.
@@ -137,10 +188,15 @@ pub enum Problem {
         first_text(.children)
     )]
     Failing {
+        /// The name of the supervisor.
         supervisor: String,
+        /// The kind of these children.
         kind: String,
+        /// The number of children with this problem.
         count: usize,
+        /// The first of these children. The list can be shorter than `count`.
         children: Vec<ChildId>,
+        /// The last failure of the first child.
         reason: String,
     },
     /// Some children have failed so often that no node starts them.
@@ -149,7 +205,16 @@ pub enum Problem {
          ({reason}); remove the cause, then release them",
         first_text(.children)
     )]
-    Quarantined { supervisor: String, count: usize, children: Vec<ChildId>, reason: String },
+    Quarantined {
+        /// The name of the supervisor.
+        supervisor: String,
+        /// The number of children with this problem.
+        count: usize,
+        /// The first of these children. The list can be shorter than `count`.
+        children: Vec<ChildId>,
+        /// The last failure of the first child.
+        reason: String,
+    },
     /// Some children should move off this node, but stay because their states exceed 16 MiB. A
     /// drain of the node does not complete, and a leave loses these states. Each child tries to
     /// move again when a cordon or a rollout changes. `bytes` is the size at its last attempt.
@@ -159,10 +224,15 @@ pub enum Problem {
         .name.clone().unwrap_or_else(|| first_text(.children))
     )]
     StateTooLarge {
+        /// The name of the supervisor.
         supervisor: String,
+        /// The number of children with this problem.
         count: usize,
+        /// The first of these children. The list can be shorter than `count`.
         children: Vec<ChildId>,
+        /// The name of the first child, if it has one.
         name: Option<String>,
+        /// The size of the first child's encoded state.
         bytes: usize,
     },
     /// A state, arguments, a message or a reply did not fit its type within the last minute.
@@ -198,7 +268,10 @@ pub enum Problem {
     },
     /// An operation of the store fails or hangs. The node repeats it, and shows the last error.
     #[error("entities wait for their store: {reason}; they continue when the store does")]
-    StoreUnavailable { reason: String },
+    StoreUnavailable {
+        /// The text of the last error.
+        reason: String,
+    },
     /// This node is a restarted voter, and waits until the leases that it granted have expired.
     #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
     Abstaining,
@@ -210,7 +283,12 @@ pub enum Problem {
     },
     /// Timers of entities on this node keep failing, or are more than 10 s late.
     #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
-    TimersOverdue { count: usize, reason: String },
+    TimersOverdue {
+        /// The number of overdue timers on this node.
+        count: usize,
+        /// Why one of these timers is overdue.
+        reason: String,
+    },
     /// Messages have waited for at least 1 s for processes or entities on this node.
     #[error(
         "messages wait: {}; look for a slow method, or spread the load over more keys",
@@ -227,6 +305,7 @@ pub enum Problem {
          winner; synchronise the clocks"
     )]
     ClocksApart {
+        /// The name of the other node.
         peer: NodeId,
         /// How far the clock of the peer is at least ahead. Negative if that clock is behind.
         ahead_ms: i64,

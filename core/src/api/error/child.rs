@@ -14,32 +14,50 @@ use crate::types::{ChildId, NodeId};
 /// Why a child was not started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum StartChildError {
     /// A child with this name exists, but its kind differs from the requested kind. Nothing was
     /// started. Choose another name, or request the existing kind.
     #[error("child {child} has this name, but is of kind {kind:?}, not {expected:?}")]
-    OtherKind { child: ChildId, kind: String, expected: String },
+    OtherKind {
+        /// The id of the existing child.
+        child: ChildId,
+        /// The kind of the existing child.
+        kind: String,
+        /// The requested kind.
+        expected: String,
+    },
     /// The start function returned an error, panicked or timed out. The child has ended.
     #[error("the child did not start: {reason}")]
-    Failed { reason: String },
+    Failed {
+        /// The text of the error, the panic or the timeout.
+        reason: String,
+    },
     /// The child's start function returned no process to run. The child has ended.
     #[error("the start function of the child returned nothing to run")]
     Ignored,
     /// The child ended before a start of its process was known. For example, its parent ended, or
     /// another request terminated it.
     #[error("the child ended during its start: {outcome:?}")]
-    Ended { outcome: Outcome },
+    Ended {
+        /// How the child ended.
+        outcome: Outcome,
+    },
     /// The deadline passed. The child stays pending, and starts once a member can run it. Wait for
     /// the child, or terminate it by its id.
     #[error(
         "child {child} did not start in time; it is kept and will start when a member can run it"
     )]
-    TimedOut { child: ChildId },
+    TimedOut {
+        /// The id by which to wait for the child, or to terminate it.
+        child: ChildId,
+    },
     /// No live member can run this kind of child: none lists the kind in `Config::kinds`. Nothing
     /// was started. Correct the kind, or start a node that lists it.
     #[error("no member has code for kind {kind:?}; correct it, or start a node with the code")]
-    UnknownKind { kind: String },
+    UnknownKind {
+        /// The requested kind.
+        kind: String,
+    },
     /// No member can run the child. The child stays pending, and starts once a member can run it.
     /// To resolve the error, reduce the child's requirements, free some capacity, or terminate the
     /// child. If no member supports the child's kind, start a node that lists the kind in
@@ -49,6 +67,7 @@ pub enum StartChildError {
     /// comes at once only if the child existed before the request and no member supports its kind.
     #[error("child {child} is kept, but no member can run it: {}", listed(members))]
     NoEligibleMember {
+        /// The id by which to wait for the child, or to terminate it.
         child: ChildId,
         /// For each member that is up, the reason why that member cannot run the child.
         members: Vec<(NodeId, Exclusion)>,
@@ -76,13 +95,17 @@ pub enum StartChildError {
         nodes_with_reasons(given_up)
     )]
     Quarantined {
+        /// The id by which to release or terminate the child.
         child: ChildId,
         /// The nodes on which the child exceeded its restart budget, each with the last failure.
         given_up: Vec<GivenUp>,
     },
     /// The parent of the child has ended, or is unknown to this node. Nothing was started.
     #[error("parent {parent} has ended or is unknown to this node")]
-    NoParent { parent: ChildId },
+    NoParent {
+        /// The parent that the specification names.
+        parent: ChildId,
+    },
     /// The [`Mode`](crate::Mode) of the supervisor requires a quorum, and this node sees too few
     /// members or voters. If the `child` field is `None`, nothing was started. Ask a node that sees
     /// more members, repair the network, or wait.
@@ -105,7 +128,6 @@ pub enum StartChildError {
 /// unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ChildError {
     /// The request names one process or a registered name, and no child.
     #[error("the handle does not refer to a child; get one from the supervisor")]
@@ -113,19 +135,31 @@ pub enum ChildError {
     /// This node does not know the child. The child has ended, or this node has not yet learned
     /// that the child was started.
     #[error("unknown child {child}: it has ended, or its start has not reached this node yet")]
-    Unknown { child: ChildId },
+    Unknown {
+        /// The child that the request names.
+        child: ChildId,
+    },
     /// The child has failed too often, and is in quarantine. Only `Command::Release` can restart
     /// it.
     #[error("child {child} is in quarantine; release it to start it")]
-    Quarantined { child: ChildId },
+    Quarantined {
+        /// The child that the request names.
+        child: ChildId,
+    },
     /// The child cannot restart, because this node has no session with the node that runs the
     /// child. Ask another node, or try again.
     #[error("no connection to the node that runs child {child}")]
-    Unreachable { child: ChildId },
+    Unreachable {
+        /// The child that the request names.
+        child: ChildId,
+    },
     /// The deadline passed. After a terminate request, the child may still be stopping, but does
     /// not start again. After a restart request, the child may still start later.
     #[error("child {child} did not stop or restart in time")]
-    TimedOut { child: ChildId },
+    TimedOut {
+        /// The child that the request names.
+        child: ChildId,
+    },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),

@@ -64,14 +64,16 @@ pub enum LeaveError {
 /// Why the voter set was not changed.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ChangeVotersError {
     /// No voters are configured in this cluster.
     #[error("the cluster has no voters; configure some on all nodes")]
     NoVoters,
     /// The node to add is not a member, or is down. Start it first.
     #[error("{node} is not a member; start it before it becomes a voter")]
-    Unknown { node: NodeId },
+    Unknown {
+        /// The node that was to become a voter.
+        node: NodeId,
+    },
     /// The node to remove is neither a voter nor a member. Nothing was changed.
     #[error("{node} is neither a voter nor a member; the voters are {}", listed(voters))]
     NotVoter {
@@ -82,7 +84,10 @@ pub enum ChangeVotersError {
     },
     /// The cluster has the maximum number of voters. Remove one first.
     #[error("there are already {max} voters, the maximum; remove one first")]
-    TooMany { max: usize },
+    TooMany {
+        /// The most voters that a cluster can have.
+        max: usize,
+    },
     /// The last voter cannot be removed, because only voters can grant leases. Add a new voter
     /// first.
     #[error("the last voter cannot be removed; add another one first")]
@@ -122,11 +127,13 @@ fn missing_answers(silent: &[NodeId], leases_expire_in: Option<Duration>) -> Str
 /// Why a member was not evicted, or not cleanly.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum EvictError {
     /// The node is not a member. Nothing was changed.
     #[error("{node} is not a member; nothing was changed")]
-    Unknown { node: NodeId },
+    Unknown {
+        /// The node that the request names.
+        node: NodeId,
+    },
     /// No other member is up and ready, except for clients. Nothing was changed.
     #[error("{node} is the last live member; to stop the cluster, let that node leave")]
     Last {
@@ -136,11 +143,17 @@ pub enum EvictError {
     /// The evicted node had not left by the deadline. The eviction still applies. Wait longer, or
     /// request an immediate eviction.
     #[error("{node} has not left in time; wait longer, or evict it at once")]
-    TimedOut { node: NodeId },
+    TimedOut {
+        /// The node that the request names.
+        node: NodeId,
+    },
     /// The node has left, but has [lost](crate::Event::StateLost) the states of some children, in
     /// its leave or in a drain that was still in force.
     #[error("the node has left, but {children} children lost their state; its log has the reasons")]
-    StateLost { children: usize },
+    StateLost {
+        /// The number of children that lost their state.
+        children: usize,
+    },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -149,14 +162,21 @@ pub enum EvictError {
 /// Why a wait for a condition of the node or the cluster failed. Waiting has no side effects.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum WaitError {
     /// No seed has answered yet. The node continues to dial its seeds.
     #[error("the node did not join within {timeout:?}; check its seeds and the network")]
-    NotJoined { timeout: Duration },
+    NotJoined {
+        /// How long the caller has waited.
+        timeout: Duration,
+    },
     /// The node has joined, and continues to copy the state of the cluster.
     #[error("the node is not ready after {timeout:?}: {progress}")]
-    Bootstrapping { timeout: Duration, progress: BootstrapProgress },
+    Bootstrapping {
+        /// How long the caller has waited.
+        timeout: Duration,
+        /// How far the copy has come.
+        progress: BootstrapProgress,
+    },
     /// The node has stopped, and will never be ready.
     #[error("the node has stopped: {}", reason_text(reason.as_ref()))]
     Stopped {
@@ -176,7 +196,10 @@ pub enum WaitError {
     },
     /// The deadline passed while work was still in progress in the cluster.
     #[error("the cluster has not converged: {reason}")]
-    NotConverged { reason: String },
+    NotConverged {
+        /// The work that was left, as text for people.
+        reason: String,
+    },
     /// No majority of the members was up by the deadline.
     #[error("no majority: {up} of {of} members are up")]
     NoMajority {

@@ -91,7 +91,6 @@ impl Admin {
 /// Why a [drain](Admin::drain) did not complete.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum DrainError {
     /// The drain continues. A child stays if no other member can run it, which
     /// [`Supervisor::explain`](crate::Supervisor::explain) shows. It also stays if its state is too
@@ -100,11 +99,17 @@ pub enum DrainError {
         "{remaining} children have not moved yet; check the health of the node, and whether \
          another member can run them"
     )]
-    TimedOut { remaining: usize },
+    TimedOut {
+        /// The number of children that are still on the member.
+        remaining: usize,
+    },
     /// The member is empty, but has [lost](crate::Event::StateLost) the states of some children.
     /// Each further drain returns this error, until the drain is cancelled or the member restarts.
     #[error("the node is empty, but {children} children lost their state; its log has the reasons")]
-    StateLost { children: usize },
+    StateLost {
+        /// The number of children that lost their state.
+        children: usize,
+    },
     /// The member went down, left or restarted during the drain. The cordon stays.
     #[error("the node stopped during the drain, so its children may have lost their states")]
     MemberStopped,

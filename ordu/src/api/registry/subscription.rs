@@ -30,7 +30,6 @@ pub struct NameEvents {
 /// previous holder lost it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum NameEvent {
     /// All names of the registry. The first event is a snapshot. A subscriber that was too slow and
     /// missed changes receives a new snapshot.
@@ -41,13 +40,39 @@ pub enum NameEvent {
         missed: u64,
     },
     /// A free name was registered.
-    Registered { name: Name, found: Holder },
+    Registered {
+        /// The name, which is unique within the registry.
+        name: Name,
+        /// What a lookup of the name returns now.
+        found: Holder,
+    },
     /// A name moved from one process to another, after a restart, a failover or a conflict.
-    Moved { name: Name, from: ProcessId, found: Holder, loss: DeletionReason },
+    Moved {
+        /// The name, which is unique within the registry.
+        name: Name,
+        /// The previous holder.
+        from: ProcessId,
+        /// What a lookup of the name returns now.
+        found: Holder,
+        /// Why the previous holder lost the name.
+        loss: DeletionReason,
+    },
     /// The value of a name has changed, or the child that holds it, but not the process.
-    Updated { name: Name, found: Holder },
+    Updated {
+        /// The name, which is unique within the registry.
+        name: Name,
+        /// What a lookup of the name returns now.
+        found: Holder,
+    },
     /// The name of `process` became free, or is hidden because the node of that process is down.
-    Freed { name: Name, process: ProcessId, loss: DeletionReason },
+    Freed {
+        /// The name, which is unique within the registry.
+        name: Name,
+        /// The previous holder.
+        process: ProcessId,
+        /// Why the previous holder lost the name.
+        loss: DeletionReason,
+    },
 }
 
 impl Registry {
