@@ -89,9 +89,11 @@ impl Feed {
 
     /// Publishes frames until the last stream has closed, or the source has failed.
     async fn run(self: Arc<Self>, sender: Arc<watch::Sender<Latest>>) {
-        let (mut version, mut last) = (None, None::<Arc<Frame>>);
+        let mut version = None;
+        let mut last = None::<Arc<Frame>>;
         while self.has_streams(&sender) {
-            let (current, began) = (Some(self.source.version()), Instant::now());
+            let current = Some(self.source.version());
+            let began = Instant::now();
             if version != current {
                 version = current;
                 let snapshot = match self.source.snapshot().await {

@@ -47,7 +47,8 @@ impl Server {
     pub fn url(&self) -> String {
         let mut address = self.address;
         if address.ip().is_unspecified() {
-            let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+            let v4 = Ipv4Addr::LOCALHOST.into();
+            let v6 = Ipv6Addr::LOCALHOST.into();
             address.set_ip(if address.is_ipv4() { v4 } else { v6 });
         }
         format!("http://{address}/")
@@ -73,7 +74,8 @@ async fn accept(mut listener: TcpListener, router: Router, stopped: &mut watch::
         open.retain(|connection| !connection.task.is_finished());
         // The newest connection always gets a place, so idle ones cannot keep a probe out.
         if CONNECTIONS_MAX <= open.len() {
-            let oldest = open.iter().position(|of| !of.is_stream.load(Ordering::Relaxed));
+            let oldest =
+                open.iter().position(|connection| !connection.is_stream.load(Ordering::Relaxed));
             open.remove(oldest.unwrap_or(0)).close().await;
         }
         open.push(Connection::start(socket, router.clone()));
@@ -91,7 +93,8 @@ struct Connection {
 
 impl Connection {
     fn start(socket: TcpStream, router: Router) -> Self {
-        let (is_stream, router) = (Arc::<AtomicBool>::default(), TowerToHyperService::new(router));
+        let is_stream = Arc::<AtomicBool>::default();
+        let router = TowerToHyperService::new(router);
         let flag = Arc::clone(&is_stream);
         let service = service_fn(move |request| {
             let flag = Arc::clone(&flag);

@@ -36,7 +36,9 @@ static OPERATIONS: [(&str, Act); 10] = [
         request(cluster, 0, register("new", holder));
     }),
     ("unregister", |cluster, holder| {
-        let (scope, name, process) = (scope(), name("name/7"), holder.clone());
+        let scope = scope();
+        let name = name("name/7");
+        let process = holder.clone();
         cluster[0].tap.count(1, |_| true);
         request(cluster, 0, Command::Unregister { scope, name, process });
     }),
@@ -60,7 +62,8 @@ static OPERATIONS: [(&str, Act); 10] = [
             .children()
             .find_map(|(.., child)| child.process.filter(is_here))
             .expect("a third of the children run on this node");
-        let (number, event) = (process.number, ProcessEvent::Exited { failure: None });
+        let number = process.number;
+        let event = ProcessEvent::Exited { failure: None };
         cluster[0].tap.count(1, |_| true);
         cluster.input(0, Input::Process { number, event });
     }),
@@ -69,7 +72,9 @@ static OPERATIONS: [(&str, Act); 10] = [
         // The second node registers all names before it flushes, so they are in one delta.
         for number in 0..COUNT {
             let command = register(&format!("other/{number}"), &holder);
-            let (now, request_id, timeout) = (cluster.now, number as u64, Duration::from_secs(60));
+            let now = cluster.now;
+            let request_id = number as u64;
+            let timeout = Duration::from_secs(60);
             cluster[1].node.handle(now, Input::Request { request_id, timeout, command });
         }
         cluster[0].tap.count(1, |input| matches!(message(input), Some(Message::Delta(_))));
@@ -143,7 +148,9 @@ fn name(text: &str) -> Name {
 }
 
 fn register(text: &str, process: &ProcessId) -> Command {
-    let (scope, name, process) = (scope(), name(text), process.clone());
+    let scope = scope();
+    let name = name(text);
+    let process = process.clone();
     Command::Register { scope, name, process, value: Blob::default(), replicas: Replicas::One }
 }
 

@@ -285,7 +285,8 @@ impl Conflicts {
         self.rounds = self.rounds.wrapping_add(1);
         let ConflictNotice { claim_key, loser: number, .. } = notice;
         let conflict = NameConflict { claim_key: claim_key.clone(), winner: winner.clone() };
-        let (round, state) = (self.rounds, None);
+        let round = self.rounds;
+        let state = None;
         self.frozen.insert(number, FrozenLoser { claim_key, winner, round, state });
         own.effects.push_back(Effect::Freeze { number, conflict });
         own.effects.push_back(Effect::event(Event::Conflict(event)));
@@ -366,7 +367,8 @@ impl Conflicts {
         from: &MemberId,
         offer: &LoserState,
     ) -> Option<(Claimant, Claimant)> {
-        let (number, key) = (offer.winner, (from.key(), offer.loser));
+        let number = offer.winner;
+        let key = (from.key(), offer.loser);
         // A winner that was told to stop may have encoded its final state already.
         let may_merge = own.registry.is_running(number)
             && (own.registry.is_unsupervised(number) || own.instances.is_present(number))
@@ -388,7 +390,8 @@ impl Conflicts {
         state: Option<Blob>,
     ) {
         let Some((winner, loser)) = self.rivals(own, from, offer) else { return };
-        let (number, key) = (offer.winner, (from.key(), offer.loser));
+        let number = offer.winner;
+        let key = (from.key(), offer.loser);
         let conflict = conflict_on(own.rule, &offer.claim_key, &winner, &loser);
         own.effects.push_back(Effect::event(Event::Conflict(conflict)));
         let claim_key = match &offer.claim_key {
@@ -463,7 +466,8 @@ impl Conflicts {
         for rival in &claimants[1..] {
             let ProcessId { member_id, number } = &rival.rank.process;
             let notice = ConflictNotice { claim_key: claim_key.clone(), winner, loser: *number };
-            let (to, message) = (member_id.clone(), Message::ConflictNotice(notice));
+            let to = member_id.clone();
+            let message = Message::ConflictNotice(notice);
             own.effects.push_back(Effect::SendToIncarnation { to, message });
         }
     }
@@ -477,10 +481,12 @@ impl Conflicts {
         let FrozenLoser { claim_key, winner, round, state: Some(state), .. } = frozen_loser else {
             return;
         };
-        let (claim_key, round) = (claim_key.clone(), *round);
+        let claim_key = claim_key.clone();
+        let round = *round;
         let bytes = state.as_ref().map(|state| state.len() as u64);
         let offer = LoserState { claim_key, winner: winner.number, loser: number, round, bytes };
-        let (to, message) = (winner.member_id.clone(), Message::LoserState(offer));
+        let to = winner.member_id.clone();
+        let message = Message::LoserState(offer);
         own.effects.push_back(Effect::SendToIncarnation { to, message });
     }
 
@@ -505,6 +511,7 @@ impl Conflicts {
 }
 
 fn conflict_on(rule: &Rule, claim_key: &ClaimKey, winner: &Claimant, loser: &Claimant) -> Conflict {
-    let (claim_key, rule) = (claim_key.clone(), rule.name().into());
+    let claim_key = claim_key.clone();
+    let rule = rule.name().into();
     Conflict { claim_key, rule, winner: winner.rank.clone(), loser: loser.rank.clone() }
 }

@@ -170,7 +170,8 @@ impl Registry {
     pub(crate) fn keys(&self) -> impl Iterator<Item = (Key, u64)> {
         self.processes.iter().flat_map(|(&number, local)| {
             let names = local.names.iter().map(|(scope, name)| Key::Name(*scope, name.clone()));
-            let groups = local.groups.iter().map(move |of| Key::Group(of.0, of.1.clone(), number));
+            let groups =
+                local.groups.iter().map(move |group| Key::Group(group.0, group.1.clone(), number));
             names.chain(groups).map(move |key| (key, number))
         })
     }

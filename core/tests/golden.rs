@@ -38,7 +38,8 @@ fn member_id() -> MemberId {
 /// Returns messages of a node that supports the versions up to `protocol`.
 fn messages(protocol: u16) -> Vec<Message> {
     let scope = Scope::named("default");
-    let (name, blob) = (|| Name::new("cart/7").unwrap(), || Blob::from("xyz"));
+    let name = || Name::new("cart/7").unwrap();
+    let blob = || Blob::from("xyz");
     let child = ChildId::from_bytes([9; 16]);
     let key = MemberKey(7);
     let address = Address::new("h:1").unwrap();
@@ -49,7 +50,8 @@ fn messages(protocol: u16) -> Vec<Message> {
         DigestRow { member_id: member_id(), head: 9, fingerprint: 8, floor: 3, silence_ms: 4 };
     let entry = DeltaEntry { step: 1, key: Blob::from("k"), written: Written::Value(blob()) };
     let deleted = DeltaEntry { step: 2, key: Blob::from("l"), written: Written::Deleted(1) };
-    let (a, b) = (NodeId::new("a").unwrap(), NodeId::new("b").unwrap());
+    let a = NodeId::new("a").unwrap();
+    let b = NodeId::new("b").unwrap();
     let nodes = BTreeSet::from([a, b]);
     let voter_set = VoterSet { epoch: 2, nodes: nodes.clone(), lineage: vec![9] };
     let shared_settings = SharedSettings { voter_set: Some(voter_set.clone()), digest: 300 };
@@ -59,7 +61,8 @@ fn messages(protocol: u16) -> Vec<Message> {
     let heartbeat_row =
         HeartbeatRow { member_id: key, counter: 1, age_ms: 2, head: 3, link, silent_ms: 4 };
     let chunk = ChunkId { state: StateId::Moved(scope, child, 2), index: 3 };
-    let (number, empty) = (2, Blob::default());
+    let number = 2;
+    let empty = Blob::default();
     let holder = ProcessId { member_id: member_id(), number: 4 };
     let forward = |operation| Message::Forward(Forward { id: 1, operation });
     let forwarded = |result| Message::Forwarded(Forwarded { id: 1, result });
@@ -163,9 +166,11 @@ fn frame_encoding_is_stable() {
 
 /// Returns one frame of each type of the data plane, in the order of their type bytes.
 fn data_frames() -> [Blob; 8] {
-    let (mut a, mut b) = (Peer::default(), Peer::<&str>::default());
+    let mut a = Peer::default();
+    let mut b = Peer::<&str>::default();
     assert!(a.handle_connected().is_empty() && b.handle_connected().is_empty());
-    let (me, process) = (member_id().key(), ProcessId { member_id: member_id(), number: 300 });
+    let me = member_id().key();
+    let process = ProcessId { member_id: member_id(), number: 300 };
     let trace = Some(TraceContext { trace_id: [1; 16], span_id: [2; 8], flags: 1 });
     let path = vec![(MemberKey(7), 2)];
     let info = CallInfo { remaining: Duration::from_millis(5), path, trace };
@@ -214,7 +219,7 @@ fn data_frame_encoding_is_stable() {
 #[test]
 fn each_type_has_a_golden_frame() {
     let frames =
-        [control_frames(PROTOCOL_MAX), data_frames().map(|of| of.to_vec()).into()].concat();
+        [control_frames(PROTOCOL_MAX), data_frames().map(|frame| frame.to_vec()).into()].concat();
     let types: BTreeSet<u8> = frames.iter().map(|frame| frame[0]).collect();
     let is_known = |&kind: &u8| decode_any(&[kind, 0]) != Err(WireError::UnknownType { kind });
     assert_eq!(types, (0..=u8::MAX).filter(is_known).collect());
@@ -264,7 +269,8 @@ fn encoding_follows_its_specification() {
     assert_eq!(hex(&encode(&(1_u128 << 64))), "fe00000000000000000100000000000000");
     assert_eq!(hex(&encode(&(0_i32, -1_i32, 1_i64, -2_i16, -1_i8))), "00010203ff");
     assert_eq!(hex(&encode(&(true, 1.0_f32, 'ä', "ä", ()))), "010000803fc3a402c3a4");
-    let (result, map) = (Err::<u8, u8>(7), BTreeMap::from([(1_u8, 2_u8)]));
+    let result = Err::<u8, u8>(7);
+    let map = BTreeMap::from([(1_u8, 2_u8)]);
     let nested = (None::<u8>, Some(5_u8), result, vec![8_u8, 9], [8_u8, 9], map);
     assert_eq!(hex(&encode(&nested)), "00010501070208090809010102");
     assert_eq!(hex(&encode(&Duration::new(2, 3))), "0203");

@@ -231,7 +231,8 @@ fn complete(copy: &mut JournalCopy, delta: Delta, owner: &Journal) -> Vec<Change
 /// lack a key that the owner always had.
 #[test]
 fn partial_journal_is_never_visible() {
-    let (mut owner, mut copy) = (journal_of("x y"), JournalCopy::new());
+    let mut owner = journal_of("x y");
+    let mut copy = JournalCopy::new();
     let old = rest(&owner, 0);
     put(&mut owner, "x", "2");
     assert_eq!(copy.apply(part(&owner, 0)), Ok(Applied::Staged(2)));
@@ -294,7 +295,8 @@ fn tombstone_dropped_between_parts_forces_refetch() {
 /// The sender must keep all tombstones that it wrote after it sent the first part.
 #[test]
 fn tombstone_dropped_during_replacement_forces_refetch() {
-    let (mut owner, mut copy) = (journal_of("a b c d e"), JournalCopy::new());
+    let mut owner = journal_of("a b c d e");
+    let mut copy = JournalCopy::new();
     owner.delete(b"e", 7);
     owner.collect_tombstones(6);
     assert_eq!(copy.apply(part(&owner, 0)), Ok(Applied::Staged(1)));
@@ -311,11 +313,13 @@ fn tombstone_dropped_during_replacement_forces_refetch() {
 /// If a key is written twice before the copy is complete, readers see one change.
 #[test]
 fn intermediate_values_are_not_reported() {
-    let (mut owner, mut copy) = (journal_of("x y"), JournalCopy::new());
+    let mut owner = journal_of("x y");
+    let mut copy = JournalCopy::new();
     assert_eq!(copy.apply(part(&owner, 0)), Ok(Applied::Staged(1)));
     put(&mut owner, "x", "2");
     let expected = [(2, "y", "1"), (3, "x", "2")].map(|(version, key, value)| {
-        let (key, after) = (key.into(), Written::Value(value.into()));
+        let key = key.into();
+        let after = Written::Value(value.into());
         Change { version, key, before: None, after }
     });
     assert_eq!(complete(&mut copy, rest(&owner, 1), &owner), expected);
@@ -325,7 +329,8 @@ fn intermediate_values_are_not_reported() {
 /// deltas that build on the old content are not applied.
 #[test]
 fn refetch_replaces_content_in_one_step() {
-    let (owner, mut copy) = (journal_of("x y"), JournalCopy::from(journal_of("x")));
+    let owner = journal_of("x y");
+    let mut copy = JournalCopy::from(journal_of("x"));
     copy.refetch(copy.head());
     assert_eq!(copy.apply(part(&owner, 1)), Ok(Applied::Missing(0)));
     assert_eq!(copy.apply(part(&owner, 0)), Ok(Applied::Staged(1)));

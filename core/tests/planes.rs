@@ -98,7 +98,9 @@ fn named_child_is_callable_from_every_node() {
 
         // An alias is replicated to every member, and is removed with the child.
         let alias = Name::new(format!("alias/{number}").as_str()).unwrap();
-        let (name, process, value) = (alias.clone(), child.process, Blob::default());
+        let name = alias.clone();
+        let process = child.process;
+        let value = Blob::default();
         let register = Command::Register { scope, name, process, value, replicas: Replicas::All };
         assert!(matches!(request(&mut cluster, 1, register), Reply::Write(Ok(_))));
         let terminate = Command::Terminate { scope, child: child.child };
@@ -116,10 +118,13 @@ fn named_child_is_callable_from_every_node() {
 fn write_needs_a_flush_only_if_there_is_a_peer() {
     for (members, needs_flush) in [(1, false), (2, true)] {
         let mut cluster = start(members);
-        let (scope, key) = (Scope::named("default"), Name::new("key").unwrap());
-        let (value, replicas) = (Some(Blob::from("value")), Replicas::default());
+        let scope = Scope::named("default");
+        let key = Name::new("key").unwrap();
+        let value = Some(Blob::from("value"));
+        let replicas = Replicas::default();
         let command = Command::WriteMeta { scope, key, value, replicas };
-        let (now, planes) = (cluster.now, &mut cluster[0].planes);
+        let now = cluster.now;
+        let planes = &mut cluster[0].planes;
         planes.handle(now, Input::Request { request_id: 1, timeout: TIMEOUT, command });
         assert_eq!(planes.node().wants_flush(), needs_flush, "{members} members");
     }
@@ -130,7 +135,8 @@ fn spawned_process_is_callable_until_it_ends() {
     let mut cluster = start(2);
     let reply = request(&mut cluster, 0, Command::Spawn { precedence: Precedence::default() });
     let Reply::Spawn(Ok(process)) = reply else { panic!("{reply:?}") };
-    let (number, target) = (process.number, Target::Process(process));
+    let number = process.number;
+    let target = Target::Process(process);
     // Frames that a newer version sends, and that this one may skip, do not disturb the session.
     for kind in [48, 192] {
         cluster.signal(0, Signal::Frame(id(1), Blob::from([kind, 1, 200])));
@@ -183,7 +189,8 @@ fn frames_of_a_newer_version_are_skipped_or_end_the_session() {
         let is_heard = survives && frame[0] < 48;
 
         cluster.signal(0, Signal::Tick);
-        let (now, planes) = (cluster.now, &mut cluster[0].planes);
+        let now = cluster.now;
+        let planes = &mut cluster[0].planes;
         let before = planes.node().state_hash();
         planes.handle_frame(now, id(1), Blob::from(frame));
         planes.flush();

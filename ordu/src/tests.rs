@@ -66,16 +66,17 @@ fn golden_values_are_decoded_and_encoded_again() {
 #[test]
 fn messages_and_states_match_their_golden_file() {
     let call = Message::Moved(&("jar", "add"), Box::new(Jar { coins: 7 })).encode().unwrap();
-    let (mut publication, author) =
-        ([0; PUBLICATION_HEADER_BYTES], Author { generation: 4, claimed: 5 });
+    let mut publication = [0; PUBLICATION_HEADER_BYTES];
+    let author = Author { generation: 4, claimed: 5 };
     let stamp = PublicationStamp { publisher: 1, number: 2, previous: 3, pause: SECOND, author };
     stamp.write(&mut publication);
-    let (codec, jar) = (Jar::STATE.unwrap(), Jar { coins: 7 });
+    let codec = Jar::STATE.unwrap();
+    let jar = Jar { coins: 7 };
     let state = codec.pack(&node(), &jar, encode(&jar).unwrap());
     let unread = [Delivery::new(Message::Encoded(call.clone()), None)];
     let handover = HandoverPayload::new(Some(state.clone()), unread.iter()).encode().unwrap();
-    let (questions, store) =
-        ([ASK_MAILBOX, ASK_STATE, ASK_ROOM].concat(), STORE_NUMBER.to_le_bytes());
+    let questions = [ASK_MAILBOX, ASK_STATE, ASK_ROOM].concat();
+    let store = STORE_NUMBER.to_le_bytes();
     let samples = [&call[..], &publication, &state, &handover, &questions, &store];
     assert_golden("protocol-1/messages.txt", &samples.map(Vec::from));
 

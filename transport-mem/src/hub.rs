@@ -163,7 +163,9 @@ impl Network {
         wake: Arc<Notify>,
     ) -> u64 {
         self.last_nodes.insert(address.clone(), greeting.node.clone());
-        let (dials, reports, sessions) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
+        let dials = BTreeMap::new();
+        let reports = VecDeque::new();
+        let sessions = BTreeMap::new();
         let is_closed = false;
         let endpoint =
             Endpoint { address, greeting, runtime, wake, dials, reports, sessions, is_closed };
@@ -197,7 +199,8 @@ impl Network {
         let Some(us) = self.endpoints.get_mut(&id) else { return };
         let Some(session) = us.session(peer) else { return };
         session.end(false);
-        let (session_id, peer_transport) = (session.id, session.peer_transport);
+        let session_id = session.id;
+        let peer_transport = session.peer_transport;
         us.wake.notify_one();
         let node = us.greeting.node.clone();
         if !self.link(&node, peer).cut

@@ -54,7 +54,8 @@ impl Mem {
         if network.listener(&address).is_some() {
             return Err(BindError::AddrInUse { address });
         }
-        let (greeting, wake) = (Greeting::new(cluster, node), Arc::new(Notify::new()));
+        let greeting = Greeting::new(cluster, node);
+        let wake = Arc::new(Notify::new());
         let id = network.insert(address.clone(), greeting, Arc::clone(&runtime), Arc::clone(&wake));
         Ok(Self { hub: hub.clone(), runtime, address, id, wake })
     }
@@ -76,7 +77,9 @@ impl Transport for Mem {
             Some(_) | None => return,
         }
         drop(network);
-        let (hub, runtime, id) = (self.hub.clone(), Arc::clone(&self.runtime), self.id);
+        let hub = self.hub.clone();
+        let runtime = Arc::clone(&self.runtime);
+        let id = self.id;
         let address = address.clone();
         self.runtime.spawn(Box::pin(async move {
             let mut seed = [0; 8];

@@ -38,7 +38,8 @@ struct Queue {
 
 impl Session {
     pub(crate) fn new(id: u64, peer: NodeId, peer_transport: u64) -> Self {
-        let (control, bulk) = (Queue::default(), Queue::default());
+        let control = Queue::default();
+        let bulk = Queue::default();
         Self { id, peer, peer_transport, is_reported: false, has_ended: false, control, bulk }
     }
 
@@ -54,7 +55,8 @@ impl Session {
     pub(crate) fn end(&mut self, keeps_frames: bool) {
         self.has_ended = true;
         if !keeps_frames {
-            (self.control, self.bulk) = (Queue::default(), Queue::default());
+            self.control = Queue::default();
+            self.bulk = Queue::default();
         }
     }
 

@@ -99,7 +99,8 @@ async fn greet<N: Net>(
     }
     let session = Session::new(&peer, handshake.channel().proof());
     let (verdict, running) = {
-        let (mut state, max) = (shared.lock_for(&handshake)?, shared.limits.sessions);
+        let mut state = shared.lock_for(&handshake)?;
+        let max = shared.limits.sessions;
         if state.table.is_full_for(&peer.node, max) {
             return Err(GreetError::TooManySessions { peer: peer.node, max });
         }

@@ -34,7 +34,10 @@ pub struct Config {
 impl Config {
     /// Creates a configuration with default limits and without a secret or other credentials.
     pub fn new(cluster: impl Into<String>, node: NodeId, listen: SocketAddr) -> Self {
-        let (advertise, secret, credentials, limits) = (None, None, None, Limits::default());
+        let advertise = None;
+        let secret = None;
+        let credentials = None;
+        let limits = Limits::default();
         Self { cluster: cluster.into(), node, listen, advertise, secret, credentials, limits }
     }
 

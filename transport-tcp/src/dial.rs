@@ -67,7 +67,8 @@ impl<N: Net> Dial<N> {
                     return;
                 }
                 GreetError::Handshake(_) | GreetError::TimedOut => {
-                    let (address, reason) = (Some(address), error.to_string());
+                    let address = Some(address);
+                    let reason = error.to_string();
                     let kind = error.kind();
                     Some(TransportEvent::Rejected { address, from: None, kind, reason })
                 }
@@ -97,7 +98,8 @@ impl<N: Net> Dial<N> {
     /// another connection.
     async fn attempt(&self) -> Result<(), GreetError> {
         let Self { shared, address, .. } = self;
-        let (net, limit) = (&*shared.net, shared.limits.handshake);
+        let net = &*shared.net;
+        let limit = shared.limits.handshake;
         let stream = within(net, limit, net.connect(address.as_str())).await;
         let stream = stream.unwrap_or(Err(io::ErrorKind::TimedOut.into()))?;
         within(net, limit, self.greet(stream)).await.unwrap_or(Err(GreetError::TimedOut))
@@ -113,7 +115,8 @@ impl<N: Net> Dial<N> {
         let verdict = greet::state(&mut stream, &mut handshake, &statement).await?;
 
         let session = Session::new(&peer, handshake.channel().proof());
-        let (mut state, running) = (shared.lock_for(&handshake)?, shared.run());
+        let mut state = shared.lock_for(&handshake)?;
+        let running = shared.run();
         let outcome = state.table.apply_verdict(&peer, &verdict, Arc::clone(&session));
         if state.table.held(&peer.node).is_none() {
             return Err(GreetError::Superseded { peer: peer.node.clone() });

@@ -369,7 +369,8 @@ impl Handshake {
         if self.input.len() < PREAMBLE_BYTES {
             return Ok(false);
         }
-        let (version, encrypted) = (self.input[MAGIC.len()], self.input[MAGIC.len() + 1]);
+        let version = self.input[MAGIC.len()];
+        let encrypted = self.input[MAGIC.len() + 1];
         if version != HANDSHAKE_VERSION {
             return Err(HandshakeError::OtherVersion { theirs: version });
         }

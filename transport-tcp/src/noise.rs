@@ -112,7 +112,8 @@ impl Channel for NoiseChannel {
     }
 
     fn seal(&self, nonce: u64, plain: &[u8], out: &mut Vec<u8>) {
-        let ((_, state), start) = (self.established(), out.len());
+        let (_, state) = self.established();
+        let start = out.len();
         out.resize(start + plain.len() + TAG_BYTES, 0);
         let sealed = state
             .write_message(nonce, plain, &mut out[start..])

@@ -56,7 +56,8 @@ impl Outbox {
             return Err(PushError::Closed);
         }
         let (queue, bytes_max) = lanes.queue(lane);
-        let (was_empty, bytes) = (queue.bytes == 0, queue.bytes + frame.len() + FRAME_COST_BYTES);
+        let was_empty = queue.bytes == 0;
+        let bytes = queue.bytes + frame.len() + FRAME_COST_BYTES;
         if bytes_max < bytes && !was_empty {
             return Err(PushError::Full);
         }
@@ -84,7 +85,7 @@ impl Outbox {
     /// Queues `notice`, unless the outbox is finished.
     pub(crate) fn post(&self, notice: Notice) {
         let mut lanes = self.lock();
-        lanes.notice = lanes.notice.filter(|of| *of == Notice::Finished).or(Some(notice));
+        lanes.notice = lanes.notice.filter(|posted| *posted == Notice::Finished).or(Some(notice));
         self.wake.notify_one();
     }
 

@@ -141,7 +141,9 @@ pub(crate) struct Unpacked {
 
 impl Unpacker {
     pub(crate) fn new() -> Self {
-        let (control, bulk, plain) = (Vec::new(), Vec::new(), Vec::new());
+        let control = Vec::new();
+        let bulk = Vec::new();
+        let plain = Vec::new();
         Self { nonce: FIRST_RECORD_NONCE, control, bulk, plain }
     }
 

@@ -246,7 +246,8 @@ mod tests {
     #[test]
     fn sleep_can_move_away_from_a_runtime_that_has_ended() {
         let [first, second] = [(); 2].map(|()| Builder::new_current_thread().enable_all().build());
-        let (first, second) = (first.unwrap(), second.unwrap());
+        let first = first.unwrap();
+        let second = second.unwrap();
         let net = TokioNet::new(first.handle().clone());
         let mut sleep = net.sleep_until(net.now() + Duration::from_secs(3_600));
         let mut poll =
@@ -277,7 +278,8 @@ mod tests {
     #[tokio::test]
     async fn random_bytes_differ_between_calls() {
         let net = TokioNet::current();
-        let (mut a, mut b) = ([0; 32], [0; 32]);
+        let mut a = [0; 32];
+        let mut b = [0; 32];
         net.fill_random(&mut a);
         net.fill_random(&mut b);
         assert_ne!(a, b);

@@ -185,7 +185,9 @@ pub(crate) fn start<N: Net>(
     {
         return Err(GreetError::Closing);
     }
-    let (net, shared, running) = (&shared.net, Arc::clone(shared), shared.run());
+    let net = &shared.net;
+    let running = shared.run();
+    let shared = Arc::clone(shared);
     drop(state);
     net.spawn(Box::pin(async move {
         let adopted = async {

@@ -47,8 +47,14 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(peer: &Peer, proof: Proof) -> Arc<Self> {
-        let (outbox, second, end) = Default::default();
-        Arc::new(Self { peer: peer.node.clone(), id: peer.session, proof, outbox, second, end })
+        Arc::new(Self {
+            peer: peer.node.clone(),
+            id: peer.session,
+            proof,
+            outbox: Outbox::default(),
+            second: Second::default(),
+            end: Signal::default(),
+        })
     }
 
     /// Returns what has authenticated the peer, for each connection.
@@ -66,7 +72,8 @@ impl Session {
         running: OwnedSemaphorePermit,
     ) {
         let read = self.carry(shared, stream, handshake, false);
-        let (net, shared) = (&shared.net, Arc::clone(shared));
+        let net = &shared.net;
+        let shared = Arc::clone(shared);
         net.spawn(Box::pin(second::open(Arc::clone(&shared), Arc::clone(&self), addresses)));
         net.spawn(Box::pin(async move {
             self.report(&shared, read).await;
@@ -83,10 +90,13 @@ impl Session {
         mut handshake: Handshake,
         is_second: bool,
     ) -> BoxFuture<()> {
-        let (unsent, (channel, arrived)) = (handshake.take_output(), handshake.into_channel());
-        let (shared, session) = (Arc::clone(shared), Arc::clone(self));
+        let unsent = handshake.take_output();
+        let (channel, arrived) = handshake.into_channel();
+        let shared = Arc::clone(shared);
+        let session = Arc::clone(self);
         let connection = Arc::new(Connection { shared, session, channel, is_second });
-        let ((reader, writer), own) = (N::split(stream), Arc::clone(&connection));
+        let (reader, writer) = N::split(stream);
+        let own = Arc::clone(&connection);
         connection.net().spawn(Box::pin(async move {
             if let Some(Err(error)) = own.session.end.cancels(own.write(writer, unsent)).await {
                 tracing::debug!(peer = %own.session.peer, is_second, %error, "cannot write");
@@ -141,9 +151,11 @@ impl<N: Net> Connection<N> {
     /// control frame waits for at most one record of bulk frames. Returns when the outbox is
     /// finished and empty.
     async fn write(&self, mut stream: impl AsyncWrite + Unpin, mut out: Vec<u8>) -> io::Result<()> {
-        let (session, channel) = (&self.session, &*self.channel);
+        let session = &self.session;
+        let channel = &*self.channel;
         let outbox = if self.is_second { &session.second.outbox } else { &session.outbox };
-        let (mut packer, mut written_at) = (Packer::new(), None);
+        let mut packer = Packer::new();
+        let mut written_at = None;
         let messages = &session.second.outbox;
         let mut turns = [outbox, messages];
         self.send(&mut stream, &out).await?;
@@ -190,8 +202,9 @@ impl<N: Net> Connection<N> {
     }
 
     async fn send(&self, stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-        let (net, limit, stalled) =
-            (self.net(), self.shared.limits.write_stall, io::ErrorKind::TimedOut);
+        let net = self.net();
+        let limit = self.shared.limits.write_stall;
+        let stalled = io::ErrorKind::TimedOut;
         let mut rest = bytes;
         while !rest.is_empty() {
             let written = within(net, limit, stream.write(rest)).await.ok_or(stalled)??;

@@ -86,7 +86,8 @@ impl<N: Net> Shared<N> {
         events: mpsc::Sender<Delivery>,
     ) -> Self {
         let table = Table::new(identity.greeting.node.clone());
-        let (dials, report_locks) = (Map::new(), Map::new());
+        let dials = Map::new();
+        let report_locks = Map::new();
         Self {
             net,
             identity: Arc::new(identity),
@@ -223,7 +224,8 @@ impl<N: Net> Shared<N> {
         let mut rejection_limiter =
             self.rejection_limiter.lock().expect("the lock is not poisoned");
         if rejection_limiter.take(self.net.now()) {
-            let (kind, reason) = (error.kind(), error.to_string());
+            let kind = error.kind();
+            let reason = error.to_string();
             let event = TransportEvent::Rejected { address: None, from: Some(from), kind, reason };
             // Drop the report if the queue is full, because the queued events are more important.
             let _ = self.events.try_send(Delivery::Other(event));

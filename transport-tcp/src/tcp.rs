@@ -68,7 +68,8 @@ impl<N: Net> Tcp<N> {
         let identity = Identity::new(greeting, u64::from_le_bytes(incarnation), keyring);
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let shared = Arc::new(Shared::new(net, identity, address, config.limits, sender));
-        let (own, running) = (Arc::clone(&shared), shared.run());
+        let own = Arc::clone(&shared);
+        let running = shared.run();
         shared.net.spawn(Box::pin(async move {
             own.closing.cancels(accept::accept_all(&own, listener)).await;
             drop(running);

@@ -30,9 +30,14 @@ pub(crate) struct VirtualNet {
 
 impl VirtualNet {
     pub(crate) fn new() -> Self {
-        let (ip, (listeners, connections, is_blocked)) =
-            ([192, 0, 2, 0].into(), Default::default());
-        Self { ip, origin: Instant::now(), listeners, connections, is_blocked }
+        let ip = [192, 0, 2, 0].into();
+        Self {
+            ip,
+            origin: Instant::now(),
+            listeners: Arc::default(),
+            connections: Arc::default(),
+            is_blocked: false,
+        }
     }
 
     pub(crate) fn host(&self, number: u8) -> Self {

@@ -417,12 +417,14 @@ fn params(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Certificat
 }
 
 fn set_unusable_certificates(scene: &Scene) {
-    let ([authority, other], trusted) = (&scene.authorities, scene.authorities[0].pem());
+    let [authority, other] = &scene.authorities;
+    let trusted = scene.authorities[0].pem();
     let error = |[chain, key]: [String; 2], trusted: &str| {
         let credentials = Credentials::tls(chain, key, trusted);
         credentials.and_then(|credentials| scene.target.set_credentials(&credentials)).unwrap_err()
     };
-    let ([chain, key], [_, other_key]) = (authority.issue(TARGET), authority.issue(TARGET));
+    let [chain, key] = authority.issue(TARGET);
+    let [_, other_key] = authority.issue(TARGET);
     let half = |text: &str| text[..text.len() / 2].to_owned();
     let malformed = |what| CredentialsError::Malformed { what };
     assert_eq!(error([half(&chain), key.clone()], &trusted), malformed("certificate"));
@@ -595,7 +597,8 @@ async fn flood(scene: &mut Scene, count: usize, hosts: u8, bytes: &[u8]) -> usiz
 /// many the target answers.
 async fn count_answers(scene: &Scene, hosts: u8) -> usize {
     pass(250).await;
-    let (hello, mut answers) = (scene.recorded().await.remove(0), 0);
+    let hello = scene.recorded().await.remove(0);
+    let mut answers = 0;
     pass(250).await;
     for host in (HOST..HOST + hosts).cycle().take(100) {
         let mut stream = scene.connect(host).await;

@@ -59,7 +59,8 @@ impl Channel for TlsChannel {
 
     fn decrypt_stream(&self, bytes: &mut Vec<u8>, start: usize) -> Result<(), ChannelError> {
         let arrived = bytes.split_off(start);
-        let (mut connection, mut rest) = (self.connection(), arrived.as_slice());
+        let mut connection = self.connection();
+        let mut rest = arrived.as_slice();
         while !rest.is_empty() {
             if !matches!(connection.read_tls(&mut rest), Ok(1..)) {
                 return Err(violation("the peer sends too much for TLS, or has closed it"));

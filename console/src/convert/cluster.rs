@@ -170,7 +170,8 @@ pub(crate) struct ChildTable {
 
 impl ChildTable {
     pub(crate) fn new(children: &SeenChildren, facts: &Facts, scopes: &ScopeNames) -> Self {
-        let (mut per_node, mut per_supervisor) = (BTreeMap::new(), BTreeMap::new());
+        let mut per_node = BTreeMap::new();
+        let mut per_supervisor = BTreeMap::new();
         let mut rows = Vec::with_capacity(children.len());
         for (scope, view) in children {
             *per_supervisor.entry(*scope).or_default() += 1;
@@ -180,7 +181,8 @@ impl ChildTable {
             rows.push(row(view, scopes.name(*scope), facts.stuck.get(&view.id).copied()));
         }
         rows.sort_by(|a, b| a.id.cmp(&b.id));
-        let (stuck, scopes) = (facts.stuck.clone(), scopes.clone());
+        let stuck = facts.stuck.clone();
+        let scopes = scopes.clone();
         Self { rows: Arc::new(rows), per_node, per_supervisor, stuck, scopes }
     }
 

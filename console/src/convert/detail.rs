@@ -57,7 +57,8 @@ fn data(of: &Explanation) -> Value {
         candidate
     });
     let moves = of.history.iter().map(|view| {
-        let (wall_ms, cause) = (view.at.as_millis(), variant(&view.cause));
+        let wall_ms = view.at.as_millis();
+        let cause = variant(&view.cause);
         json!({ "wall_ms": wall_ms, "from": view.from, "to": view.to, "cause": cause })
     });
     json!({
@@ -117,7 +118,8 @@ fn sentences(child: &Child, of: &Explanation) -> Vec<String> {
         }
     }
     if let Some(last) = of.history.last() {
-        let (from, to) = (&last.from, &last.to);
+        let from = &last.from;
+        let to = &last.to;
         let cause = cause_text(last.cause, from);
         say(format!("Earlier, it moved from {from} to {to}, because {cause}."));
     }

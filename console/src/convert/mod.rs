@@ -69,9 +69,11 @@ pub fn plan(
     if let Some(node) = without.filter(|node| !is_member(machine, node)) {
         return Err(ApiError::new(ErrorCode::NotFound, format!("{node} is not a member")));
     }
-    let (mut plan, mut moving) = (Plan::default(), BTreeSet::new());
+    let mut plan = Plan::default();
+    let mut moving = BTreeSet::new();
     for &scope in &covered {
-        let (own, supervisor) = (machine.moves(scope, without), scopes.name(scope));
+        let own = machine.moves(scope, without);
+        let supervisor = scopes.name(scope);
         for planned in own.moves {
             let name = machine.spec(scope, planned.child).and_then(|spec| spec.name);
             moving.insert((scope, planned.child));
@@ -88,7 +90,7 @@ pub fn plan(
     plan.moves.sort_by(|a, b| a.child.cmp(&b.child));
     plan.paused.sort_unstable();
     let staying = machine.children().filter(|(scope, child, view)| {
-        let is_there = view.process.as_ref().is_some_and(|of| Some(of.node()) == without);
+        let is_there = view.process.as_ref().is_some_and(|process| Some(process.node()) == without);
         is_there && covered.contains(scope) && !moving.contains(&(*scope, *child))
     });
     Ok(Plan { staying: staying.count(), ..plan })

@@ -39,7 +39,8 @@ impl ScopeNames {
     /// Fails if the supervisor is not in this table, and has no children.
     pub fn supervisor(&self, machine: &Node, name: &str) -> Result<Scope, ApiError> {
         let scope = scope_of(name);
-        if self.supervisors.contains_key(&scope) || machine.children().any(|of| of.0 == scope) {
+        if self.supervisors.contains_key(&scope) || machine.children().any(|child| child.0 == scope)
+        {
             return Ok(scope);
         }
         let known = list(self.supervisors.values());

@@ -62,16 +62,24 @@ struct HealthCheck {
 
 impl Live {
     pub(crate) fn start(node: Node) -> Arc<Self> {
-        let (events, began) = (node.events(), Instant::now());
-        let (recording, changes, health, entities) = Default::default();
-        let live = Arc::new(Self { node, recording, changes, began, health, entities });
+        let events = node.events();
+        let began = Instant::now();
+        let live = Arc::new(Self {
+            node,
+            recording: Mutex::default(),
+            changes: AtomicU64::default(),
+            began,
+            health: Mutex::default(),
+            entities: Mutex::default(),
+        });
         tokio::spawn(record(Arc::downgrade(&live), events));
         live
     }
 
     /// Returns the health for `snapshot`. A new report reads all processes of the node.
     async fn recent_health(&self, snapshot: &Snapshot) -> Result<Health, ApiError> {
-        let (mut last, changes) = (self.health.lock().await, self.changes.load(Ordering::Relaxed));
+        let mut last = self.health.lock().await;
+        let changes = self.changes.load(Ordering::Relaxed);
         if let Some(last) = &*last
             && last.at.elapsed() < HEALTH_AGE_MAX
             && (last.changes, last.health.ready) == (changes, snapshot.health.ready)
@@ -79,13 +87,15 @@ impl Live {
         {
             return Ok(last.health.clone());
         }
-        let (health, children) = (self.health().await?, Arc::clone(&snapshot.children));
+        let health = self.health().await?;
+        let children = Arc::clone(&snapshot.children);
         *last = Some(HealthCheck { health: health.clone(), at: Instant::now(), changes, children });
         Ok(health)
     }
 
     async fn supervisor(&self, name: &str) -> Result<Supervisor, ApiError> {
-        let (scopes, wanted) = (scope_names(&self.node), name.to_owned());
+        let scopes = scope_names(&self.node);
+        let wanted = name.to_owned();
         read(&self.node, move |machine| scopes.supervisor(machine, &wanted)).await??;
         Ok(self.node.supervisor(name))
     }
@@ -240,8 +250,8 @@ impl Source for Live {
         without: Option<NodeId>,
     ) -> Result<Plan, ApiError> {
         let scopes = scope_names(&self.node);
-        read(&self.node, move |of| {
-            convert::plan(of, &scopes, supervisor.as_deref(), without.as_ref())
+        read(&self.node, move |machine| {
+            convert::plan(machine, &scopes, supervisor.as_deref(), without.as_ref())
         })
         .await?
     }
@@ -301,7 +311,8 @@ impl Source for Live {
                 self.node.admin().with_machine(read).await.unwrap_or_default();
             if let Some(progress) = progress {
                 // The probe needs no token, so its answer names no nodes.
-                let (received, total) = (progress.received(), progress.total());
+                let received = progress.received();
+                let total = progress.total();
                 let text = format!("the node has {received} of {total} writes of its cluster");
                 return Err(ApiError::new(ErrorCode::Unavailable, text));
             }

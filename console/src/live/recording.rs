@@ -68,7 +68,8 @@ impl Recording {
         self.last = Some((version, is_ready));
         if self.children != children {
             self.supervisors = children.iter().map(|(scope, _)| *scope).collect();
-            (self.children, self.table) = (children, None);
+            self.children = children;
+            self.table = None;
         }
         Ok(())
     }
@@ -77,7 +78,8 @@ impl Recording {
     /// depend on their number.
     pub(super) async fn snapshot(&mut self, node: &Node) -> Result<Snapshot, ApiError> {
         self.refresh(node).await?;
-        let (scopes, supervisors) = (scope_names(node), self.supervisors.clone());
+        let scopes = scope_names(node);
+        let supervisors = self.supervisors.clone();
         let (facts, scopes) =
             read(node, |machine| (Facts::read(machine, &scopes, supervisors), scopes)).await?;
         self.table.take_if(|table| !table.fits(&facts, &scopes));

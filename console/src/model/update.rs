@@ -90,7 +90,8 @@ impl<T: Clone + PartialEq, I: Clone + Ord> Changes<T, I> {
         if Arc::ptr_eq(old, new) {
             return None;
         }
-        let (mut set, mut removed) = (Vec::new(), Vec::new());
+        let mut set = Vec::new();
+        let mut removed = Vec::new();
         let mut old = old.iter().peekable();
         for entry in new.iter() {
             while let Some(earlier) = old.next_if(|old| id(old) < id(entry)) {

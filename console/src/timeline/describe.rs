@@ -97,7 +97,8 @@ fn of_processes(event: &Event, label: &dyn Fn(ChildId) -> String) -> Option<Occu
     };
     Some(match event {
         Event::Conflict(Conflict { claim_key, winner, loser, .. }) => {
-            let (winner, loser) = (winner.process.node(), loser.process.node());
+            let winner = winner.process.node();
+            let loser = loser.process.node();
             claim(Warning, claim_key, &format!("had a conflict, which {winner} won over {loser}"))
         }
         Event::Merged { winner, loser } => {

@@ -177,7 +177,8 @@ impl Timeline {
             })
         });
         let process = view.process.as_ref()?;
-        let (last, to) = (track.last_process.replace(process.clone()), process.node());
+        let last = track.last_process.replace(process.clone());
+        let to = process.node();
         let has_lost_member = mem::take(&mut track.has_lost_member);
         let has_returned = mem::replace(&mut track.earlier_process, last.clone()) == view.process;
         Some(match last.as_ref().map(ProcessId::node) {
@@ -220,7 +221,8 @@ impl Timeline {
         }
         let plural = plural.map(shortened);
         let entries = self.entries.iter_mut().rev();
-        let mut recent = entries.take_while(|(of, _)| time_ms.abs_diff(of.time_ms) < GROUP_MS);
+        let mut recent =
+            entries.take_while(|(earlier, _)| time_ms.abs_diff(earlier.time_ms) < GROUP_MS);
         match recent.find(|(_, common)| plural.is_some() && *common == plural) {
             Some((entry, Some(common))) => {
                 entry.count += 1;

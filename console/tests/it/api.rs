@@ -65,7 +65,8 @@ async fn snapshot_shows_the_whole_cluster() {
     let admin = a.admin();
     let converted = admin.with_machine(|machine| {
         let scopes = ScopeNames::new(["default"], ["default"]);
-        let (registry, prefix) = ("default".to_owned(), "cart/1".to_owned());
+        let registry = "default".to_owned();
+        let prefix = "cart/1".to_owned();
         let query = NameQuery { registry, prefix, after: b"cart/10".to_vec(), limit: 3 };
         (convert::snapshot(machine, &scopes), convert::names(machine, &scopes, &query))
     });
@@ -123,7 +124,8 @@ async fn history_of_a_child_covers_other_nodes() {
     assert!(candidate["node"].is_string() && candidate["with_same_key"].is_u64(), "{candidate}");
     wait_until("all failovers", async || snapshot(&http).await.members[0].children == 20).await;
     let events = snapshot(&http).await.events;
-    let failovers: Vec<_> = events.iter().filter(|of| of.kind == "child_failed_over").collect();
+    let failovers: Vec<_> =
+        events.iter().filter(|event| event.kind == "child_failed_over").collect();
     assert_eq!(failovers.iter().map(|entry| entry.count).sum::<u64>(), 20);
     assert!(failovers.len() < 20 && events.iter().any(|of| of.kind == "member_down"));
 }

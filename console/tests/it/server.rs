@@ -25,9 +25,11 @@ async fn wait_closed(mut socket: impl AsyncRead + Unpin) {
 #[tokio::test]
 async fn probes_fail_while_the_state_machine_hangs() {
     let node = started(builder("a")).await;
-    let ((enter, entered), (_release, released)) = (oneshot::channel(), mpsc::channel::<()>());
+    let (enter, entered) = oneshot::channel();
+    let (_release, released) = mpsc::channel::<()>();
     let hang = move |_: &ordu_core::Node| enter.send(()).is_ok() && released.recv().is_ok();
-    let (hanging, runtime) = (node.clone(), Handle::current());
+    let hanging = node.clone();
+    let runtime = Handle::current();
     thread::spawn(move || runtime.block_on(hanging.admin().with_machine(hang).into_future()));
     entered.await.unwrap();
 
@@ -53,7 +55,8 @@ async fn probes_fail_after_a_crash() {
 async fn idle_connections_give_way_until_the_server_stops() {
     let node = started(builder("a")).await;
     let server = Console::new(node).serve("127.0.0.1:0").await.unwrap();
-    let (http, address) = (Http { url: server.url() }, server.local_addr());
+    let http = Http { url: server.url() };
+    let address = server.local_addr();
     let (_, mut stream) = http.open("GET", "api/stream", &[], "").await;
     let mut idle = Vec::new();
     for _ in 0..130 {

@@ -31,7 +31,8 @@ fn apply<T: Clone, I: Ord>(
     list: &mut Arc<Vec<T>>,
     id: fn(&T) -> &I,
 ) {
-    let (Some(Changes { set, removed }), list) = (changes, Arc::make_mut(list)) else { return };
+    let Some(Changes { set, removed }) = changes else { return };
+    let list = Arc::make_mut(list);
     list.retain(|old| !removed.contains(id(old)) && set.iter().all(|new| id(new) != id(old)));
     list.extend(set);
     list.sort_by(|a, b| id(a).cmp(id(b)));
@@ -159,7 +160,8 @@ fn timeline_of_outputs_is_grouped_and_bounded() {
     let runs = |number, node: &str| {
         let member_id = MemberId::new(NodeId::new(node).unwrap(), Incarnation::NONE);
         let view = ChildView::new(id(number), "cart".into(), Some(ProcessId { member_id, number }));
-        let (scope, child) = (Scope::named("default"), id(number));
+        let scope = Scope::named("default");
+        let child = id(number);
         Output::View(ViewChange::Child { scope, child, view: Some(view) })
     };
     let mut timeline = Timeline::new();

@@ -303,11 +303,13 @@ impl Config {
 
     fn check_stored(&self, voters: &Voters) -> Result<(), ConfigError> {
         let Some(record) = self.voter_store.record() else { return Ok(()) };
-        let (stored, named) = (&record.voter_set, VoterSet::of(voters));
+        let stored = &record.voter_set;
+        let named = VoterSet::of(voters);
         if named.epoch < stored.epoch && !stored.follows(&named)
             || named.epoch == stored.epoch && named.nodes != stored.nodes
         {
-            let (stored, named) = (stored.to_string(), named.to_string());
+            let stored = stored.to_string();
+            let named = named.to_string();
             return Err(ConfigError::VoterSetMismatch { stored, named });
         }
         Ok(())
@@ -469,29 +471,37 @@ mod tests {
     #[test]
     fn settings_are_accepted_up_to_their_limits() {
         let limit = |what, max, set: fn(&mut Config, usize)| {
-            let [least, most, more] = [1, max, max + 1].map(|value| check(|of| set(of, value)));
+            let [least, most, more] =
+                [1, max, max + 1].map(|value| check(|config| set(config, value)));
             let too_large = ConfigError::TooLarge { what, value: max + 1, max };
             assert_eq!((least, most, more), (Ok(()), Ok(()), Err(too_large)));
         };
-        limit("delta_entries_max", 8_192, |of, count| of.tuning.delta_entries_max = count);
-        limit("delta_bytes_max", 262_144, |of, bytes| of.delta_bytes_max = bytes);
-        limit("metadata keys", METADATA_ENTRIES_MAX, |of, count| of.metadata = metadata(count, 1));
-        limit("metadata value", VALUE_BYTES_MAX, |of, bytes| of.metadata = metadata(1, bytes));
-        limit("members", MEMBERS_MAX, |of, count| of.members = Some((0..count).map(id).collect()));
-        limit("strategies", 64, |of, count| {
-            (0..count).for_each(|number| of.strategies.insert(Named(number.to_string())));
+        limit("delta_entries_max", 8_192, |config, count| config.tuning.delta_entries_max = count);
+        limit("delta_bytes_max", 262_144, |config, bytes| config.delta_bytes_max = bytes);
+        limit("metadata keys", METADATA_ENTRIES_MAX, |config, count| {
+            config.metadata = metadata(count, 1)
         });
-        limit("kinds", KINDS_MAX, |of, count| of.kinds = alloc::vec!["cart".into(); count]);
-        limit("min_members", 1_024, |of, count| of.min_members = count);
+        limit("metadata value", VALUE_BYTES_MAX, |config, bytes| {
+            config.metadata = metadata(1, bytes)
+        });
+        limit("members", MEMBERS_MAX, |config, count| {
+            config.members = Some((0..count).map(id).collect())
+        });
+        limit("strategies", 64, |config, count| {
+            (0..count).for_each(|number| config.strategies.insert(Named(number.to_string())));
+        });
+        limit("kinds", KINDS_MAX, |config, count| config.kinds = alloc::vec!["cart".into(); count]);
+        limit("min_members", 1_024, |config, count| config.min_members = count);
         assert_eq!(config().delta_limits(), DeltaLimits::default());
 
-        let text = check(|of| of.tuning.delta_entries_max += 1).unwrap_err().to_string();
+        let text = check(|config| config.tuning.delta_entries_max += 1).unwrap_err().to_string();
         assert_eq!(text, "delta_entries_max of 8193 exceeds the limit of 8192");
     }
 
     #[test]
     fn strategies_need_a_valid_name_and_their_code() {
-        let (what, long) = ("placement strategy", "x".repeat(65));
+        let what = "placement strategy";
+        let long = "x".repeat(65);
         let with = |name: &str| {
             let mut config = config();
             for name in ["fine/1", name] {
@@ -535,7 +545,7 @@ mod tests {
         assert_eq!(check(|of| of.tuning.digest_interval = Duration::ZERO), zero("digest_interval"));
         assert_eq!(check(|of| of.backoff_min = Duration::ZERO), zero("backoff_min"));
         assert!(text(|of| of.voters = Some(Voters::new([]))).contains("0 voters configured"));
-        let unlisted = check(|of| of.members = Some(BTreeSet::new()));
+        let unlisted = check(|config| config.members = Some(BTreeSet::new()));
         assert_eq!(unlisted, Err(ConfigError::NotListed { node: id(0) }));
     }
 

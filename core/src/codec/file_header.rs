@@ -66,7 +66,8 @@ pub enum DecodeError {
 /// Prepends the header to `body`. The header contains the magic bytes, the format version, and
 /// the length and hash of `body`.
 pub(crate) fn prepend_to(body: &[u8]) -> Vec<u8> {
-    let (length, hash) = ((body.len() as u64).to_le_bytes(), hash64(body).to_le_bytes());
+    let length = (body.len() as u64).to_le_bytes();
+    let hash = hash64(body).to_le_bytes();
     [&MAGIC[..], &FORMAT.to_le_bytes(), &length, &hash, body].concat()
 }
 
@@ -84,7 +85,8 @@ pub(crate) fn verify(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     }
     let (length, after) = after.split_first_chunk().ok_or_else(truncated)?;
     let (hash, body) = after.split_first_chunk().ok_or_else(truncated)?;
-    let (length, max) = (u64::from_le_bytes(*length), FILE_BYTES_MAX as u64);
+    let length = u64::from_le_bytes(*length);
+    let max = FILE_BYTES_MAX as u64;
     if max < length {
         return Err(DecodeError::TooLong { bytes: length, max });
     }

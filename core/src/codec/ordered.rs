@@ -51,7 +51,8 @@ mod tests {
     #[test]
     fn only_ascending_elements_are_decoded() {
         let read = |all: &[u8], some: Option<&[u8]>| codec::decode(&codec::encode(&(all, some)));
-        let (all, some) = ([1, 2, 9].into(), Some([].into()));
+        let all = [1, 2, 9].into();
+        let some = Some([].into());
         assert_eq!(read(&[1, 2, 9], Some(&[])), Ok(Sets { all, some }));
         assert_eq!(read(&[], None), Ok(Sets { all: [].into(), some: None }));
         for wrong in [read(&[2, 1], None), read(&[1, 1], None), read(&[], Some(&[3, 1]))] {

@@ -256,7 +256,8 @@ impl JournalCopy {
         if staged.replaces || self.closed.size().saturating_add(staged.size) <= size_max {
             return true;
         }
-        let (mut keys, mut size) = (Set::new(), self.closed.size());
+        let mut keys = Set::new();
+        let mut size = self.closed.size();
         // Count only the last write of each key in `staged`. That write replaces the key's current
         // entry in the journal `self.closed`.
         for (_, key, written) in staged.entries.iter().rev() {
@@ -279,7 +280,8 @@ impl JournalCopy {
             for (key, version, value) in mem::replace(&mut self.closed, empty).iter() {
                 seen.insert(key.clone(), (version, value.clone()));
             }
-            (self.refetch, head_before) = (None, 0);
+            self.refetch = None;
+            head_before = 0;
         }
         for (version, key, written) in staged.entries {
             // Record the overwritten value only if readers could see it. A value with a version
@@ -297,7 +299,8 @@ impl JournalCopy {
             if before == after.value().map(|value| (version, value.clone())) {
                 return None;
             }
-            let (before, after) = (before.map(|(_, value)| value), after.clone());
+            let before = before.map(|(_, value)| value);
+            let after = after.clone();
             Some(Change { version, key: key.clone(), before, after })
         });
         let written: Vec<Change> = written.collect();

@@ -158,7 +158,8 @@ impl Change {
     /// Returns a change that reports `key` as deleted. A key can vanish in this way when a node
     /// removes or replaces its copy of a journal.
     pub(crate) fn vanished(version: Version, key: &Blob, value: &Blob) -> Self {
-        let (key, before) = (key.clone(), Some(value.clone()));
+        let key = key.clone();
+        let before = Some(value.clone());
         Self { version, key, before, after: Written::Deleted(0) }
     }
 }

@@ -197,7 +197,9 @@ impl Journal {
         if self.head <= from {
             return None;
         }
-        let (mut to, mut bytes, mut entries) = (from, 0, Vec::new());
+        let mut to = from;
+        let mut bytes = 0;
+        let mut entries = Vec::new();
         let mut is_complete = true;
         for (version, key, written) in self.entries_after(from) {
             bytes += DeltaEntry::cost(key, written.value());
@@ -206,14 +208,18 @@ impl Journal {
                 is_complete = false;
                 break;
             }
-            let (step, key, written) = (version.saturating_sub(to), key.clone(), written.clone());
+            let step = version.saturating_sub(to);
+            let key = key.clone();
+            let written = written.clone();
             entries.push(DeltaEntry { step, key, written });
             to = version;
         }
         let to = if is_complete { self.head } else { to };
         assert!(from < to, "a delta covers at least one version");
         assert!(to <= self.head, "a delta ends at or below the head");
-        let (member_id, until, floor) = (member_id.clone(), self.head, self.floor);
+        let member_id = member_id.clone();
+        let until = self.head;
+        let floor = self.floor;
         Some(Delta { member_id, from, to, until, floor, silence_ms: 0, entries })
     }
 
@@ -260,7 +266,8 @@ impl Journal {
         let known = self.places.find_entry(hash, is_key).ok()?;
         let (place, _) = known.remove();
         let (version, entry) = &mut self.slots[place as usize];
-        let (version, (key, written)) = (*version, entry.take().expect("the slot is not empty"));
+        let version = *version;
+        let (key, written) = entry.take().expect("the slot is not empty");
         self.size -= written.size(&key);
         let value = written.value().cloned();
         if let Some(value) = &value {

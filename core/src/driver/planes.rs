@@ -49,7 +49,8 @@ impl<T: Clone + Ord> Planes<T> {
     ///
     /// Panics if `config` does not pass [`Config::check`].
     pub fn new(config: Config, seed: u64, now: Time) -> Self {
-        let (node, router) = (Node::new(config, seed, now), Router::new());
+        let node = Node::new(config, seed, now);
+        let router = Router::new();
         Self { node, router, now, is_unflushed: false }
     }
 
@@ -144,7 +145,8 @@ impl<T: Clone + Ord> Planes<T> {
     fn output_of_node(&mut self, output: Output) -> PlanesOutput<T> {
         let routed = match &output {
             Output::Send { to, envelope } => {
-                let (to, lane) = (to.clone(), envelope.message.lane());
+                let to = to.clone();
+                let lane = envelope.message.lane();
                 return PlanesOutput::Send { to, lane, frame: Blob::from(encode_frame(envelope)) };
             }
             Output::View(change) => {

@@ -100,7 +100,8 @@ impl HolderClaim {
 
     fn give_up(&mut self, is_outbid: bool) -> LeaseOutput {
         self.state = ClaimState::Ended;
-        let (number, ballot) = (self.number, self.outbid);
+        let number = self.number;
+        let ballot = self.outbid;
         LeaseOutput::Ungranted { number, ballot, is_outbid }
     }
 }
@@ -188,7 +189,9 @@ impl LeaseHolder {
         }
         let state =
             ClaimState::Pending { give_up_at: now + self.voters.period().saturating_mul(2) };
-        let (made, outbid, grantable_at) = (now, 0, Map::new());
+        let made = now;
+        let outbid = 0;
+        let grantable_at = Map::new();
         let claim = HolderClaim { number, version, ballot, made, outbid, grantable_at, state };
         self.claims.insert(key, claim);
         self.has_unsent_claims = true;
@@ -304,7 +307,8 @@ impl LeaseHolder {
         if grants.is_complete() || 0 < grants.parts_received && is_other {
             return;
         }
-        (grants.have, grants.parts) = (reply.have, reply.parts);
+        grants.have = reply.have;
+        grants.parts = reply.parts;
         grants.parts_received |= 1 << reply.part;
         let rows = reply.refused.iter().map(|refusal| ((refusal.scope, refusal.child), *refusal));
         grants.refused.extend(rows.filter(|(key, _)| self.claims.contains_key(key)));
@@ -368,7 +372,8 @@ impl LeaseHolder {
             return;
         }
         let until = attempt.sent + self.voters.lease;
-        let (mut renews, mut except) = (false, Vec::new());
+        let mut renews = false;
+        let mut except = Vec::new();
         for (key, claim) in self.claims.iter_mut() {
             let replies = whole.iter().filter(|reply| claim.version <= reply.have);
             let grants = replies.filter(|reply| !reply.refused.contains_key(key)).count();

@@ -106,7 +106,8 @@ impl Voter {
     /// reserved until the promise expires.
     pub(crate) fn handle_released(&mut self, now: Time, session: &MemberId, key: &ChildKey) {
         let own = self.incarnations.get_mut(session).filter(|own| !own.has_stopped);
-        let (Some(own), Some(key_state)) = (own, self.key_states.get_mut(key)) else { return };
+        let Some(own) = own else { return };
+        let Some(key_state) = self.key_states.get_mut(key) else { return };
         own.open.remove(key);
         key_state.claims.remove(session);
         if key_state.holder.as_ref() == Some(session) {
@@ -195,7 +196,8 @@ impl Voter {
         let key_state = self.key_states.get_mut(&key).expect("a claimed key has a state");
         let claim = key_state.claims[session];
         let refusal = |key_state: &KeyState, remaining| {
-            let ((scope, child), ballot) = (key, key_state.ballot);
+            let (scope, child) = key;
+            let ballot = key_state.ballot;
             Some(UngrantedClaim { scope, child, remaining_ms: millis(remaining), ballot })
         };
         let holder = key_state.holder.clone().filter(|holder| holder != session);

@@ -197,7 +197,8 @@ mod tests {
 
     #[test]
     fn bootstrap_is_stuck_without_missing_data() {
-        let (at, timeout) = (Time::from_millis, Duration::from_millis(100));
+        let at = Time::from_millis;
+        let timeout = Duration::from_millis(100);
         let mut bootstrap = Bootstrap::new(Time::ZERO);
         assert!(!bootstrap.is_stuck(at(99), timeout) && bootstrap.is_stuck(at(100), timeout));
         reported(&mut bootstrap, 50, "a", &[("a", 7)]);

@@ -26,7 +26,8 @@ pub(super) struct Greeter {
 
 impl Greeter {
     pub(super) fn new(config: &Config, rule: &str) -> Self {
-        let (shared_settings, clock_tolerance) = (config.shared_settings(), config.clock_tolerance);
+        let shared_settings = config.shared_settings();
+        let clock_tolerance = config.clock_tolerance;
         Self { rule: rule.into(), shared_settings, clock_tolerance, wall: None }
     }
 
@@ -45,8 +46,10 @@ impl Greeter {
         echo: Option<Time>,
         superseded: Option<(Incarnation, Incarnation)>,
     ) -> Option<Hello> {
-        let (wall, rule) = (self.wall_at(now)?, self.rule.clone());
-        let (ring, protocols) = (Ring::VERSION, ProtocolRange::OURS);
+        let wall = self.wall_at(now)?;
+        let rule = self.rule.clone();
+        let ring = Ring::VERSION;
+        let protocols = ProtocolRange::OURS;
         let shared_settings = self.shared_settings.clone();
         Some(Hello { sent: now, wall, rule, echo, ring, shared_settings, superseded, protocols })
     }
@@ -59,7 +62,8 @@ impl Greeter {
         } else if hello.ring != Ring::VERSION {
             format!("uses ring version {}, and this node {}", hello.ring, Ring::VERSION)
         } else if !self.shared_settings.agree(&hello.shared_settings) {
-            let (theirs, ours) = (&hello.shared_settings, &self.shared_settings);
+            let theirs = &hello.shared_settings;
+            let ours = &self.shared_settings;
             format!("has other voters or modes than this node: {theirs:?} instead of {ours:?}")
         } else {
             return Ok(());
@@ -76,7 +80,8 @@ impl Greeter {
         sent: Time,
         theirs: WallTime,
     ) -> Option<(WallTime, bool)> {
-        let (early, late) = (self.wall_at(sent)?, self.wall_at(now)?);
+        let early = self.wall_at(sent)?;
+        let late = self.wall_at(now)?;
         let most = u64::try_from(self.clock_tolerance.as_millis()).unwrap_or(u64::MAX);
         let ahead = theirs.as_millis().saturating_sub(late.as_millis());
         let behind = early.as_millis().saturating_sub(theirs.as_millis());

@@ -110,7 +110,8 @@ impl Membership {
     /// Handles a `Hello` message from `peer`. An answer to this node's own `Hello` opens the
     /// session. This node replies to a `Hello` that is not an answer.
     pub(crate) fn handle_hello(&mut self, peer: &NodeId, hello: &Hello) {
-        let (now, own) = (self.now, self.members.incarnation());
+        let now = self.now;
+        let own = self.members.incarnation();
         let Some(session) = self.peers.session_mut(peer) else { return };
         let since = session.since();
         if session.is_ending() {
@@ -226,7 +227,8 @@ impl Membership {
     /// Resends unanswered `Hello` and `Join` messages. Ends each session in which the peer has been
     /// silent for too long.
     pub(super) fn check_sessions(&mut self) {
-        let (now, timeout) = (self.now, self.timeouts.down_after());
+        let now = self.now;
+        let timeout = self.timeouts.down_after();
         let is_joining = matches!(self.phase, JoinPhase::Joining(_));
         for peer in self.peers.iter().map(|(peer, _)| peer.clone()).collect::<Vec<NodeId>>() {
             let session = self.peers.session_mut(&peer).filter(|session| !session.is_ending());
@@ -311,7 +313,8 @@ impl Membership {
     /// Each peer can force only one new incarnation per `forget_after`. Otherwise, a faulty peer
     /// could restart this node endlessly.
     fn handle_refused_incarnation(&mut self, from: &NodeId, counter: u64) {
-        let (now, ours) = (self.now, self.members.incarnation().counter);
+        let now = self.now;
+        let ours = self.members.incarnation().counter;
         if counter <= ours
             || JUMP_MAX < counter.saturating_sub(ours)
             || self.rivals.poll_timeout().is_some()

@@ -53,19 +53,21 @@ impl Membership {
             self.refuse_incarnations(peer, counter);
             return SenderStatus::Stale;
         }
-        let key = match self.members.current(peer).map(|of| (of.key(), of.incarnation())) {
-            Some((_, latest)) if incarnation < latest => return SenderStatus::Stale,
-            Some((key, latest)) if incarnation == latest => key,
-            Some(_) | None => {
-                let member_id = MemberId::new(peer.clone(), incarnation);
-                if let Err(reason) = self.admit(&member_id, Duration::ZERO) {
-                    self.report_refusal(peer, reason);
-                    return SenderStatus::Stale;
+        let key =
+            match self.members.current(peer).map(|member| (member.key(), member.incarnation())) {
+                Some((_, latest)) if incarnation < latest => return SenderStatus::Stale,
+                Some((key, latest)) if incarnation == latest => key,
+                Some(_) | None => {
+                    let member_id = MemberId::new(peer.clone(), incarnation);
+                    if let Err(reason) = self.admit(&member_id, Duration::ZERO) {
+                        self.report_refusal(peer, reason);
+                        return SenderStatus::Stale;
+                    }
+                    member_id.key()
                 }
-                member_id.key()
-            }
-        };
-        let (timeouts, outputs) = (&mut self.timeouts, &mut self.outputs);
+            };
+        let timeouts = &mut self.timeouts;
+        let outputs = &mut self.outputs;
         let status =
             self.members.handle_frame(self.now, (key, heartbeat), session_since, timeouts, outputs);
         if status == SenderStatus::Stale {
@@ -98,7 +100,8 @@ impl Membership {
 
     /// Handles the rows of a heartbeat, or those that this node has asked for.
     pub(crate) fn handle_rows(&mut self, rows: &[HeartbeatRow]) {
-        let (now, own) = (self.now, self.members.own().map(MemberId::key));
+        let now = self.now;
+        let own = self.members.own().map(MemberId::key);
         for row in rows.iter().take(INCARNATIONS_MAX) {
             if own == Some(row.member_id) {
                 // The peer's copy of this node's heartbeat counter may be too high. The peer would
@@ -208,7 +211,8 @@ impl Membership {
             *node == self.settings.id
                 || self.peers.is_open(node) && self.peers.silence(self.now, node) < timeout
         };
-        let (mut urgent, mut down) = (Vec::from_iter(self.rivals.key()), Vec::new());
+        let mut urgent = Vec::from_iter(self.rivals.key());
+        let mut down = Vec::new();
         for member in self.members.not_forgotten().filter(|member| !is_heard(member.node())) {
             let is_down = matches!(self.members.standing(member.node()), Some((Standing::Down, _)));
             if is_down { &mut down } else { &mut urgent }.push(member.key());
@@ -273,7 +277,8 @@ impl Membership {
             return Err("the cluster has the maximum number of members");
         }
         self.peers.touch(self.now, member_id.node());
-        let (timeouts, outputs) = (&mut self.timeouts, &mut self.outputs);
+        let timeouts = &mut self.timeouts;
+        let outputs = &mut self.outputs;
         if self.members.admit(self.now, member_id, silence, &self.settings, timeouts, outputs) {
             self.update_isolated();
         }
@@ -305,7 +310,8 @@ impl Membership {
 
     /// Sends the refusal `message` to `peer`, at most once per heartbeat interval.
     fn send_refusal(&mut self, peer: &NodeId, message: Message) {
-        let (now, interval) = (self.now, self.settings.heartbeat_interval);
+        let now = self.now;
+        let interval = self.settings.heartbeat_interval;
         if let Some(session) = self.peers.session_mut(peer)
             && session.may_send_refusal(now, interval)
         {
@@ -319,7 +325,8 @@ impl Membership {
         if let Some(session) = self.peers.session_mut(peer)
             && session.may_report_refusal()
         {
-            let (peer, reason) = (peer.clone(), String::from(reason));
+            let peer = peer.clone();
+            let reason = String::from(reason);
             self.report(Event::Refused { peer, reason });
         }
     }

@@ -54,7 +54,8 @@ impl Joining {
 
     pub(super) fn handle_connected(&mut self, now: Time) {
         if !self.had_session {
-            (self.had_session, self.since) = (true, now);
+            self.had_session = true;
+            self.since = now;
         }
     }
 

@@ -452,7 +452,8 @@ impl Membership {
 
     fn detect_failures(&mut self) {
         let cut_off_after = self.timeouts.unreachable_after(self.peers.slowest_round_trip());
-        let (now, outputs) = (self.now, &mut self.outputs);
+        let now = self.now;
+        let outputs = &mut self.outputs;
         if self.members.detect_failures(now, cut_off_after, &mut self.timeouts, outputs) {
             if self.members.is_majority_silent(now, &self.settings) {
                 self.timeouts.delay_takeovers(now + self.timeouts.down_after());
@@ -508,7 +509,8 @@ impl Membership {
     /// `forget_after`. Forgets such a node at once if its address is unknown. Never forgets a node
     /// that has a session with this node.
     fn forget(&mut self) {
-        let (now, forget_after) = (self.now, self.settings.forget_after);
+        let now = self.now;
+        let forget_after = self.settings.forget_after;
         let is_expired = |(node, known): &(&NodeId, &NodeRecord)| {
             let is_old = match self.members.standing(node) {
                 Some((_, heard)) => !self.members.is_up(node) && now.since(heard) >= forget_after,

@@ -127,7 +127,8 @@ impl Peers {
     pub(super) fn hear(&mut self, now: Time, peer: &NodeId) -> Option<&PeerSession> {
         let known = self.nodes.get_mut(peer)?;
         let session = known.session.as_mut()?;
-        (session.heard, known.heard) = (now, Some(now));
+        session.heard = now;
+        known.heard = Some(now);
         Some(session)
     }
 
@@ -356,7 +357,9 @@ impl PeerSession {
     }
 
     pub(super) fn reject(&mut self) {
-        (self.verified, self.rejected, self.ending) = (false, true, true);
+        self.verified = false;
+        self.rejected = true;
+        self.ending = true;
     }
 
     /// Ends the session if the peer has been silent for `timeout`, and returns whether it has.

@@ -69,7 +69,8 @@ impl Rivals {
         if self.rival.as_ref().is_none_or(|rival| rival.member_id.incarnation() < theirs) {
             let until = now + left.max(Duration::from_micros(1));
             let until = until.max(began + self.rival_pause);
-            let (member_id, since) = (member_id.clone(), now);
+            let member_id = member_id.clone();
+            let since = now;
             self.rival = Some(Rival { member_id, since, until, heartbeats: None, heard: 0 });
         }
     }
@@ -93,7 +94,8 @@ impl Rivals {
         settings: &MembershipSettings,
     ) -> Option<Incarnation> {
         let rival = self.rival.as_mut().filter(|rival| rival.member_id.key() == row.member_id)?;
-        let (counter, age) = (row.counter, Duration::from_millis(row.age_ms));
+        let counter = row.counter;
+        let age = Duration::from_millis(row.age_ms);
         let timeout = settings.failure_timeout;
         let watched = now.since(rival.since);
         let (first, highest) = rival.heartbeats.unwrap_or((counter, 0));

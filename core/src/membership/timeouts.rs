@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn late_heartbeats_extend_timeouts_until_a_peer_is_heard() {
         let config = Config::new(NodeId::new("a").unwrap(), Address::new("a").unwrap());
-        let (mut timeouts, now) = (Timeouts::new(&config, Time::ZERO), Time::from_millis(60_000));
+        let mut timeouts = Timeouts::new(&config, Time::ZERO);
+        let now = Time::from_millis(60_000);
         timeouts.update_lateness(now, Time::ZERO, || true);
         timeouts.update_lateness(now, now, || false);
         assert_eq!(timeouts.down_after(), 3 * config.failure_timeout);

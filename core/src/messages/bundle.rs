@@ -29,7 +29,8 @@ impl Bundle {
     /// incarnation.
     #[must_use]
     pub fn push(&mut self, to: &ProcessId, payload: &[u8]) -> bool {
-        let (key, bytes) = (to.member_id.key(), PREFIX_BYTES + payload.len());
+        let key = to.member_id.key();
+        let bytes = PREFIX_BYTES + payload.len();
         if BYTES_MAX < self.bytes.len() + bytes || *self.to.get_or_insert(key) != key {
             return false;
         }

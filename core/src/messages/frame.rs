@@ -234,7 +234,9 @@ mod tests {
     use super::*;
 
     fn call(path: Vec<(MemberKey, u64)>) -> Header {
-        let (to, key, when) = (MemberKey(u64::MAX), CallKey(u64::MAX), AnswerWhen::Delivered);
+        let to = MemberKey(u64::MAX);
+        let key = CallKey(u64::MAX);
+        let when = AnswerWhen::Delivered;
         let trace = Some(TraceContext { trace_id: [255; 16], span_id: [255; 8], flags: 1 });
         Header::Call { to, key, number: u64::MAX, remaining_ms: u64::MAX, when, path, trace }
     }
@@ -249,7 +251,8 @@ mod tests {
         let other_kind = CallFailure::OtherKind { kind: text.clone(), expected: text.clone() };
         let group = Name::new([b'x'; 512]).unwrap();
         let message = vec![7_u8; PAYLOAD_BYTES_MAX];
-        let (message, none): (&[u8], &[u8]) = (&message, &[]);
+        let message: &[u8] = &message;
+        let none: &[u8] = &[];
         let frames = [
             (call(vec![(MemberKey(u64::MAX), u64::MAX); PATH_MAX]), message),
             (Header::Publish { to: MemberKey(1), scope: Scope::named("s"), group }, message),

@@ -175,11 +175,14 @@ impl<T> Peer<T> {
     ///
     /// If the previous session has not ended, call [`Peer::handle_disconnected`] first.
     pub fn handle_connected(&mut self) -> Vec<Blob> {
-        (self.is_connected, self.received) = (true, 0);
+        self.is_connected = true;
+        self.received = 0;
         self.session = self.session.wrapping_add(1);
         self.served.clear();
         let monitor = |(key, open): (u64, &Open<T>)| {
-            let (to, key, number) = (open.to, CallKey(key), open.monitored?);
+            let to = open.to;
+            let key = CallKey(key);
+            let number = open.monitored?;
             Some(Header::Monitor { to, key, number })
         };
         let monitors: Vec<Header> = self.open.iter().filter_map(monitor).collect();
@@ -217,11 +220,13 @@ impl<T> Peer<T> {
         payload: &[u8],
         tag: T,
     ) -> (CallKey, Blob) {
-        let (to, number) = (to.member_id.key(), to.number);
+        let number = to.number;
+        let to = to.member_id.key();
         let key = CallKey(self.open.insert(Open { tag, to, monitored: None }));
         let dropped = info.path.len().saturating_sub(PATH_MAX);
         let path = info.path.iter().skip(dropped).copied().collect();
-        let (remaining_ms, trace) = (millis(info.remaining), info.trace);
+        let remaining_ms = millis(info.remaining);
+        let trace = info.trace;
         let header = Header::Call { to, key, number, remaining_ms, when, path, trace };
         (key, self.encode(&header, payload))
     }
@@ -251,7 +256,8 @@ impl<T> Peer<T> {
     /// belongs to the peer's current incarnation. If either check fails, the caller must
     /// [cancel](Peer::cancel) the monitor, because no later event would end the monitor.
     pub fn monitor(&mut self, process: &ProcessId, tag: T) -> (CallKey, Blob) {
-        let (to, number) = (process.member_id.key(), process.number);
+        let to = process.member_id.key();
+        let number = process.number;
         let key = CallKey(self.open.insert(Open { tag, to, monitored: Some(number) }));
         (key, self.encode(&Header::Monitor { to, key, number }, &[]))
     }
@@ -434,7 +440,8 @@ impl<T> Peer<T> {
 
 impl<T> Default for Peer<T> {
     fn default() -> Self {
-        let (open, served) = (Slab::new(), Map::new());
+        let open = Slab::new();
+        let served = Map::new();
         Self { is_connected: false, session: 0, sent: 0, received: 0, open, served }
     }
 }

@@ -116,9 +116,11 @@ mod tests {
     #[test]
     fn groups_exist_while_they_have_members() {
         let mut view = ReadView::default();
-        let (scope, group) = (Scope::named("rooms"), Name::new("lobby").unwrap());
+        let scope = Scope::named("rooms");
+        let group = Name::new("lobby").unwrap();
         let set = |view: &mut ReadView, process, metadata: Option<&str>| {
-            let (group, metadata) = (group.clone(), metadata.map(Blob::from));
+            let group = group.clone();
+            let metadata = metadata.map(Blob::from);
             view.handle(ViewChange::Group { scope, group, process, metadata });
         };
         for (node, number) in [("a", 1), ("b", 7), ("a", 2)] {
@@ -138,7 +140,8 @@ mod tests {
     #[test]
     fn child_without_a_process_is_no_target() {
         let mut view = ReadView::default();
-        let (scope, child) = (Scope::named("shop"), ChildId::from_bytes([7; 16]));
+        let scope = Scope::named("shop");
+        let child = ChildId::from_bytes([7; 16]);
         assert_eq!(view.process(&Target::Child(scope, child)), None);
         for process in [Some(process("a", 1)), None] {
             let seen = Some(ChildView::new(child, "cart".into(), process.clone()));

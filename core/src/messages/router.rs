@@ -284,7 +284,8 @@ impl<T: Clone + Ord> Router<T> {
     }
 
     fn monitor(&mut self, tag: T, process: ProcessId) {
-        let (node, member_id) = (process.node().clone(), &process.member_id);
+        let node = process.node().clone();
+        let member_id = &process.member_id;
         if self.me.as_ref() != Some(member_id) && !self.view.standing(&node).hosts(&process) {
             let reason = EndReason::NodeDown;
             return self.outputs.push_back(RouterOutput::Ended { tag, reason });
@@ -363,7 +364,8 @@ impl<T: Clone + Ord> Router<T> {
     /// calls and monitors that target the member's old processes.
     fn handle_view(&mut self, change: ViewChange) {
         let ViewChange::Member { node, .. } = &change else { return self.view.handle(change) };
-        let (node, before) = (node.clone(), self.view.up(node));
+        let before = self.view.up(node);
+        let node = node.clone();
         self.view.handle(change);
         let up = self.view.up(&node);
         // Membership changes do not end calls and monitors that target a local process. These calls
@@ -523,8 +525,9 @@ impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
     }
 
     fn forget(&mut self, number: u64, dropped: RemoteCall) {
-        let is_dropped = |of: &Served| of.call == dropped && of.by == *self.from;
-        let id = self.router.served_by(number).find(|(_, of)| is_dropped(of)).map(|(id, _)| *id);
+        let is_dropped = |served: &Served| served.call == dropped && served.by == *self.from;
+        let id =
+            self.router.served_by(number).find(|(_, served)| is_dropped(served)).map(|(id, _)| *id);
         if let Some(id) = id {
             self.router.served.remove(&id);
         }

@@ -59,7 +59,8 @@ impl<T> Slab<T> {
         let (_, value) = slot.take_if(|(own, _)| *own == key)?;
         self.free.push(key as u32);
         if self.is_empty() && Self::SPARE_MAX < self.slots.len() {
-            (self.slots, self.free) = (Vec::new(), Vec::new());
+            self.slots = Vec::new();
+            self.free = Vec::new();
         }
         Some(value)
     }

@@ -239,7 +239,8 @@ impl Admission<'_> {
         if expected.len() < value.len() {
             self.0.check_room(&process.member_id)?;
         }
-        let (number, of) = (process.number, name.clone());
+        let number = process.number;
+        let of = name.clone();
         let operation = Operation::Update { scope, name: of, number, expected, value };
         Ok(Order::Operate { operation, name, process, replicas: Replicas::One })
     }
@@ -357,7 +358,7 @@ impl Admission<'_> {
         if !is_removal && !self.0.is_member(&node) {
             return Err(WriteError::UnknownNode { node });
         }
-        Ok(self.write(SharedKey::Cordon(node), cordon.map(|of| of.encode()), Replicas::One))
+        Ok(self.write(SharedKey::Cordon(node), cordon.map(|cordon| cordon.encode()), Replicas::One))
     }
 
     fn set_rollout(&self, kind: Name, percent: Option<u8>) -> WriteOrder {
@@ -368,7 +369,7 @@ impl Admission<'_> {
                 Err(WriteError::NoNewVersion { kind })
             }
             Some(_) | None => {
-                let value = percent.map(|of| of.encode());
+                let value = percent.map(|percent| percent.encode());
                 Ok(self.write(SharedKey::Rollout(kind), value, Replicas::One))
             }
         }

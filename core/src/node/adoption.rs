@@ -98,7 +98,8 @@ impl Adoption {
 
     /// Handles a new incarnation of this node, which starts with an empty journal.
     pub(super) fn handle_new_journal(&mut self) {
-        (self.unknown_keys, self.unknown_bytes) = (Set::new(), 0);
+        self.unknown_keys = Set::new();
+        self.unknown_bytes = 0;
     }
 
     /// Stops copying the entries of `member_id`, because it is up again or its journal is gone.
@@ -126,7 +127,8 @@ impl Adoption {
         let Some(me) = cluster.me else { return refusals };
         self.adopt_from_silent(cluster);
         let mut writers = mem::take(&mut self.writers);
-        let (mut room, mut orphaned) = (cluster.reserve_bytes(), Map::new());
+        let mut room = cluster.reserve_bytes();
+        let mut orphaned = Map::new();
         for (member_id, writer) in writers.iter_mut() {
             writer.orphans.retain(|key| !is_held(cluster, member_id, key, &mut orphaned));
             let reason = self.abandon_unknown(cluster, member_id, writer);
@@ -210,9 +212,11 @@ impl Adoption {
 
     /// Starts to adopt from the members that have been silent for a quarter of `forget_after`.
     fn adopt_from_silent(&mut self, cluster: &Cluster<'_>) {
-        let (table, long) = (cluster.membership.table(), cluster.config.forget_after / 4);
-        for member_id in table.not_forgotten().filter(|of| !table.is_visible(of)) {
-            let is_silent = table.silence(member_id, cluster.now).is_some_and(|of| long <= of);
+        let table = cluster.membership.table();
+        let long = cluster.config.forget_after / 4;
+        for member_id in table.not_forgotten().filter(|member| !table.is_visible(member)) {
+            let is_silent =
+                table.silence(member_id, cluster.now).is_some_and(|silence| long <= silence);
             if is_silent && self.is_open(member_id).is_none() {
                 self.handle_inactive(cluster.now, member_id, cluster.shared_keys(member_id));
             }
@@ -224,11 +228,14 @@ impl InactiveWriter {
     fn is_adopted_everywhere(&mut self, cluster: &Cluster<'_>) -> bool {
         // If a member in `adopted_at` goes down, its journal may never reach all members. Rebuild
         // the list from the live members in that case.
-        let (table, replication) = (cluster.membership.table(), cluster.replication);
-        let is_up = |of: &MemberId| table.is_visible(of) && replication.journal(of).is_some();
-        if self.adopted_at.is_empty() || !self.adopted_at.iter().all(|(of, _)| is_up(of)) {
-            let living = replication.writers().filter(|of| table.is_visible(of));
-            self.adopted_at = living.map(|of| (of.clone(), replication.closed_head(of))).collect();
+        let table = cluster.membership.table();
+        let replication = cluster.replication;
+        let is_up =
+            |member: &MemberId| table.is_visible(member) && replication.journal(member).is_some();
+        if self.adopted_at.is_empty() || !self.adopted_at.iter().all(|(member, _)| is_up(member)) {
+            let living = replication.writers().filter(|member| table.is_visible(member));
+            self.adopted_at =
+                living.map(|member| (member.clone(), replication.closed_head(member))).collect();
         }
         self.adopted_at.iter().all(|(journal, head)| cluster.is_everywhere(journal, *head))
     }
@@ -246,16 +253,17 @@ fn is_held(
     let is_up = |journal: &MemberId| cluster.membership.table().is_visible(journal);
     let value = cluster.replication.value(writer, key);
     if value.is_some_and(|value| Key::is_unknown_shared(key, value)) {
-        let has_it = |of: &MemberId| is_up(of) && cluster.replication.value(of, key).is_some();
+        let has_it =
+            |member: &MemberId| is_up(member) && cluster.replication.value(member, key).is_some();
         return cluster.replication.writers().any(has_it);
     }
     let Some(key) = Key::decode(key) else { return true };
     if let Key::Spec(scope, child, generation) = key {
         cluster.children.child(&(scope, child)).is_none_or(|Child { generations, .. }| {
             !generations.is_active(generation)
-                || generations
-                    .active()
-                    .any(|of| of.generation() == generation && is_up(of.journal()))
+                || generations.active().any(|creation| {
+                    creation.generation() == generation && is_up(creation.journal())
+                })
         })
     } else if let Key::Ended(scope, child, generation) = key {
         let is_kept = |end: &End| end.covers(generation) && end.journals().iter().any(is_up);
@@ -267,7 +275,7 @@ fn is_held(
                 },
             )
     } else if let Key::SharedEntry(SharedKey::GivenUp(..), _) = key
-        && value.and_then(|value| Write::decode(value)).is_some_and(|of| of.value.is_some())
+        && value.and_then(|value| Write::decode(value)).is_some_and(|write| write.value.is_some())
     {
         // The record ends with its writer. Only a release must outlive its writer.
         true
@@ -286,7 +294,9 @@ mod tests {
 
     #[test]
     fn journal_of_a_stopped_member_stays_while_the_view_or_a_join_needs_it() {
-        let (mut node, mut adoption, writer) = (founder(), Adoption::default(), member(1, 1));
+        let mut node = founder();
+        let mut adoption = Adoption::default();
+        let writer = member(1, 1);
         let mut effects = VecDeque::new();
         node.view.handle_stopped(&writer, true);
         // The journal has no entry under this key, so no copy is needed.

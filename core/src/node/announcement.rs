@@ -45,7 +45,8 @@ impl Announcement {
         let is_new = (is_full, can_lease) != (self.is_full, self.can_lease);
         let is_due = self.presence == Presence::Active && is_new;
         if is_due {
-            (self.is_full, self.can_lease) = (is_full, can_lease);
+            self.is_full = is_full;
+            self.can_lease = can_lease;
         }
         is_due
     }

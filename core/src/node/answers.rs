@@ -101,10 +101,11 @@ impl Answers<'_> {
         has_spread: bool,
     ) -> Option<StartResult> {
         let child = self.0.children.child(&key)?;
-        let is_expected = |of: &Creation| of.settings().kind == expected;
+        let is_expected = |creation: &Creation| creation.settings().kind == expected;
         let current = child.generations.current()?;
         if !is_expected(current) {
-            let (kind, expected) = (current.settings().kind.clone(), expected.into());
+            let kind = current.settings().kind.clone();
+            let expected = expected.into();
             return Some(Err(StartChildError::OtherKind { child: key.1, kind, expected }));
         }
         // A process that has exited may be older than a request that has only found the child.
@@ -121,7 +122,7 @@ impl Answers<'_> {
             child
                 .generations
                 .active()
-                .filter(|of| of.generation() == generation)
+                .filter(|creation| creation.generation() == generation)
                 .map(Creation::journal)
         };
         let found = own != Some(generation);
@@ -206,7 +207,8 @@ impl Answers<'_> {
         others: impl Iterator<Item = Key>,
         journals: impl Iterator<Item = &'a MemberId>,
     ) -> CausalToken {
-        let keys: Vec<_> = others.chain([Key::Claim(key.0, key.1)]).map(|of| of.encode()).collect();
+        let keys: Vec<_> =
+            others.chain([Key::Claim(key.0, key.1)]).map(|key| key.encode()).collect();
         let mut token = CausalToken::default();
         for member_id in journals {
             let Some(journal) = self.0.replication.journal(member_id) else { continue };

@@ -36,7 +36,8 @@ impl Audit<'_> {
             for (key, value) in self.0.decoded(member_id) {
                 match claim(member_id, &key, value) {
                     Some((name @ ClaimKey::Name(..), claimant)) => {
-                        let (after, loss) = (Some(claimant), DeletionReason::Ended);
+                        let after = Some(claimant);
+                        let loss = DeletionReason::Ended;
                         claim_index.replace(self.0.config, &name, None, after, loss);
                     }
                     Some((child, claimant)) => children.get_or_default(child).push(claimant),
@@ -94,9 +95,13 @@ impl Audit<'_> {
                     Key::Spec(..) if is_oversized_spec(value) => None,
                     Key::Spec(..) => SpecEntry::decode(value).map(|_| (false, Blob::default())),
                     Key::Ended(..) => EndedEntry::decode(value).map(|_| (false, Blob::default())),
-                    Key::Claim(..) => owned(ClaimEntry::decode(value).map(|of| of.encode())),
-                    Key::Assigned(..) => owned(AssignedEntry::decode(value).map(|of| of.encode())),
-                    Key::Handover(..) => owned(HandoverEntry::decode(value).map(|of| of.encode())),
+                    Key::Claim(..) => owned(ClaimEntry::decode(value).map(|entry| entry.encode())),
+                    Key::Assigned(..) => {
+                        owned(AssignedEntry::decode(value).map(|entry| entry.encode()))
+                    }
+                    Key::Handover(..) => {
+                        owned(HandoverEntry::decode(value).map(|entry| entry.encode()))
+                    }
                     Key::Member
                     | Key::LostStates
                     | Key::Name(..)
@@ -115,7 +120,9 @@ impl Audit<'_> {
             }
             for end in child.generations.ends() {
                 let key = Key::Ended(scope, id, end.generation());
-                known.extend(end.journals().iter().map(|of| (key.clone(), of, none.clone())));
+                known.extend(
+                    end.journals().iter().map(|journal| (key.clone(), journal, none.clone())),
+                );
             }
             for by in child.claims.iter() {
                 let state = (by.visible, by.entry.encode());
@@ -180,8 +187,11 @@ mod tests {
         let mut node = founder();
         let me = node.me.clone().unwrap();
         ask(&mut node, 1, 1_000, Command::Spawn { precedence: Precedence::default() });
-        let (scope, name, value) = (scope(), Name::new("cart").unwrap(), Blob::default());
-        let (process, replicas) = (ProcessId { member_id: me.clone(), number: 1 }, Replicas::One);
+        let scope = scope();
+        let name = Name::new("cart").unwrap();
+        let value = Blob::default();
+        let process = ProcessId { member_id: me.clone(), number: 1 };
+        let replicas = Replicas::One;
         ask(&mut node, 2, 1_000, Command::Register { scope, name, process, value, replicas });
         assert_eq!((node.names().count(), node.audit()), (1, Ok(())));
         (node, me)
@@ -189,7 +199,8 @@ mod tests {
 
     /// Adds the process 1 to a group. The journal lacks the entry until the next input.
     fn join_group(node: &mut Node, me: &MemberId, group: &str) {
-        let (group, metadata) = (Name::new(group).unwrap(), Blob::default());
+        let group = Name::new(group).unwrap();
+        let metadata = Blob::default();
         let operation = Operation::JoinGroup { scope: scope(), group, number: 1, metadata };
         node.registry.apply(me, node.view.claims(), operation, &mut node.effects).unwrap();
     }

@@ -60,7 +60,8 @@ impl Backlog {
         if let ReplicationOutput::Changed { member_id, changes } = self.outputs.front_mut()?
             && 1 < changes.len()
         {
-            let (member_id, changes) = (member_id.clone(), Vec::from_iter(changes.pop()));
+            let member_id = member_id.clone();
+            let changes = Vec::from_iter(changes.pop());
             return Some(ReplicationOutput::Changed { member_id, changes });
         }
         self.outputs.pop_front()

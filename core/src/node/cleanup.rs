@@ -88,7 +88,8 @@ impl Cleanup {
         let must_forget =
             is_stuck && !cluster.is_all_up() && (has_too_many || cluster.is_full_of_ends());
         if must_forget {
-            (self.round, self.advanced_at) = (Round::Idle, cluster.now);
+            self.round = Round::Idle;
+            self.advanced_at = cluster.now;
         }
         must_forget
     }
@@ -138,19 +139,21 @@ impl Cleanup {
                 Round::AwaitingHeartbeats { own, since: cluster.now }
             }
             &Round::AwaitingHeartbeats { own, since }
-                if cluster.others().all(|of| is_heard(of, since)) =>
+                if cluster.others().all(|member| is_heard(member, since)) =>
             {
                 let replication = cluster.replication;
-                let head =
-                    |of: &MemberId| replication.closed_head(of).max(replication.acked(of, of));
-                let heads = replication.writers().map(|of| (of.clone(), head(of)));
+                let head = |writer: &MemberId| {
+                    replication.closed_head(writer).max(replication.acked(writer, writer))
+                };
+                let heads = replication.writers().map(|writer| (writer.clone(), head(writer)));
                 Round::AwaitingOtherJournals { own, heads: heads.collect() }
             }
             Round::AwaitingOtherJournals { own, heads }
                 if heads.iter().all(|(journal, head)| cluster.is_everywhere(journal, *head)) =>
             {
                 let mark = *own;
-                (self.round, self.advanced_at) = (Round::Idle, cluster.now);
+                self.round = Round::Idle;
+                self.advanced_at = cluster.now;
                 return Some(mark);
             }
             Round::AwaitingAcks { .. }
@@ -168,12 +171,13 @@ impl Cleanup {
 /// child again.
 fn unused_ends(cluster: &Cluster<'_>, seen: Version) -> Vec<Key> {
     let Some(me) = cluster.me else { return Vec::new() };
-    let (children, mut unused) = (cluster.children, Vec::new());
+    let children = cluster.children;
+    let mut unused = Vec::new();
     for (key, child) in children.ended() {
         let is_needed = |end: &End| {
             let specified = child.generations.creations().iter().map(Creation::generation);
             let mut generations =
-                specified.chain(child.claims.iter().map(|of| of.entry.generation()));
+                specified.chain(child.claims.iter().map(|claim| claim.entry.generation()));
             // A member that learns of a nested child late needs the end of the parent.
             generations.any(|generation| end.covers(generation))
                 || children.nested_in(key, |generation| end.covers(generation)).next().is_some()
@@ -200,8 +204,9 @@ pub(super) fn is_merge_needed(
     (loser, number): (MemberKey, u64),
     merged_loser: &MergedLoser,
 ) -> bool {
-    let (Some(me), replication) = (cluster.me, cluster.replication) else { return true };
-    let is_loser = |of: &&MemberId| of.key() == loser && !cluster.view.has_stopped(of);
+    let Some(me) = cluster.me else { return true };
+    let replication = cluster.replication;
+    let is_loser = |member: &&MemberId| member.key() == loser && !cluster.view.has_stopped(member);
     let Some(incarnation) = replication.writers().find(is_loser) else { return false };
     let has_exited = !registry.is_running(merged_loser.winner)
         && !cluster.supervisor.runs().instances().is_present(merged_loser.winner);
@@ -211,7 +216,8 @@ pub(super) fn is_merge_needed(
         return false;
     }
     let value = replication.value(incarnation, &merged_loser.claim);
-    let (Some(key), Some(value)) = (Key::decode(&merged_loser.claim), value) else { return false };
+    let Some(key) = Key::decode(&merged_loser.claim) else { return false };
+    let Some(value) = value else { return false };
     claim(incarnation, &key, value)
         .is_some_and(|(_, claimant)| claimant.rank.process.number == number)
 }
@@ -250,7 +256,8 @@ mod tests {
 
     #[test]
     fn watermark_takes_four_heartbeats_and_waits_for_a_silent_member() {
-        let (mut node, mut cleanup) = (founder(), Cleanup::new(Time::ZERO));
+        let mut node = founder();
+        let mut cleanup = Cleanup::new(Time::ZERO);
         let marks = [(); 4].map(|()| cleanup.advance_watermark(&node.cluster()));
         assert_eq!(marks, [None, None, None, Some(node.replication.head())]);
 

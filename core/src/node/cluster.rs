@@ -226,8 +226,9 @@ impl<'a> Cluster<'a> {
             *known = version.max(*known);
         }
         let of_peer = |peer: &MemberId| {
-            let lacks = highest.iter().filter(|(of, version)| !self.holds(peer, of, **version));
-            (peer.node().clone(), lacks.map(|(of, _)| of.key()).collect())
+            let lacks =
+                highest.iter().filter(|(journal, version)| !self.holds(peer, journal, **version));
+            (peer.node().clone(), lacks.map(|(journal, _)| journal.key()).collect())
         };
         let omits_rows = |peer: &&MemberId| self.membership.table().omits_rows(peer.node());
         self.connected_peers().filter(omits_rows).map(of_peer).collect()

@@ -77,8 +77,10 @@ impl ConvergenceCheck {
             self.next = None;
             return Vec::new();
         }
-        let others = not_down(cluster).map(|(of, _)| of).filter(|&of| cluster.me != Some(of));
-        let peers: Set<NodeId> = others.map(|of| of.node().clone()).collect();
+        let others = not_down(cluster)
+            .map(|(member, _)| member)
+            .filter(|&member| cluster.me != Some(member));
+        let peers: Set<NodeId> = others.map(|member| member.node().clone()).collect();
         if let Some(silent) = self.missing.first() {
             let reason = format!("node {silent} did not answer");
             self.start_again(now, reason);
@@ -99,7 +101,9 @@ impl ConvergenceCheck {
             return Vec::new();
         }
         self.round = self.round.wrapping_add(1);
-        (self.view, self.missing, self.next) = (state_hash(cluster), peers, Some(now + ROUND));
+        self.view = state_hash(cluster);
+        self.missing = peers;
+        self.next = Some(now + ROUND);
         let probe = Message::Probe(Probe { id: self.round });
         self.missing.iter().map(|peer| (peer.clone(), probe.clone())).collect()
     }
@@ -122,7 +126,8 @@ impl ConvergenceCheck {
             self.start_again(now + PAUSE, reason);
         } else if self.missing.is_empty() {
             let before = self.before.replace(self.view);
-            let (round, has_converged) = (self.round, before == Some(self.view));
+            let round = self.round;
+            let has_converged = before == Some(self.view);
             self.next = Some(now);
             if has_converged {
                 report(requests, |since| 2 <= round.wrapping_sub(since));
@@ -134,7 +139,9 @@ impl ConvergenceCheck {
     /// successful rounds restarts at zero.
     fn start_again(&mut self, next: Time, reason: String) {
         self.missing.clear();
-        (self.before, self.next, self.reason) = (None, Some(next), reason);
+        self.before = None;
+        self.next = Some(next);
+        self.reason = reason;
     }
 }
 
@@ -176,7 +183,9 @@ fn report(requests: &mut Requests, is_wanted: impl Fn(u64) -> bool) {
 /// down. Takes O(m log m) time for m members.
 fn state_hash(cluster: &Cluster<'_>) -> u64 {
     let journals = cluster.replication;
-    let row = |of: &MemberId| (of.key(), journals.closed_head(of), journals.fingerprint(of));
+    let row = |writer: &MemberId| {
+        (writer.key(), journals.closed_head(writer), journals.fingerprint(writer))
+    };
     let mut rows: Vec<_> = not_down(cluster).map(|(member_id, _)| row(member_id)).collect();
     rows.sort_unstable();
     hash64(&codec::encode(&rows))
@@ -190,14 +199,17 @@ mod tests {
 
     #[test]
     fn request_needs_two_equal_idle_rounds_in_a_row() {
-        let (mut check, mut requests) = (ConvergenceCheck::default(), Requests::default());
-        let (now, peer) = (Time::ZERO, member(1, 1).node().clone());
+        let mut check = ConvergenceCheck::default();
+        let mut requests = Requests::default();
+        let now = Time::ZERO;
+        let peer = member(1, 1).node().clone();
         let wait = check.handle_request(now, &requests);
         requests.wait_until(1, now, wait);
         // The hash of this node is 0. A busy peer, or another hash, restarts the count.
         for (id, (view, pending)) in (1..).zip([(0, 0), (0, 1), (0, 0), (9, 0), (0, 0), (0, 0)]) {
             assert!(requests.wait(1).is_some(), "answered before the round {id}");
-            (check.round, check.missing) = (id, Set::from_iter([peer.clone()]));
+            check.round = id;
+            check.missing = Set::from_iter([peer.clone()]);
             check.handle_condition(now, &peer, &Condition { id, view, pending }, &mut requests);
         }
         assert_eq!(requests.wait(1), None);

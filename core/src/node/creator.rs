@@ -96,8 +96,9 @@ mod tests {
 
     #[test]
     fn each_generation_is_new_and_only_a_name_repeats_the_id() {
-        let (node, mut creator, mut clock) =
-            (founder(), Creator::default(), HybridClock::default());
+        let node = founder();
+        let mut creator = Creator::default();
+        let mut clock = HybridClock::default();
         let mut create = |spec| creator.create(&node.cluster(), &mut clock, scope(), spec);
         let cart = ChildSpec::new("cart", "");
         for name in [None, Name::new("mine").ok()] {
@@ -114,9 +115,14 @@ mod tests {
     /// A peer that is down has claimed the child, with the highest possible epoch.
     #[test]
     fn child_restarts_after_peer_claims_maximum_epoch() {
-        let (mut node, peer, name) = (founder(), member(1, 1), Name::new("boom").unwrap());
+        let mut node = founder();
+        let peer = member(1, 1);
+        let name = Name::new("boom").unwrap();
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
-        let (epoch, running, creator, failure) = (u64::MAX, false, peer.key(), None);
+        let epoch = u64::MAX;
+        let running = false;
+        let creator = peer.key();
+        let failure = None;
         let claim = ClaimEntry {
             rank_inputs,
             epoch,
@@ -126,12 +132,14 @@ mod tests {
             failure,
             includes: <_>::default(),
         };
-        let (key, reason) = ((scope(), ChildId::of_name(&name)), DeletionReason::Ended);
+        let key = (scope(), ChildId::of_name(&name));
+        let reason = DeletionReason::Ended;
         node.update_child(key, |child| child.set_claim(&peer, Some(claim), false, reason));
 
         let spec = ChildSpec { name: Some(name), ..ChildSpec::new("cart", "") };
         ask(&mut node, 1, 1_000, Command::Start { scope: scope(), spec });
-        let number_of = |of| if let Output::Start(start) = of { Some(start.number) } else { None };
+        let number_of =
+            |output| if let Output::Start(start) = output { Some(start.number) } else { None };
         let started = |node: &mut Node| outputs(node).into_iter().find_map(number_of);
         let number = started(&mut node).expect("the child starts");
 

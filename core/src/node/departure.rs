@@ -120,8 +120,10 @@ impl Departure {
             let silence = table.silence(member_id, cluster.now);
             silence.is_some_and(|silence| silence < cluster.config.forget_after / 2)
         };
-        let matters = |of: &MemberId| {
-            adoption.is_open(of).unwrap_or_else(|| !table.is_visible(of) && is_fresh(of))
+        let matters = |member: &MemberId| {
+            adoption
+                .is_open(member)
+                .unwrap_or_else(|| !table.is_visible(member) && is_fresh(member))
         };
         let unshared = cluster.replication.writers().filter(|member_id| {
             let head = cluster.replication.closed_head(member_id);
@@ -158,7 +160,8 @@ mod tests {
     #[test]
     fn handover_ends_without_children_and_without_a_hold() {
         for (has_child, is_held) in [(false, false), (false, true), (true, false)] {
-            let (mut node, mut departure) = (founder(), Departure::default());
+            let mut node = founder();
+            let mut departure = Departure::default();
             if has_child {
                 ask(&mut node, 1, 1_000, start_cart());
             }

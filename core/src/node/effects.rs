@@ -83,7 +83,8 @@ const FOLLOW_UPS: [FollowUp; 4] = [
 impl Node {
     /// Carries out all effects of an input, and those of all that follows from it.
     pub(super) fn complete_input(&mut self) {
-        let (mut follow_ups, mut checked) = (FOLLOW_UPS.into_iter(), 0);
+        let mut follow_ups = FOLLOW_UPS.into_iter();
+        let mut checked = 0;
         loop {
             self.carry_out_effects();
             if self.add_configured_value() {
@@ -293,9 +294,11 @@ impl Node {
     /// other nodes. In the opposite order, the child could be assigned to this node again.
     fn give_up(&mut self, number: u64, failures: u32, mut reason: String) {
         let Some(instance) = self.supervisor.runs().instances().get(number) else { return };
-        let (key, generation) = (instance.key, instance.claim.generation());
+        let key = instance.key;
+        let generation = instance.claim.generation();
         let me = self.me.as_ref().expect("only a node that has joined runs children");
-        let (node, incarnation) = (me.node().clone(), me.incarnation());
+        let node = me.node().clone();
+        let incarnation = me.incarnation();
         shorten(&mut reason);
         let entry = GivenUpEntry { generation, incarnation, failures, reason: reason.clone() };
         self.write_shared_entry(&SharedKey::GivenUp(key.0, key.1, node), Some(entry.encode()));
@@ -635,7 +638,8 @@ impl Node {
         entry: Option<EndedEntry>,
     ) {
         let Some(me) = &self.me else { return };
-        let (is_written, is_own) = (entry.is_some(), me == member_id);
+        let is_written = entry.is_some();
+        let is_own = me == member_id;
         if let Some(entry) = &entry {
             // The next generation of the child gets a later stamp.
             self.clock.handle_stamp(entry.stamp.max(generation.stamp()));
@@ -684,7 +688,9 @@ impl Node {
                     // greater timestamp than `entry`.
                     self.clock.handle_stamp(entry.stamp);
                 }
-                self.update_child((scope, child), |of| of.assign(member_id, entry, is_visible));
+                self.update_child((scope, child), |child| {
+                    child.assign(member_id, entry, is_visible)
+                });
             }
             Key::Handover(scope, child, number) => {
                 let entry: Option<HandoverEntry> = decode(after);
@@ -762,7 +768,10 @@ impl Node {
         }
         let claimants = self.children.change(key, |child| {
             child.set_claim(member_id, entry, is_visible, reason);
-            child.visible_claims().map(|of| child_claimant(&of.member_id, &of.entry)).collect()
+            child
+                .visible_claims()
+                .map(|claim| child_claimant(&claim.member_id, &claim.entry))
+                .collect()
         });
         let claim_key = ClaimKey::Child(key.0, key.1);
         self.view.claims_mut().set_child(&self.config, me, &claim_key, claimants);
@@ -781,11 +790,13 @@ impl Node {
         loss: DeletionReason,
     ) {
         let claimant = |value| Some(name_claimant(member_id, decode(value)?));
-        let (before, after) = (claimant(before).map(|of| of.rank.process), claimant(after));
+        let before = claimant(before).map(|claimant| claimant.rank.process);
+        let after = claimant(after);
         if let Some(claimant) = after.as_ref().filter(|_| self.me.as_ref() != Some(member_id)) {
             self.clock.handle_stamp(claimant.rank.stamp);
         }
-        let (claims, claim_key) = (self.view.claims_mut(), ClaimKey::Name(scope, name.clone()));
+        let claims = self.view.claims_mut();
+        let claim_key = ClaimKey::Name(scope, name.clone());
         let change = claims.replace(&self.config, &claim_key, before.as_ref(), after, loss);
         if let Some((holder, loss)) = change {
             self.outputs.push_back(Output::View(ViewChange::Name { scope, name, holder, loss }));
@@ -878,11 +889,12 @@ impl Node {
     /// Applies the journal entries that arrived before this node joined the cluster. The supervisor
     /// ignored these entries when they arrived.
     fn apply_early_entries(&mut self) {
-        let others = self.replication.writers().filter(|&of| self.me.as_ref() != Some(of));
-        let changes = others.flat_map(|of| {
-            self.replication.entries(of).map(move |(key, _, value)| {
-                let (key, after) = (key.clone(), Written::Value(value.clone()));
-                (of.clone(), Change { version: 0, key, before: None, after })
+        let others = self.replication.writers().filter(|&writer| self.me.as_ref() != Some(writer));
+        let changes = others.flat_map(|writer| {
+            self.replication.entries(writer).map(move |(key, _, value)| {
+                let key = key.clone();
+                let after = Written::Value(value.clone());
+                (writer.clone(), Change { version: 0, key, before: None, after })
             })
         });
         for (member_id, change) in changes.collect::<Vec<_>>() {
@@ -934,8 +946,8 @@ impl Node {
     /// and the list of members that users see.
     fn handle_members(&mut self) {
         let (up, of) = self.leasing.voters_up(&cluster!(self));
-        let (has_majority, reaches_majority) =
-            (of < 2 * up, self.leasing.reaches_majority(&cluster!(self)));
+        let has_majority = of < 2 * up;
+        let reaches_majority = self.leasing.reaches_majority(&cluster!(self));
         let had_majority = self.placement_view.candidates().cluster_health().has_majority;
         let majority = (has_majority, reaches_majority);
         if let Some(change) =
@@ -963,8 +975,8 @@ impl Node {
     /// Updates all quorums after a membership change. If a supervisor has no quorum, this node
     /// stops the supervisor's children until the quorum returns.
     fn update_quorums(&mut self) {
-        let (seen, voters) =
-            (self.membership.table().seen(self.membership.listed()), self.leasing.voters());
+        let seen = self.membership.table().seen(self.membership.listed());
+        let voters = self.leasing.voters();
         for (scope, tally, is_new) in self.quorums.update(self.now, &seen, voters) {
             let Tally { is_met: met, up, of, .. } = tally;
             self.with_supervisor(|own, context| own.handle_quorum(context, scope, tally));
@@ -1024,7 +1036,8 @@ impl Node {
         numbers.extend(self.registry.unsupervised());
         self.leasing.abandon(self.now);
         for number in numbers {
-            let (reason, grace) = (StopReason::NodeDown, Duration::ZERO);
+            let reason = StopReason::NodeDown;
+            let grace = Duration::ZERO;
             self.outputs.push_back(Output::Stop { number, reason, grace });
             self.handle_ended(number);
         }

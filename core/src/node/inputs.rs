@@ -160,7 +160,8 @@ impl Node {
     }
 
     pub(super) fn collect(&mut self) {
-        let (cluster, registry) = (cluster!(self), &self.registry);
+        let cluster = cluster!(self);
+        let registry = &self.registry;
         self.conflicts.collect(&mut self.effects, |loser, number, merged| {
             is_merge_needed(&cluster, registry, (loser, number), merged)
         });
@@ -457,7 +458,8 @@ impl Node {
     }
 
     fn handle_delta(&mut self, from: &MemberId, delta: Delta) {
-        let (now, journal) = (self.now, delta.member_id.clone());
+        let now = self.now;
+        let journal = delta.member_id.clone();
         // One step for each new entry keeps the backlog bounded, even if a peer ignores its window.
         for _ in &delta.entries {
             if !self.carry_out_backlog() {
@@ -526,14 +528,15 @@ impl Node {
             }
             Order::Terminate(key) => {
                 self.with_supervisor(|_, context| context.end(key, &Outcome::Terminated));
-                let ((journal, _), cluster) = (self.last_write(), self.cluster());
+                let (journal, _) = self.last_write();
+                let cluster = self.cluster();
                 let ends = cluster.end_keys(key);
                 let version = ends.filter_map(|end| cluster.version_of(&journal, &end)).max();
                 Err(Wait::Terminate { key, entry: version.map(|version| (journal, version)) })
             }
             Order::Restart(key, at) => {
-                let (operation, mut after) =
-                    (Operation::RestartChild { scope: key.0, child: key.1 }, None);
+                let operation = Operation::RestartChild { scope: key.0, child: key.1 };
+                let mut after = None;
                 if self.me.as_ref() == Some(&at) {
                     after = self.apply_operation(operation).ok().map(|()| self.last_write().1);
                 } else {
@@ -543,7 +546,8 @@ impl Node {
             }
             Order::Spawn(precedence) => {
                 self.last_process = self.last_process.wrapping_add(1);
-                let (number, stamp) = (self.last_process, self.clock.stamp());
+                let number = self.last_process;
+                let stamp = self.clock.stamp();
                 self.registry.insert(number, RankInputs::unsupervised(number, stamp, precedence));
                 let member_id = self.me.clone().expect("only a node that has joined is ready");
                 Ok(Reply::Spawn(Ok(ProcessId { member_id, number })))
@@ -715,7 +719,7 @@ impl Node {
 
     /// Checks the requests that wait for an entry of `journal`, and answers the complete ones.
     pub(super) fn check_journal_requests(&mut self, journal: &MemberId) {
-        let held = |of: &MemberId| if of == journal { Version::MAX } else { 0 };
+        let held = |writer: &MemberId| if writer == journal { Version::MAX } else { 0 };
         self.check_requests(self.requests.of_journals(held));
     }
 
@@ -757,7 +761,8 @@ impl Node {
                 Reply::Write(Err(WriteError::TimedOut { wanted }))
             }
             Wait::CatchUp { behind: (journal, demanded), .. } => {
-                let (journal, demanded) = (journal.clone(), *demanded);
+                let journal = journal.clone();
+                let demanded = *demanded;
                 let here = self.cluster().applied_head(&journal);
                 Reply::CatchUp(Err(WaitError::NotCaughtUp { journal, here, demanded }))
             }

@@ -43,7 +43,8 @@ pub(super) enum Response {
 /// if the entry has no ballot number or cannot be decoded.
 fn leased_claim(value: &Blob) -> Option<ClaimSummary> {
     let claim = ClaimEntry::decode(value)?;
-    let (number, ballot) = (claim.rank_inputs.number, claim.rank_inputs.ballot?);
+    let number = claim.rank_inputs.number;
+    let ballot = claim.rank_inputs.ballot?;
     Some(ClaimSummary { number, ballot, has_run: claim.running })
 }
 
@@ -125,7 +126,8 @@ impl Leasing {
     /// Returns whether this node has sessions with a majority of the voters. Unlike `voters_up`,
     /// omits a voter if its heartbeats arrive only through other members.
     pub(super) fn reaches_majority(&self, cluster: &Cluster<'_>) -> bool {
-        let is_reached = |of: &NodeId| *of == cluster.config.id || cluster.membership.is_open(of);
+        let is_reached =
+            |voter: &NodeId| *voter == cluster.config.id || cluster.membership.is_open(voter);
         let (reached, of) = self.count_voters(is_reached);
         of < 2 * reached
     }
@@ -149,8 +151,10 @@ impl Leasing {
     /// Another voter counts once it has been up for longer than it abstains, and knows of this
     /// leave. Of two voters that know of each other's leave, the lower id goes first.
     pub(super) fn is_needed_as_voter(&self, cluster: &Cluster<'_>, unaware: &[NodeId]) -> bool {
-        let (Some(voters), Some(voter)) = (&self.voters, &self.voter) else { return false };
-        let (me, membership) = (&cluster.config.id, cluster.membership);
+        let Some(voters) = &self.voters else { return false };
+        let Some(voter) = &self.voter else { return false };
+        let me = &cluster.config.id;
+        let membership = cluster.membership;
         let remains = |node: &&NodeId| {
             let has_abstained = |since| since + voters.promise() <= cluster.now;
             membership.table().up_since(node).is_some_and(has_abstained)
@@ -165,7 +169,7 @@ impl Leasing {
 
     fn add_claims_to_voter(&self, cluster: &Cluster<'_>, voter: &mut Voter) {
         let journals = cluster.replication.writers();
-        for member_id in journals.filter(|of| !cluster.view.has_stopped(of)) {
+        for member_id in journals.filter(|writer| !cluster.view.has_stopped(writer)) {
             for (key, value) in cluster.decoded(member_id) {
                 if let Some(lease_key) = lease_key(cluster, &key) {
                     voter.handle_claimed(member_id, lease_key, leased_claim(value));
@@ -186,7 +190,8 @@ impl Leasing {
         let Some(lease_key) = lease_key(cluster, key) else { return };
         let version = cluster.version_of(member_id, key);
         let is_ours = cluster.me == Some(member_id);
-        let (voter, holder) = (&mut self.voter, &mut self.holder);
+        let voter = &mut self.voter;
+        let holder = &mut self.holder;
         let Some(value) = change.after.value() else {
             if let Some(voter) = voter {
                 voter.handle_released(cluster.now, member_id, &lease_key);
@@ -353,12 +358,16 @@ impl Leasing {
         cluster: &Cluster<'_>,
         voter_set: &VoterSet,
     ) -> (bool, Option<Output>) {
-        let (Some(acceptor), Some(voters)) = (&mut self.acceptor, &mut self.voters) else {
+        let Some(acceptor) = &mut self.acceptor else {
+            return (false, None);
+        };
+        let Some(voters) = &mut self.voters else {
             return (false, None);
         };
         let is_new = acceptor.voter_set().epoch < voter_set.epoch;
         let persist = acceptor.handle_voter_set(cluster.now, voter_set.clone());
-        (voters.epoch, voters.nodes) = (voter_set.epoch, voter_set.nodes.clone());
+        voters.epoch = voter_set.epoch;
+        voters.nodes = voter_set.nodes.clone();
         if is_new {
             let voters = voters.clone();
             self.update_voter_role(cluster, &voters);
@@ -395,7 +404,9 @@ mod tests {
     /// therefore match a request of the current incarnation. Such a reply must not grant a lease.
     #[test]
     fn replies_to_previous_incarnation_grant_nothing() {
-        let (node, earlier, present) = (founder(), member(0, 1), member(0, 2));
+        let node = founder();
+        let earlier = member(0, 1);
+        let present = member(0, 2);
         let cluster = Cluster { me: Some(&present), ..node.cluster() };
         let voters = [0, 1, 2].map(|node| member(node, 1));
         let mut config = node.config.clone();

@@ -267,7 +267,8 @@ impl Node {
         let acceptor = config.voters.as_mut().map(|voters| {
             let acceptor = Acceptor::new(VoterSet::of(voters), &store, voters.promise(), now);
             let VoterSet { epoch, nodes, .. } = acceptor.voter_set().clone();
-            (voters.epoch, voters.nodes) = (epoch, nodes);
+            voters.epoch = epoch;
+            voters.nodes = nodes;
             acceptor
         });
         let mut random = Random::new(seed);
@@ -579,7 +580,7 @@ impl Node {
         let view = |(node, &cordon): (&NodeId, &Cordon)| {
             let children = self.children.iter().filter(|(_, child)| child.is_on(node));
             let current = self.membership.table().current(node);
-            let lost_states = current.map_or(0, |of| self.cluster().lost_states(of));
+            let lost_states = current.map_or(0, |member| self.cluster().lost_states(member));
             CordonView { node: node.clone(), cordon, children: children.count(), lost_states }
         };
         self.placement_view.candidates().restrictions.cordons.iter().map(view).collect()
@@ -604,13 +605,15 @@ impl Node {
     /// supervisor's children.
     pub fn quorum_of(&self, scope: Scope) -> QuorumView {
         let tracked = self.quorums.state(scope).unwrap_or_else(|| {
-            let ((up, of), since) = (self.cluster().quorum(), self.quorums.began());
+            let (up, of) = self.cluster().quorum();
+            let since = self.quorums.began();
             let tally = Tally { is_met: true, is_met_without_suspects: true, up, of };
             QuorumState { mode: Mode::default(), tally, since }
         });
         let QuorumState { mode, tally, since } = tracked;
         let leased = self.supervisor.runs().instances().iter().take_while(|_| mode.is_exclusive());
-        let keys: Vec<ChildKey> = leased.map(|(_, of)| of.key).filter(|of| of.0 == scope).collect();
+        let keys: Vec<ChildKey> =
+            leased.map(|(_, instance)| instance.key).filter(|key| key.0 == scope).collect();
         let ends: Vec<Time> =
             keys.iter().filter_map(|key| self.leasing.holder().held_until(key)).collect();
         QuorumView {
@@ -645,14 +648,18 @@ impl Node {
     pub fn generations(&self, scope: Scope, child: ChildId) -> Vec<(Generation, ChildSpec)> {
         let child = self.children.child(&(scope, child));
         let active = child.into_iter().flat_map(|child| child.generations.active());
-        active.map(|of| (of.generation(), of.spec())).collect::<Map<_, _>>().into_iter().collect()
+        active
+            .map(|creation| (creation.generation(), creation.spec()))
+            .collect::<Map<_, _>>()
+            .into_iter()
+            .collect()
     }
 
     /// Returns whether a generation of a child is known to have ended.
     pub fn has_ended(&self, scope: Scope, child: ChildId, generation: Generation) -> bool {
         self.children
             .child(&(scope, child))
-            .is_some_and(|of| of.generations.end_of(generation).is_some())
+            .is_some_and(|child| child.generations.end_of(generation).is_some())
     }
 
     /// Returns the child that `target` refers to, if the child runs or can start again. The result
@@ -745,7 +752,7 @@ impl Node {
     /// Returns whether a member that is up offers a state of `child` that no process has received.
     #[doc(hidden)]
     pub fn awaits_state(&self, scope: Scope, child: ChildId) -> bool {
-        self.children.child(&(scope, child)).is_some_and(|of| 0 < of.open_handovers().count())
+        self.children.child(&(scope, child)).is_some_and(|child| 0 < child.open_handovers().count())
     }
 }
 
@@ -920,12 +927,14 @@ impl Node {
     /// node. The rule and the strategies are trait objects, so a serialized node contains only
     /// their names. Returns `false` if those names differ from the names in `config`.
     pub(crate) fn supply_code(&mut self, config: &Config) -> bool {
-        let (rule, strategies) = (&config.rule, &config.strategies);
+        let rule = &config.rule;
+        let strategies = &config.strategies;
         if *rule != self.config.rule || *strategies != self.config.strategies {
             return false;
         }
         assert!(!rule.is_missing() && strategies.missing().is_none(), "the code is there");
-        (self.config.rule, self.config.strategies) = (rule.clone(), strategies.clone());
+        self.config.rule = rule.clone();
+        self.config.strategies = strategies.clone();
         true
     }
 

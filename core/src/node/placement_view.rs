@@ -28,7 +28,8 @@ pub(super) struct PlacementView {
 impl PlacementView {
     pub(super) fn new(config: &Config, now: Time) -> Self {
         let min_members_until = Some(now + config.min_members_wait);
-        let (candidates, shown) = (CandidateSet::default(), Map::new());
+        let candidates = CandidateSet::default();
+        let shown = Map::new();
         Self { candidates, shown, has_changed: false, min_members_until }
     }
 

@@ -34,7 +34,8 @@ impl Readiness {
 
     pub(super) fn progress(&self, cluster: &Cluster<'_>) -> Option<BootstrapProgress> {
         let bootstrap = self.bootstrap.as_ref().filter(|_| !self.is_ready())?;
-        let (mut received, mut total) = (0_u64, 0_u64);
+        let mut received = 0_u64;
+        let mut total = 0_u64;
         for (journal, head) in bootstrap.announced() {
             received = received.saturating_add(head.min(cluster.replication.received(journal)));
             total = total.saturating_add(head);
@@ -47,7 +48,8 @@ impl Readiness {
     /// Begins the bootstrap of a new incarnation. A node that was ready has the state of the
     /// members that are down, as far as any member has it.
     pub(super) fn begin(&mut self, cluster: &Cluster<'_>) {
-        let (before, was_ready) = (self.bootstrap.take(), self.is_ready());
+        let before = self.bootstrap.take();
+        let was_ready = self.is_ready();
         let was_excused = |node| before.as_ref().is_some_and(|before| before.is_excused(node));
         let membership = cluster.membership;
         let down = membership.state_holders().filter(|node| !membership.table().is_up(node));
@@ -94,7 +96,8 @@ impl Readiness {
         // the sender holds. A digest without the sender's own journal is only a partial list, so
         // ignore it.
         let Some(own) = digest.rows.iter().find(|row| row.member_id == *from) else { return };
-        let (replication, me) = (cluster.replication, cluster.me);
+        let replication = cluster.replication;
+        let me = cluster.me;
         let announced = announced_at(cluster);
         let knows_us = |row: &DigestRow| me == Some(&row.member_id) && announced <= row.head;
         if self.is_ready && !digest.rows.iter().any(knows_us) {
@@ -202,8 +205,9 @@ fn announced_at(cluster: &Cluster<'_>) -> Version {
 /// of all nodes that may have the state.
 fn has_state(cluster: &Cluster<'_>, bootstrap: &Bootstrap) -> bool {
     let table = cluster.membership.table();
-    let has_journal =
-        |node| table.current(node).is_some_and(|of| 0 < cluster.replication.closed_head(of));
+    let has_journal = |node| {
+        table.current(node).is_some_and(|member| 0 < cluster.replication.closed_head(member))
+    };
     bootstrap.complete().any(|(member, head)| {
         if table.has_left(member) {
             return awaited_holders(cluster, bootstrap).all(has_journal);
@@ -228,7 +232,8 @@ mod tests {
 
     #[test]
     fn only_the_first_copying_of_an_incarnation_makes_it_ready() {
-        let (node, mut readiness) = (founder(), Readiness::default());
+        let node = founder();
+        let mut readiness = Readiness::default();
         for _incarnation in 0..2 {
             readiness.begin(&node.cluster());
             assert!(readiness.is_copying() && !readiness.is_ready());

@@ -80,14 +80,15 @@ impl Requests {
     /// journal, `held` returns the highest version to include.
     pub(super) fn of_journals(&self, held: impl Fn(&MemberId) -> Version) -> Vec<u64> {
         let journals = self.index.by_journal.iter();
-        let waiting = journals.flat_map(|(of, waiting)| waiting.range(..=(held(of), u64::MAX)));
+        let waiting =
+            journals.flat_map(|(journal, waiting)| waiting.range(..=(held(journal), u64::MAX)));
         waiting.map(|(_, request_id)| *request_id).collect()
     }
 
     /// Iterates over the journals that requests wait for, each with the highest version.
     pub(super) fn awaited(&self) -> impl Iterator<Item = (&MemberId, Version)> {
         let journals = self.index.by_journal.iter();
-        journals.filter_map(|(of, waiting)| Some((of, waiting.iter().last()?.0)))
+        journals.filter_map(|(journal, waiting)| Some((journal, waiting.iter().last()?.0)))
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -96,7 +97,11 @@ impl Requests {
 
     /// Returns the earliest deadline of the requests that wait for `wait`.
     pub(super) fn deadline_of(&self, wait: &Wait) -> Option<Time> {
-        self.open.values().filter(|of| of.wait == *wait).map(|of| of.deadline).min()
+        self.open
+            .values()
+            .filter(|request| request.wait == *wait)
+            .map(|request| request.deadline)
+            .min()
     }
 
     pub(super) fn wait_until(&mut self, request_id: u64, deadline: Time, wait: Wait) {
@@ -156,8 +161,9 @@ impl Requests {
         let Some(reply) = self.completed(cluster, request_id) else { return };
         let reports_run = matches!(reply, Reply::Start(Ok(_)) | Reply::Restart(Ok(_)));
         if let Some(pending) = self.reply(request_id, reply).filter(|_| reports_run)
-            && let Some(run) =
-                self.awaited_child(cluster, &pending).and_then(|of| of.run(&cluster.config.rule))
+            && let Some(run) = self
+                .awaited_child(cluster, &pending)
+                .and_then(|child| child.run(&cluster.config.rule))
         {
             self.revisable.push((request_id, pending, run));
         }
@@ -180,8 +186,9 @@ impl Requests {
                 continue;
             }
             let (id, pending, _) = self.revisable.swap_remove(*index);
-            self.replies
-                .retain(|of| !matches!(of, Output::Reply { request_id, .. } if *request_id == id));
+            self.replies.retain(
+                |output| !matches!(output, Output::Reply { request_id, .. } if *request_id == id),
+            );
             self.wait_until(id, pending.deadline, pending.wait);
             return Some(id);
         }
@@ -308,10 +315,12 @@ mod tests {
 
     #[test]
     fn forwarded_write_waits_for_the_journal_of_its_host_and_keeps_its_deadline() {
-        let (mut requests, host, deadline) =
-            (Requests::default(), member(1, 1), Time::from_millis(9));
+        let mut requests = Requests::default();
+        let host = member(1, 1);
+        let deadline = Time::from_millis(9);
         let process = ProcessId { member_id: host.clone(), number: 1 };
-        let (name, replicas) = (Name::new("cart").unwrap(), Replicas::Two);
+        let name = Name::new("cart").unwrap();
+        let replicas = Replicas::Two;
         requests.wait_until(7, deadline, Wait::Forwarded { name, process, replicas });
         for (from, counts) in [(member(2, 1), false), (host.clone(), true), (host.clone(), false)] {
             assert_eq!(

@@ -36,8 +36,11 @@ pub(super) struct View {
 
 impl View {
     pub(super) fn new(secret: TableSecret) -> Self {
-        let (visible, stopped, outdated) = (Set::new(), Set::new(), Map::new());
-        let (backlog, claims) = (Backlog::default(), ClaimIndex::new(secret));
+        let visible = Set::new();
+        let stopped = Set::new();
+        let outdated = Map::new();
+        let backlog = Backlog::default();
+        let claims = ClaimIndex::new(secret);
         Self { visible, stopped, outdated, backlog, claims }
     }
 

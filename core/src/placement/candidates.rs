@@ -273,11 +273,12 @@ mod tests {
     }
 
     fn child(key: &[u8], need: Requirement) -> Child {
-        let (placement_key, needs) = (Some(Blob::from(key)), [need].into());
+        let placement_key = Some(Blob::from(key));
+        let needs = [need].into();
         let spec = ChildSpec { placement_key, needs, ..ChildSpec::new("cart", "") };
         let entry = SpecEntry { spec, parent_generation: None }.encode();
-        let (generation, journal) =
-            (Generation::default(), MemberId::new(node("a"), Incarnation::NONE));
+        let generation = Generation::default();
+        let journal = MemberId::new(node("a"), Incarnation::NONE);
         let creation = Creation::new(generation, &journal, &entry, &mut RecentSettings::default());
         let mut child = Child::default();
         child.generations.set_creation(generation, &journal, creation);
@@ -287,7 +288,8 @@ mod tests {
     #[test]
     fn update_detects_any_change() {
         assert_eq!(update(&mut CandidateSet::default(), &[], ClusterHealth::default()), None);
-        let (mut set, c) = (set_of(&[A, B]), ("c", "cart", "y", false));
+        let mut set = set_of(&[A, B]);
+        let c = ("c", "cart", "y", false);
         let others: [(&[Row], ClusterHealth); 9] = [
             (&[A, B], ClusterHealth { is_complete: false, ..ALL }),
             (&[], ALL),
@@ -332,8 +334,12 @@ mod tests {
             let checked: Map<_, _> = child.checked_candidates(ID, &set).collect();
             assert_eq!(Vec::from_iter(checked.values().cloned()), expected);
             assert_eq!(child.owner(ID, &set), Some(&node("b")));
-            let (generation, incarnation, reason) = Default::default();
-            let given_up = GivenUpEntry { generation, incarnation, failures: 1, reason };
+            let given_up = GivenUpEntry {
+                generation: Generation::default(),
+                incarnation: Incarnation::default(),
+                failures: 1,
+                reason: alloc::string::String::new(),
+            };
             child.set_given_up(&node("b"), Some(given_up));
             assert_eq!(child.owner(ID, &set), None);
         }

@@ -99,7 +99,7 @@ impl Copies {
 
     /// Cancels the requests to `peer` for the journals that it cannot send.
     pub(super) fn cancel_requests(&mut self, peer: &NodeId, lacks: impl Fn(&MemberId) -> bool) {
-        for (_, held) in self.held.iter_mut().filter(|(of, _)| lacks(of)) {
+        for (_, held) in self.held.iter_mut().filter(|(writer, _)| lacks(writer)) {
             held.request.take_if(|request| request.of == *peer);
         }
     }
@@ -153,8 +153,11 @@ struct PendingRequest {
 
 impl CopyState {
     pub(super) fn new(now: Time, silence: Duration, journal: Journal) -> Self {
-        let (copy, request) = (journal.into(), None);
-        let (confirmed, ahead_of_owner, is_direct) = (None, None, false);
+        let copy = journal.into();
+        let request = None;
+        let confirmed = None;
+        let ahead_of_owner = None;
+        let is_direct = false;
         Self { copy, silence, request, last_progress: now, confirmed, ahead_of_owner, is_direct }
     }
 
@@ -204,7 +207,8 @@ impl CopyState {
         let refetched = self.copy.refetching().is_some();
         let applied = self.copy.apply_within(delta, size_max)?;
         if matches!(applied, Applied::Staged(_) | Applied::Closed(_)) {
-            (self.last_progress, self.request) = (now, None);
+            self.last_progress = now;
+            self.request = None;
         }
         if refetched && matches!(applied, Applied::Closed(_)) {
             self.ahead_of_owner = None;
@@ -271,7 +275,8 @@ impl CopyState {
         (head, floor): (Version, Version),
         interval: Duration,
     ) -> Option<Version> {
-        let (closed, refetching) = (self.copy.head(), self.copy.refetching());
+        let closed = self.copy.head();
+        let refetching = self.copy.refetching();
         if head <= closed && refetching.is_none_or(|least| head < least || head == 0) {
             // The peer has no newer entries than this node. Drop any pending request to this peer,
             // because the peer cannot answer it.

@@ -442,8 +442,10 @@ impl Replication {
 
 impl PeerState {
     fn new(member_id: MemberId) -> Self {
-        let (streams, waiting) = (Map::new(), Set::new());
-        let (answers, repeats) = (TokenBucket::default(), TokenBucket::default());
+        let streams = Map::new();
+        let waiting = Set::new();
+        let answers = TokenBucket::default();
+        let repeats = TokenBucket::default();
         Self { member_id, streams, waiting, answers, repeats }
     }
 }

@@ -89,7 +89,7 @@ impl Replication {
         // If the digest includes the sender's own journal, treat it as a full list of the sender's
         // journal copies.
         if journals.contains(&from.key()) {
-            self.copies.cancel_requests(&peer, |of| !journals.contains(&of.key()));
+            self.copies.cancel_requests(&peer, |writer| !journals.contains(&writer.key()));
             self.acks.set_listed(now, from, journals);
         }
         // Handle the rows in reverse order, so that the latest incarnation of each node comes
@@ -143,8 +143,8 @@ impl Replication {
         if let Err(error) = delta.check() {
             return self.refuse(from, format!("it sent an invalid delta: {error}"));
         }
-        let (member_id, silence) =
-            (delta.member_id.clone(), Duration::from_millis(delta.silence_ms));
+        let member_id = delta.member_id.clone();
+        let silence = Duration::from_millis(delta.silence_ms);
         if !self.is_credible(from, &member_id, delta.until) || !self.admit(now, &member_id, silence)
         {
             return;
@@ -313,7 +313,8 @@ impl Replication {
         }
         if self.copies.is_full()
             && !self.is_forgotten(peer)
-            && let Some(smallest) = self.copies.smallest_unproven(|of| self.peer_of(of).is_some())
+            && let Some(smallest) =
+                self.copies.smallest_unproven(|writer| self.peer_of(writer).is_some())
         {
             self.remove(&smallest);
         }

@@ -119,7 +119,7 @@ impl Replication {
             targets.iter().for_each(|peer| self.send_more(now, peer, &me));
         }
         for (peer, closed) in mem::take(&mut self.acks_due) {
-            let heads = closed.iter().map(|of| (of.key(), self.closed_head(of)));
+            let heads = closed.iter().map(|writer| (writer.key(), self.closed_head(writer)));
             let message = Message::Ack(Ack { heads: heads.collect() });
             self.outputs.push_back(ReplicationOutput::Send { to: peer, message });
         }
@@ -152,8 +152,10 @@ impl Replication {
     pub fn send_digest(&mut self, to: &NodeId, answer: bool) {
         let row = |member_id: &MemberId| {
             let journal = self.journal(member_id).expect("every known incarnation has a journal");
-            let (head, floor) = (journal.head(), journal.floor());
-            let (fingerprint, silence_ms) = (journal.fingerprint(), self.silence_ms(member_id));
+            let head = journal.head();
+            let floor = journal.floor();
+            let fingerprint = journal.fingerprint();
+            let silence_ms = self.silence_ms(member_id);
             DigestRow { member_id: member_id.clone(), head, fingerprint, floor, silence_ms }
         };
         let rows = self.writers().map(row).collect();

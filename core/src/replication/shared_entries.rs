@@ -78,7 +78,8 @@ impl SharedEntries {
         effects: &mut VecDeque<Effect>,
     ) {
         self.cleanup_candidates.remove(key);
-        let (Some(me), Some(entry)) = (me, self.entries.get(key)) else { return };
+        let Some(me) = me else { return };
+        let Some(entry) = self.entries.get(key) else { return };
         let is_final = |held: &&HeldWrite| held.holder == *me && !held.write.needs_cleanup();
         let own = entry.of(me).count();
         if 0 < own && entry.latest().filter(is_final).count() < own {

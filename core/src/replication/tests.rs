@@ -139,14 +139,21 @@ impl World {
             all_journals_bytes_max: usize::MAX,
         };
         for index in 0..count {
-            let (me, random) = (member_id(index), Random::new(seed ^ index as u64));
+            let me = member_id(index);
+            let random = Random::new(seed ^ index as u64);
             let mut replication =
                 Replication::new(settings.clone(), random, TableSecret::of_node(7));
             replication.begin(world.now, me.clone());
             replication.set_members(&members);
             replication.set_live(live.clone());
-            let (peers, history, seen) = Default::default();
-            let replica = Replica { replication, me, peers, history, seen, deltas_sent: 0 };
+            let replica = Replica {
+                replication,
+                me,
+                peers: BTreeSet::new(),
+                history: BTreeMap::new(),
+                seen: BTreeMap::new(),
+                deltas_sent: 0,
+            };
             world.add(index, node(index), replica);
         }
         world
@@ -224,7 +231,7 @@ impl World {
     /// Reports a node's latest journal versions to all its peers. The report arrives at once,
     /// before the messages in flight.
     fn heartbeat(&mut self, index: usize) {
-        let head = |of: &MemberId| (of.clone(), self[index].closed_head(of));
+        let head = |writer: &MemberId| (writer.clone(), self[index].closed_head(writer));
         let heads: Vec<(MemberId, Version)> = self[index].writers().map(head).collect();
         for to in Vec::from_iter(self.indexes().filter(|to| self.has_session(index, *to))) {
             self.with(to, |replica, now| {
@@ -307,7 +314,8 @@ impl World {
     fn assert_converges(&mut self) {
         self.run_until_idle();
         for (_, owner) in self.machines() {
-            let (of, head) = (&owner.me, owner.head());
+            let of = &owner.me;
+            let head = owner.head();
             for (index, node) in self.machines() {
                 let copy = (node.closed_head(of), node.fingerprint(of));
                 assert_eq!(copy, (head, owner.fingerprint(of)), "the copy of {of} on n{index}");

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn tokens_are_refilled_one_by_one() {
-        let (every, mut now) = (Duration::from_millis(100), Time::ZERO);
+        let every = Duration::from_millis(100);
+        let mut now = Time::ZERO;
         let mut token_bucket = TokenBucket::default();
         let taken = (0..10).filter(|_| token_bucket.take(now, 4, every)).count();
         assert_eq!(taken, 4);

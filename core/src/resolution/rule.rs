@@ -32,7 +32,8 @@ impl Precedence {
     /// with each claim on a child or a name.
     pub fn new(bytes: impl Into<Blob>) -> Result<Self, IdError> {
         let blob = bytes.into();
-        let (bytes, max) = (blob.len(), PRECEDENCE_BYTES_MAX);
+        let bytes = blob.len();
+        let max = PRECEDENCE_BYTES_MAX;
         if max < bytes {
             return Err(IdError::TooLong { what: "precedence", bytes, max });
         }
@@ -231,7 +232,8 @@ impl Rule {
                 let Some(code) = code else {
                     panic!("the code of the conflict rule {name} is missing")
                 };
-                let (one, other) = (a.contender(), b.contender());
+                let one = a.contender();
+                let other = b.contender();
                 if one == other {
                     return a.cmp(b);
                 }

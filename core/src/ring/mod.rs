@@ -160,7 +160,8 @@ impl Ring {
         for (probe, place) in probes.iter_mut().zip(probed_places(key)) {
             *probe = (place, if self.points.is_empty() { 0 } else { self.next_at(place) });
         }
-        let (mut seen, mut left) = (vec![false; self.members.len()], self.members.len());
+        let mut seen = vec![false; self.members.len()];
+        let mut left = self.members.len();
         let mut steps = self.members.len().saturating_mul(STEPS_PER_MEMBER);
         let mut rest = Vec::new();
         core::iter::from_fn(move || {
@@ -272,7 +273,8 @@ fn unranked_points(node: &NodeId, weight: Weight) -> impl Iterator<Item = u64> +
 fn probed_places(key: &[u8]) -> impl Iterator<Item = u64> + use<> {
     let hash = hash128(key);
     // With an odd step, no position occurs twice.
-    let (first, step) = (hash as u64, (hash >> 64) as u64 | 1);
+    let first = hash as u64;
+    let step = (hash >> 64) as u64 | 1;
     (0..PROBES as u64).map(move |probe| first.wrapping_add(step.wrapping_mul(probe)))
 }
 

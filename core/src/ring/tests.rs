@@ -129,7 +129,8 @@ fn key_at_a_point_belongs_to_it() {
 /// compares them with all points of all members.
 fn candidates_by_scan(ring: &Ring, key: &[u8]) -> Vec<NodeId> {
     let hash = hash128(key);
-    let (first, step) = (hash as u64, (hash >> 64) as u64 | 1);
+    let first = hash as u64;
+    let step = (hash >> 64) as u64 | 1;
     let mut nearest: Vec<(u64, NodeId)> = Vec::new();
     for (member, weight) in ring.members() {
         let mut least = u64::MAX;

@@ -53,12 +53,18 @@ impl PlacementStrategy for Placement {
 fn choose_in_turns<'a>(choice: &Choice<'a>, number: u32, count: u32) -> Option<&'a Candidate<'a>> {
     let mut is_free = [true; 1_024];
     let count = u64::from(count).clamp(1, 1_024);
-    let (wanted, kind) =
-        (u64::from(number).checked_rem(count)?, hash64(choice.spec.kind.as_bytes()));
-    let seed = |of: &Candidate<'_>| hash64_seeded(of.node.as_str().as_bytes(), kind);
-    let pace = |of: &Candidate<'_>| (1_u64 << 40).checked_div(points(of)).unwrap_or(u64::MAX);
-    let mut turns: Map<_, _> =
-        choice.able().map(|of| ((pace(of), seed(of)), (of, Random::new(seed(of))))).collect();
+    let wanted = u64::from(number).checked_rem(count)?;
+    let kind = hash64(choice.spec.kind.as_bytes());
+    let seed = |candidate: &Candidate<'_>| hash64_seeded(candidate.node.as_str().as_bytes(), kind);
+    let pace = |candidate: &Candidate<'_>| {
+        (1_u64 << 40).checked_div(points(candidate)).unwrap_or(u64::MAX)
+    };
+    let mut turns: Map<_, _> = choice
+        .able()
+        .map(|candidate| {
+            ((pace(candidate), seed(candidate)), (candidate, Random::new(seed(candidate))))
+        })
+        .collect();
     loop {
         let ((turn, seed), (member, mut random)) = turns.pop_first()?;
         let take = |place: &u64| is_free.get_mut(*place as usize).is_some_and(mem::take);
@@ -143,8 +149,10 @@ mod tests {
             })
             .collect();
         let spec = ChildSpec { placement: placement.clone(), ..ChildSpec::new("cart", "") };
-        let (child, me) = (ChildId::from_bytes([1; 16]), &nodes[0].0);
-        let (spec, candidates) = (&spec, candidates.as_slice());
+        let child = ChildId::from_bytes([1; 16]);
+        let me = &nodes[0].0;
+        let spec = &spec;
+        let candidates = candidates.as_slice();
         let choice = Choice { chance, ..Choice::new(child, spec, candidates, me) };
         let chosen = placement.choose(&choice);
         let chosen =

@@ -93,11 +93,13 @@ impl Voters {
     ///
     /// The error names the first setting that is out of range.
     pub fn check(&self) -> Result<(), VotersError> {
-        let (count, most) = (self.nodes.len(), VOTERS_MAX);
+        let count = self.nodes.len();
+        let most = VOTERS_MAX;
         if count == 0 || most < count {
             return Err(VotersError::Count { count, most });
         }
-        let (least, most) = (Duration::from_millis(200), Duration::from_secs(60 * 60));
+        let least = Duration::from_millis(200);
+        let most = Duration::from_secs(60 * 60);
         if self.lease < least || most < self.lease {
             return Err(VotersError::Lease { lease: self.lease, least, most });
         }

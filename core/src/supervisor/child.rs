@@ -51,7 +51,8 @@ impl ChildClaim {
     /// for the deletion.
     pub(super) fn deleted(&self, released: DeletionReason) -> DeletedClaim {
         let RankInputs { takeovers, moves, .. } = self.entry.rank_inputs;
-        let (node, epoch) = (self.member_id.node().clone(), self.entry.epoch);
+        let node = self.member_id.node().clone();
+        let epoch = self.entry.epoch;
         DeletedClaim {
             generation: self.entry.generation(),
             node,
@@ -162,9 +163,9 @@ impl Child {
 
     /// Returns whether a member offers the state of a generation that this node does not know yet.
     pub(super) fn has_unknown_state(&self) -> bool {
-        self.handovers
-            .iter()
-            .any(|of| of.visible && !self.generations.is_known(of.entry.generation))
+        self.handovers.iter().any(|handover| {
+            handover.visible && !self.generations.is_known(handover.entry.generation)
+        })
     }
 
     /// Iterates over the members that are up and have given up an active generation, by id.
@@ -212,11 +213,13 @@ impl Child {
     /// member that has taken the state over.
     pub(super) fn recipient_of(&self, handover: &Handover) -> Option<&MemberId> {
         let id = handover.id();
-        let claims = self.visible_claims().map(|of| (&of.member_id, &of.entry.includes));
+        let claims = self.visible_claims().map(|claim| (&claim.member_id, &claim.entry.includes));
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
-        let replaces = |of: &&Handover| of.id() == id && handover.succession() < of.succession();
-        let holder = handovers.clone().find(replaces).map(|of| &of.member_id);
-        let mut lists = claims.chain(handovers.map(|of| (&of.member_id, &of.entry.includes)));
+        let replaces =
+            |other: &&Handover| other.id() == id && handover.succession() < other.succession();
+        let holder = handovers.clone().find(replaces).map(|other| &other.member_id);
+        let mut lists =
+            claims.chain(handovers.map(|other| (&other.member_id, &other.entry.includes)));
         lists.find(|(_, includes)| includes.contains(&id)).map(|(by, _)| by).or(holder)
     }
 
@@ -237,17 +240,19 @@ impl Child {
         let claims = self.visible_claims().map(|claim| &claim.entry.includes);
         let handovers = self.handovers.iter().filter(|handover| handover.visible);
         let mut latest = Map::new();
-        for handover in handovers.clone().filter(|of| of.entry.taken_over.is_some()) {
+        for handover in handovers.clone().filter(|handover| handover.entry.taken_over.is_some()) {
             let known = latest.get_or_insert_with(handover.id(), || handover.succession());
             *known = handover.succession().max(*known);
         }
         let lists = claims.chain(handovers.map(|handover| &handover.entry.includes));
         let received: Set<HandoverId> = lists.flat_map(|ids| ids.iter()).copied().collect();
-        let active =
-            self.handovers.iter().filter(|of| self.generations.is_active(of.entry.generation));
-        active.filter(move |of| {
-            !received.contains(&of.id())
-                && latest.get(&of.id()).is_none_or(|latest| *latest <= of.succession())
+        let active = self
+            .handovers
+            .iter()
+            .filter(|handover| self.generations.is_active(handover.entry.generation));
+        active.filter(move |handover| {
+            !received.contains(&handover.id())
+                && latest.get(&handover.id()).is_none_or(|latest| *latest <= handover.succession())
         })
     }
 
@@ -261,8 +266,10 @@ impl Child {
     /// Returns whether the process `id` has offered its state to the child's next process, or may
     /// still do so. A process can still offer its state as long as it claims the child.
     pub(super) fn may_hand_over(&self, id: HandoverId) -> bool {
-        let is_source = |of: &ChildClaim| (of.member_id.key(), of.entry.rank_inputs.number) == id;
-        self.handovers.iter().any(|of| of.id() == id) || self.claims.iter().any(is_source)
+        let is_source =
+            |claim: &ChildClaim| (claim.member_id.key(), claim.entry.rank_inputs.number) == id;
+        self.handovers.iter().any(|handover| handover.id() == id)
+            || self.claims.iter().any(is_source)
     }
 
     /// Returns the specification of the child without its name and arguments, or `None` if no generation
@@ -276,7 +283,7 @@ impl Child {
         let claims = self
             .claims
             .iter()
-            .filter(|of| self.generations.end_of(of.entry.generation()).is_none());
+            .filter(|claim| self.generations.end_of(claim.entry.generation()).is_none());
         let claims = claims.map(|claim| claim.entry.epoch);
         claims.chain(self.deleted_claim.as_ref().map(|deleted| deleted.epoch)).max().unwrap_or(0)
     }
@@ -334,13 +341,13 @@ impl Child {
         let hidden = self
             .claims
             .iter()
-            .filter(|of| !of.visible && self.generations.is_active(of.entry.generation()));
+            .filter(|claim| !claim.visible && self.generations.is_active(claim.entry.generation()));
         let hidden =
             hidden.max_by_key(|claim| (claim.entry.rank_inputs.takeovers, claim.entry.epoch));
         hidden.map(|claim| claim.deleted(DeletionReason::NodeLost)).or_else(|| {
             self.deleted_claim
                 .as_deref()
-                .filter(|of| self.generations.is_active(of.generation))
+                .filter(|claim| self.generations.is_active(claim.generation))
                 .cloned()
         })
     }
@@ -411,7 +418,8 @@ impl Child {
         let is_able = |other: &NodeId| {
             let runs = || self.visible_claims().any(|claim| claim.member_id.node() == other);
             let exclusion = candidate_set.exclusion(other, spec);
-            !self.is_given_up_by(other) && exclusion.is_none_or(|of| of.allows_runs() && runs())
+            !self.is_given_up_by(other)
+                && exclusion.is_none_or(|exclusion| exclusion.allows_runs() && runs())
         };
         if exclusion.as_ref().is_some_and(|exclusion| !exclusion.is_temporary()) {
             exclusion
@@ -474,7 +482,7 @@ impl Child {
     fn has_spent_node_budget(&self) -> bool {
         let budget = self.settings().and_then(|spec| spec.budget);
         budget.is_some_and(|budget| usize::from(budget.nodes.max(1)) <= self.given_up().count())
-            && self.open_handovers().all(|of| self.is_given_up_by(of.member_id.node()))
+            && self.open_handovers().all(|handover| self.is_given_up_by(handover.member_id.node()))
     }
 
     pub(crate) fn placement_key(&self, id: ChildId) -> Blob {
@@ -529,8 +537,9 @@ impl Child {
             }
         }
         let claimed = self.claims.iter().map(|claim| claim.entry.generation());
-        self.generations
-            .forget_ends(claimed.chain(self.handovers.iter().map(|of| of.entry.generation)));
+        self.generations.forget_ends(
+            claimed.chain(self.handovers.iter().map(|handover| handover.entry.generation)),
+        );
     }
 
     pub(super) fn has_no_entries(&self) -> bool {
@@ -635,7 +644,8 @@ impl Child {
         }
         let last = self.last_claim().filter(|last| last.node != *member_id.node());
         let Some(DeletedClaim { node: from, released: cause, .. }) = last else { return };
-        let (at, to) = (entry.rank_inputs.stamp.wall(), member_id.node().clone());
+        let at = entry.rank_inputs.stamp.wall();
+        let to = member_id.node().clone();
         let passage = ChildMove { at, from, to, cause };
         self.history.edit(|history| {
             if history.len() == MOVES_MAX {

@@ -182,7 +182,8 @@ impl Children {
     /// Returns the time that the descendants of `parent` may take to stop. This is the sum of the
     /// longest grace period at each nesting level.
     pub(super) fn grace_of_nested(&self, parent: ChildKey) -> Duration {
-        let (mut level, mut seen) = (Vec::from([parent]), Set::from_iter([parent]));
+        let mut level = Vec::from([parent]);
+        let mut seen = Set::from_iter([parent]);
         let mut grace = Duration::ZERO;
         while !level.is_empty() {
             let below = level.iter().flat_map(|key| self.nested(key));
@@ -228,8 +229,9 @@ impl Children {
         key: ChildKey,
         change: impl FnOnce(&mut Generations),
     ) {
-        let rank = |of: &Creation| {
-            let (stamp, precedence) = (of.generation().stamp(), of.settings().precedence.clone());
+        let rank = |creation: &Creation| {
+            let stamp = creation.generation().stamp();
+            let precedence = creation.settings().precedence.clone();
             let origin = Some(Origin { stamp, id: key.1 });
             RankInputs { origin, ..RankInputs::unsupervised(0, stamp, precedence) }.rank(me)
         };

@@ -70,8 +70,9 @@ impl Context<'_> {
     pub(crate) fn end_orphans(&mut self, key: ChildKey) -> bool {
         let children = self.children;
         let active = children.child(&key).into_iter().flat_map(|child| child.generations.active());
-        let ends =
-            active.filter_map(|of| Some((of.generation(), children.end_by_parent(key.0, of)?)));
+        let ends = active.filter_map(|creation| {
+            Some((creation.generation(), children.end_by_parent(key.0, creation)?))
+        });
         let mut has_orphans = false;
         for (generation, outcome) in ends {
             self.end_generation(key, generation, outcome);

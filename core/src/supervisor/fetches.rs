@@ -31,11 +31,16 @@ impl Fetches {
     /// `false` if there is no such state.
     pub(super) fn fetch_latest(&mut self, context: &mut Context<'_>, instance: &Instance) -> bool {
         let Some(child) = context.children.child(&instance.key) else { return false };
-        let open = child.open_handovers().filter(|of| !instance.claim.includes.contains(&of.id()));
-        let Some(latest) = open.max_by_key(|of| (of.entry.ballot, of.entry.stamp, of.id())) else {
+        let open = child
+            .open_handovers()
+            .filter(|handover| !instance.claim.includes.contains(&handover.id()));
+        let Some(latest) = open
+            .max_by_key(|handover| (handover.entry.ballot, handover.entry.stamp, handover.id()))
+        else {
             return false;
         };
-        let (from, bytes) = (latest.source(instance.key), latest.entry.bytes as usize);
+        let from = latest.source(instance.key);
+        let bytes = latest.entry.bytes as usize;
         self.begin(context.now, instance.key, from, bytes, context.effects);
         true
     }
@@ -49,8 +54,9 @@ impl Fetches {
         let has_rival = rivals().next().is_some();
         let has_running_rival = rivals().any(|claim| claim.entry.running);
         let transfer = self.get(&key);
-        let is_open =
-            transfer.is_some_and(|own| child.open_handovers().any(|of| of.is_fetched_by(key, own)));
+        let is_open = transfer.is_some_and(|own| {
+            child.open_handovers().any(|handover| handover.is_fetched_by(key, own))
+        });
         let is_active = instance.runs_active_generation(context.children);
         if phase == RunPhase::Fetching {
             // Withdraw this node's claim on the child if the child's state can no longer be
@@ -73,7 +79,7 @@ impl Fetches {
     /// Begins to fetch the states that this node must take over, and ends the transfers that it no
     /// longer needs. Runs at every heartbeat. Looks only at children that fail, or were given up.
     pub(super) fn fetch_unread_states(&mut self, context: &mut Context<'_>, instances: &Instances) {
-        let waiting = instances.timers().iter().map(|(_, of)| &instances[*of].key);
+        let waiting = instances.timers().iter().map(|(_, number)| &instances[*number].key);
         let given_up = context.children.given_up().map(|(key, _)| key);
         let keys = waiting.chain(given_up).chain(self.keys());
         for key in keys.copied().collect::<Set<ChildKey>>() {
@@ -82,13 +88,15 @@ impl Fetches {
                 continue;
             }
             let mut open =
-                context.children.child(&key).into_iter().flat_map(|of| of.open_handovers());
-            let Some(of) = open.find(|of| must_take_over(context, instances, key, of)) else {
+                context.children.child(&key).into_iter().flat_map(|child| child.open_handovers());
+            let Some(of) = open.find(|handover| must_take_over(context, instances, key, handover))
+            else {
                 self.remove(&key, context.effects);
                 continue;
             };
             if self.get(&key).is_none_or(|own| !of.is_fetched_by(key, own)) {
-                let (from, bytes) = (of.source(key), of.entry.bytes as usize);
+                let from = of.source(key);
+                let bytes = of.entry.bytes as usize;
                 self.begin(context.now, key, from, bytes, context.effects);
             }
         }
@@ -103,7 +111,8 @@ pub(super) fn abort(
     source: &MemberId,
     silence: Duration,
 ) -> Option<Abort> {
-    let (key, child) = (instance.key, context.children.child(&instance.key)?);
+    let key = instance.key;
+    let child = context.children.child(&instance.key)?;
     let is_cut_off = source != context.me && !context.membership.is_open(source.node());
     let is_overdue = context.config.failure_timeout <= silence;
     if instance.phase != RunPhase::Fetching || !(is_overdue || is_cut_off) {
@@ -130,7 +139,9 @@ pub(super) fn must_take_over(
     key: ChildKey,
     handover: &Handover,
 ) -> bool {
-    let (me, source, candidates) = (context.me, &handover.member_id, context.candidate_set);
+    let me = context.me;
+    let source = &handover.member_id;
+    let candidates = context.candidate_set;
     let Some(child) = context.children.child(&key) else { return false };
     let is_drained =
         |node: &NodeId| candidates.restrictions.cordons.get(node) == Some(&Cordon::Drained);
@@ -152,5 +163,5 @@ pub(super) fn must_take_over(
         && !is_drained(me.node())
         && is_holder()
         && (is_drained(source.node())
-            || context.membership.table().staying().all(|of| of != source))
+            || context.membership.table().staying().all(|member| member != source))
 }

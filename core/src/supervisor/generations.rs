@@ -66,8 +66,10 @@ impl Creation {
         recent: &mut RecentSettings,
     ) -> Option<Self> {
         let mut entry = SpecEntry::decode(bytes)?;
-        (entry.spec.name, entry.spec.args) = (None, Blob::default());
-        let (journal, bytes) = (journal.clone(), bytes.clone());
+        entry.spec.name = None;
+        entry.spec.args = Blob::default();
+        let journal = journal.clone();
+        let bytes = bytes.clone();
         Some(Self { generation, journal, settings: recent.share(entry), bytes })
     }
 

@@ -248,7 +248,9 @@ impl Instances {
             return children.nested(parent).any(|key| self.process_of(&key).is_some());
         }
         let has_ended = |generation| {
-            children.child(parent).is_some_and(|of| of.generations.end_of(generation).is_some())
+            children
+                .child(parent)
+                .is_some_and(|child| child.generations.end_of(generation).is_some())
         };
         children.nested_in(parent, has_ended).any(Child::is_claimed)
     }
@@ -304,7 +306,9 @@ impl Instances {
     #[cfg(feature = "flight")]
     pub(super) fn visit_payloads(&mut self, visit: impl FnMut(&mut Blob)) {
         let instances = self.by_number.values_mut().map(|instance| &mut **instance);
-        instances.flat_map(|of| of.state.iter_mut().chain(&mut of.own_state)).for_each(visit);
+        instances
+            .flat_map(|instance| instance.state.iter_mut().chain(&mut instance.own_state))
+            .for_each(visit);
     }
 
     pub(super) fn audit(&self, quorums: &Quorums) -> Result<(), String> {
@@ -361,7 +365,8 @@ impl InstanceIndex {
     /// Adds the instance `number` to the per-phase indexes if `is_present` is set, and removes it
     /// otherwise. Remove an instance before it changes, and add it again afterwards.
     pub(super) fn set_phase(&mut self, number: u64, instance: &Instance, is_present: bool) {
-        let (key, phase) = (instance.key, instance.phase);
+        let key = instance.key;
+        let phase = instance.phase;
         if phase != RunPhase::Running || instance.deferred_stop.is_some() {
             self.not_running.set(number, is_present);
         }

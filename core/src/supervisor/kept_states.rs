@@ -74,7 +74,8 @@ impl KeptStates {
         instance: &Instance,
         bytes: Blob,
     ) {
-        let (key, ballot) = (instance.key, instance.claim.rank_inputs.ballot);
+        let key = instance.key;
+        let ballot = instance.claim.rank_inputs.ballot;
         let generation = instance.claim.generation();
         if let Some(reason) = context.children.loss_by_end(&key, generation) {
             return self.report_loss(context, key, number, reason);
@@ -83,8 +84,10 @@ impl KeptStates {
             let reason = StateLoss::TooLarge { bytes: bytes.len(), max: STATE_BYTES_MAX };
             return self.report_loss(context, key, number, reason);
         }
-        let (stamp, includes) = (context.clock.stamp(), instance.claim.includes.clone());
-        let (length, taken_over) = (bytes.len() as u64, None);
+        let stamp = context.clock.stamp();
+        let includes = instance.claim.includes.clone();
+        let length = bytes.len() as u64;
+        let taken_over = None;
         let entry =
             HandoverEntry { generation, stamp, ballot, bytes: length, includes, taken_over };
         self.offer(context, (key, number), &entry, bytes);
@@ -122,7 +125,8 @@ impl KeptStates {
         let StateId::Moved(scope, child, number) = id.state else { return };
         let key = (scope, child);
         let state = self.states.get_mut(&(key, number));
-        let (Some(state), Some(child)) = (state, context.children.child(&key)) else { return };
+        let Some(state) = state else { return };
+        let Some(child) = context.children.child(&key) else { return };
         let is_reserved = state.target.as_ref().is_some_and(|(target, at)| {
             // `target` is the last member to which this node sent a chunk of the state. Ignore
             // requests from other members while `target` claims the child. Also ignore them for one
@@ -152,9 +156,11 @@ impl KeptStates {
     ) {
         let Some(state) = self.states.get(&(key, number)) else { return };
         let Some(child) = context.children.child(&key) else { return };
-        let (bytes, handover) = (state.bytes.len(), child.handover_at((context.me.key(), number)));
+        let bytes = state.bytes.len();
+        let handover = child.handover_at((context.me.key(), number));
         if let Some(to) = handover.and_then(|handover| child.recipient_of(handover)) {
-            let (to, duration) = (to.node().clone(), context.now.since(state.since));
+            let to = to.node().clone();
+            let duration = context.now.since(state.since);
             let event = Event::StateMoved { child: key.1, number, to, bytes, duration };
             context.effects.push_back(Effect::event(event));
             leave.record_progress(context.now);

@@ -21,7 +21,8 @@ impl LeaveTimer {
     /// Records the timeout of a request to leave. The shortest timeout applies.
     pub(crate) fn limit(&mut self, now: Time, timeout: Duration) {
         if self.timeout.is_none_or(|earlier| timeout < earlier) {
-            (self.timeout, self.progress_at) = (Some(timeout), now);
+            self.timeout = Some(timeout);
+            self.progress_at = now;
         }
     }
 

@@ -172,7 +172,7 @@ impl Supervisor {
         }
         self.reconcile_generations(context, key);
         let has_ended =
-            |of: &u64| !self.runs.instances()[*of].runs_active_generation(context.children);
+            |number: &u64| !self.runs.instances()[*number].runs_active_generation(context.children);
         if let Some(number) = self.runs.instances().process_of(&key).filter(has_ended) {
             self.runs.stop_nested_first(context, number, StopReason::Terminated);
         } else if is_unclaimed {
@@ -189,7 +189,8 @@ impl Supervisor {
         let Some(child) = context.children.child(&key) else { return };
         let mut ends = Vec::new();
         for creation in child.generations.creations() {
-            let (generation, is_own) = (creation.generation(), creation.journal() == context.me);
+            let generation = creation.generation();
+            let is_own = creation.journal() == context.me;
             match child.generations.end_of(generation) {
                 Some(end) if is_own => {
                     // Each member that deletes a specification also records the end. If the only
@@ -232,7 +233,9 @@ impl Supervisor {
         let is_full = self.is_full(context.config);
         let Some(key) = self.placer.place(context, &self.runs, is_full) else { return };
         let (child, creation) = context.children.unclaimed_child(&key);
-        if creation.settings().placement.is_ring() && child.assigned.iter().any(|of| of.visible) {
+        if creation.settings().placement.is_ring()
+            && child.assigned.iter().any(|assignment| assignment.visible)
+        {
             // A node failed to fetch the child's state, and assigned the child to another member
             // regardless of the hash ring. The ring may prefer another node.
             self.moves.restart_wait(context.now);
@@ -318,7 +321,8 @@ impl Supervisor {
         if instance.phase != RunPhase::AwaitingLease {
             return;
         }
-        let (key, is_first) = (instance.key, !instance.has_run_here());
+        let key = instance.key;
+        let is_first = !instance.has_run_here();
         self.placer.contention_mut().forget(key);
         self.runs.handle_granted(context, number, until);
         let child = context.children.child(&key).expect("claimed children are known");

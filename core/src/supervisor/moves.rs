@@ -66,7 +66,8 @@ impl Moves {
     ) -> impl Iterator<Item = u64> {
         let may_move = planner.may_move_from_here() && self.misplaced_since.is_some();
         let instances = runs.instances().iter().take_while(move |_| may_move);
-        let movable = instances.filter(|(_, of)| !runs.oversized().contains_key(&of.key));
+        let movable =
+            instances.filter(|(_, instance)| !runs.oversized().contains_key(&instance.key));
         movable.filter_map(move |(number, instance)| {
             let (to, _) = planner.destination(instance.key, shared_entries)?;
             planner.count(instance.key, &to);
@@ -92,7 +93,8 @@ impl Moves {
     /// Lists the misplaced children as due. Runs at every heartbeat. Scans all local children, but
     /// only if none is due, and some may be misplaced.
     pub(super) fn rebalance(&mut self, context: &Context<'_>, runs: &Runs) {
-        let (candidate_set, config) = (context.candidate_set, context.config);
+        let candidate_set = context.candidate_set;
+        let config = context.config;
         let has_orders = candidate_set.restrictions.may_end_runs_on(&config.id);
         let may_move = has_orders || self.rebalancing(context).is_some();
         if context.is_leaving || !may_move || !self.due.is_empty() {
@@ -169,7 +171,7 @@ impl Moves {
         // The deletion of this node's claim may not have reached `children` yet.
         let is_here = runs.instances().process_of(&key).is_some();
         let is_running =
-            |of: &ChildClaim| of.entry.running && (is_here || of.member_id != *context.me);
+            |claim: &ChildClaim| claim.entry.running && (is_here || claim.member_id != *context.me);
         let child = context.children.child(&key).filter(|child| child.settings().is_some());
         let has_ended = child.is_none_or(|child| {
             if child.is_claimed() {
@@ -186,7 +188,8 @@ impl Moves {
 
     /// Keeps stuck moves from blocking the window forever. Runs at every heartbeat.
     pub(super) fn check_moves(&mut self, context: &Context<'_>, runs: &mut Runs) {
-        let (now, config) = (context.now, context.config);
+        let now = context.now;
+        let config = context.config;
         let timeout = config.failure_timeout.saturating_add(config.start_timeout);
         for (key, &since) in &self.window.clone() {
             if !context.is_leaving && timeout <= now.since(since) && !is_stopping(runs, key) {

@@ -76,7 +76,8 @@ impl<'a> MovePlanner<'a> {
             return self.by_ring(key, child, from);
         }
         let strategy = spec.placement.strategy(&self.config.strategies)?;
-        let (candidate_set, without) = (self.candidate_set, self.without);
+        let candidate_set = self.candidate_set;
+        let without = self.without;
         let needs_lease = self.config.is_exclusive(key.0);
         let is_able = |node: &NodeId, exclusion: Option<Exclusion>| {
             let is_here = node == from;
@@ -87,7 +88,8 @@ impl<'a> MovePlanner<'a> {
         let candidates = describe_candidates(key, child, candidate_set, &self.loads, is_able);
         // Derive the random number from the child id, so that repeated planning chooses the same
         // node for the child.
-        let (me, chance) = (from, hash64(&key.1.to_bytes()));
+        let me = from;
+        let chance = hash64(&key.1.to_bytes());
         let spec = &child.generations.current()?.spec();
         let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
         let here = candidates.iter().find(|candidate| candidate.node == from);

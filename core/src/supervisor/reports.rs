@@ -44,7 +44,7 @@ impl<'a> Reports<'a> {
     /// is the number of children of all supervisors.
     pub(crate) fn plan(self, scope: Scope, without: Option<&NodeId>) -> Vec<Move> {
         let Self { children, config, .. } = self;
-        let of_scope = children.active().filter(|((of, _), _)| *of == scope);
+        let of_scope = children.active().filter(|((supervisor, _), _)| *supervisor == scope);
         let mut planner = self.planner(without);
         let moves = of_scope.filter_map(|(&key, child)| {
             let from = child.runner(&config.rule)?.node();
@@ -103,10 +103,17 @@ impl<'a> Reports<'a> {
 
     pub(crate) fn failing(self, instances: &Instances, scope: Scope, now: Time) -> Vec<Failing> {
         let instances = instances.iter().map(|(_, instance)| instance);
-        let instances =
-            instances.filter(|of| of.key.0 == scope && !of.has_recovered(now, self.config));
+        let instances = instances.filter(|instance| {
+            instance.key.0 == scope && !instance.has_recovered(now, self.config)
+        });
         let mut failed: Vec<_> = instances
-            .filter_map(|of| Some((&of.spec.kind, of.repeated_failure(self.children)?, of.key.1)))
+            .filter_map(|instance| {
+                Some((
+                    &instance.spec.kind,
+                    instance.repeated_failure(self.children)?,
+                    instance.key.1,
+                ))
+            })
             .collect();
         failed.sort_by_key(|&(kind, (at, _), _)| (kind, Reverse(at)));
         let kinds = failed.chunk_by(|one, other| one.0 == other.0).map(|of_kind| {
@@ -168,7 +175,8 @@ impl<'a> Reports<'a> {
         let from = child.runner(&self.config.rule);
         Some(Explanation {
             strategy,
-            preferred_node: from.and_then(|of| self.planner(None).preferred_node(key, of.node())),
+            preferred_node: from
+                .and_then(|source| self.planner(None).preferred_node(key, source.node())),
             history: child.history.to_vec(),
             placement_key: child.placement_key(key.1),
             claims: claims.collect(),
@@ -181,13 +189,15 @@ impl<'a> Reports<'a> {
     }
 
     fn candidate_views(self, key: ChildKey, child: &Child) -> Vec<CandidateView> {
-        let (candidates, loads) = (self.candidates, self.children.loads());
+        let candidates = self.candidates;
+        let loads = self.children.loads();
         let checked_candidates = child.checked_candidates(key.1, candidates);
         let described =
             describe_candidates(key, child, candidates, loads, |_, exclusion| exclusion.is_none());
         // Both iterators return the members in the same order.
         let candidates = checked_candidates.zip(described).map(|((node, exclusion), candidate)| {
-            let (children, with_same_key) = (candidate.children, candidate.with_same_key);
+            let children = candidate.children;
+            let with_same_key = candidate.with_same_key;
             CandidateView { node: node.clone(), exclusion, children, with_same_key }
         });
         candidates.collect()

@@ -43,7 +43,8 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let (config, me) = (Config::new(id(0), address(0)), member(0, 1));
+        let config = Config::new(id(0), address(0));
+        let me = member(0, 1);
         let mut children = Children::new(TableSecret::NONE);
         let spec = SpecEntry { spec: ChildSpec::new("cart", ""), parent_generation: None }.encode();
         for key in (0..10).map(key) {
@@ -52,8 +53,9 @@ impl Scene {
         let worker = MemberEntry::of_worker(address(0));
         let entry = MemberEntry { kinds: ["cart".into()].into(), can_lease: true, ..worker };
         let health = ClusterHealth { reaches_majority: true, ..ClusterHealth::default() };
-        let (now, mut candidates) = (Time::ZERO, CandidateSet::default());
-        candidates.update(now, &[id(0), id(1)].iter().map(|of| (of, &entry)).collect(), health);
+        let now = Time::ZERO;
+        let mut candidates = CandidateSet::default();
+        candidates.update(now, &[id(0), id(1)].iter().map(|node| (node, &entry)).collect(), health);
         let effects = VecDeque::new();
         Self { now, config, children, candidates, is_leaving: false, numbers: 0, effects }
     }
@@ -96,12 +98,13 @@ impl Scene {
 
     /// Lets `node` offer a state of the child 1. A higher `node` offers a later state.
     fn offer(&mut self, node: usize, is_up: bool) {
-        let (generation, stamp, includes) =
-            (Generation::default(), Stamp::from_u64(node as u64), <_>::default());
+        let generation = Generation::default();
+        let stamp = Stamp::from_u64(node as u64);
+        let includes = <_>::default();
         let entry =
             HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None };
         self.children
-            .change(key(1), |of| of.set_handover((&member(node, 1), 1), Some(entry), is_up));
+            .change(key(1), |child| child.set_handover((&member(node, 1), 1), Some(entry), is_up));
     }
 }
 
@@ -111,7 +114,8 @@ fn first_chunk() -> ChunkId {
 
 #[test]
 fn instances_are_indexed_by_their_phase() {
-    let (mut instances, until) = (Instances::default(), Time::from_millis(5));
+    let mut instances = Instances::default();
+    let until = Time::from_millis(5);
     instances.insert(1, Scene::new().instance());
     let phases = [
         (RunPhase::AwaitingLease, [1, 1, 0, 0]),
@@ -119,8 +123,13 @@ fn instances_are_indexed_by_their_phase() {
         (RunPhase::Running, [0, 0, 0, 0]),
         (RunPhase::Waiting { until }, [1, 0, 0, 1]),
     ];
-    let sizes = |of: &Instances| {
-        [of.not_running().len(), of.awaiting_lease().len(), of.starting(), of.timers().len()]
+    let sizes = |instances: &Instances| {
+        [
+            instances.not_running().len(),
+            instances.awaiting_lease().len(),
+            instances.starting(),
+            instances.timers().len(),
+        ]
     };
     for (phase, expected) in phases {
         instances.set_phase(1, phase);
@@ -132,8 +141,10 @@ fn instances_are_indexed_by_their_phase() {
 
 #[test]
 fn kept_state_goes_to_one_member_at_a_time() {
-    let (mut scene, mut kept) = (Scene::new(), KeptStates::default());
-    let (instance, leave) = (scene.instance(), &mut LeaveTimer::default());
+    let mut scene = Scene::new();
+    let mut kept = KeptStates::default();
+    let instance = scene.instance();
+    let leave = &mut LeaveTimer::default();
     scene.act(|context| kept.keep(context, 1, &instance, Blob::from("state")));
     // The member 1 never claims the child, so its reservation ends after a heartbeat interval.
     for (ms, node, is_sent) in [(0, 1, true), (499, 2, false), (500, 2, true), (501, 1, false)] {
@@ -145,8 +156,10 @@ fn kept_state_goes_to_one_member_at_a_time() {
 
 #[test]
 fn leaving_node_keeps_a_state_until_its_leave_is_overdue() {
-    let (mut scene, mut kept) = (Scene::new(), KeptStates::default());
-    let (instance, leave) = (scene.instance(), &mut LeaveTimer::default());
+    let mut scene = Scene::new();
+    let mut kept = KeptStates::default();
+    let instance = scene.instance();
+    let leave = &mut LeaveTimer::default();
     scene.is_leaving = true;
     scene.act(|context| kept.keep(context, 1, &instance, Blob::from("state")));
     for (ms, is_kept) in [(26_999, true), (27_000, false)] {
@@ -160,12 +173,14 @@ fn leaving_node_keeps_a_state_until_its_leave_is_overdue() {
 
 #[test]
 fn latest_state_is_fetched_while_its_source_is_up() {
-    let (mut scene, mut fetches) = (Scene::new(), Fetches::default());
+    let mut scene = Scene::new();
+    let mut fetches = Fetches::default();
     let instance = Instance { phase: RunPhase::Fetching, ..scene.instance() };
     assert!(!scene.act(|context| fetches.fetch_latest(context, &instance)), "there is no state");
     [2, 3, 1].into_iter().for_each(|node| scene.offer(node, true));
     assert!(scene.act(|context| fetches.fetch_latest(context, &instance)));
-    let (to, message) = (member(3, 1), Message::ChunkRequest(first_chunk()));
+    let to = member(3, 1);
+    let message = Message::ChunkRequest(first_chunk());
     assert_eq!(scene.effects, [Effect::SendToIncarnation { to, message }]);
     for (node, must_withdraw) in [(2, false), (3, true)] {
         scene.offer(node, false);
@@ -175,7 +190,8 @@ fn latest_state_is_fetched_while_its_source_is_up() {
 
 #[test]
 fn moves_of_a_leave_wait_for_the_window_until_it_stalls() {
-    let (mut scene, mut moves) = (Scene::new(), Moves::default());
+    let mut scene = Scene::new();
+    let mut moves = Moves::default();
     scene.config.moves_at_once = 2;
     let mut runs = scene.run(5);
     scene.is_leaving = true;
@@ -195,12 +211,14 @@ fn moves_of_a_leave_wait_for_the_window_until_it_stalls() {
 
 #[test]
 fn second_member_contends_only_for_a_lease_and_only_after_its_wait() {
-    let (mut scene, mut placer) = (Scene::new(), Placer::default());
+    let mut scene = Scene::new();
+    let mut placer = Placer::default();
     let owned_by = |node| {
         let owner = |key: &ChildKey| scene.children.child(key)?.owner(key.1, &scene.candidates);
         (0..10).map(key).find(|key| owner(key) == Some(&id(node))).unwrap()
     };
-    let (own, other) = (owned_by(0), owned_by(1));
+    let own = owned_by(0);
+    let other = owned_by(1);
     let claims = |scene: &mut Scene, placer: &mut Placer, key| {
         placer.check(key);
         scene.act(|context| placer.place(context, &Runs::default(), false)).is_some()

@@ -165,7 +165,8 @@ impl<K: Copy + Ord> Transfers<K> {
         if id != transfer.next_chunk() || bytes.len() != length {
             return None;
         }
-        (window.last_chunk_at, transfer.active_at) = (now, now);
+        window.last_chunk_at = now;
+        transfer.active_at = now;
         transfer.chunks.push(bytes);
         if 0 < transfer.missing_bytes() {
             effects.push_back(transfer.request());
@@ -179,7 +180,8 @@ impl<K: Copy + Ord> Transfers<K> {
     /// Repeats the request of each transfer that has been stalled for at least `interval`.
     pub(crate) fn retry(&self, now: Time, interval: Duration, effects: &mut VecDeque<Effect>) {
         let stalled = self.stalled(now, interval);
-        let sent = stalled.filter(|(key, of, _)| !self.windows[&of.from].queued.contains(key));
+        let sent =
+            stalled.filter(|(key, transfer, _)| !self.windows[&transfer.from].queued.contains(key));
         effects.extend(sent.map(|(_, transfer, _)| transfer.request()));
     }
 
@@ -219,12 +221,14 @@ mod tests {
 
     #[test]
     fn only_the_next_chunk_is_accepted() {
-        let (mut transfers, effects, a) =
-            (Transfers::default(), &mut VecDeque::new(), member(0, 1));
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        let a = member(0, 1);
         transfers.begin(Time::ZERO, 1, (a.clone(), STATE), CHUNK_BYTES_MAX + 2, effects);
         let mut receive =
             |from, chunk| transfers.handle_chunk(Time::ZERO, (from, 1), chunk, effects);
-        let (first, b) = (|| chunk(0, CHUNK_BYTES_MAX), member(1, 1));
+        let first = || chunk(0, CHUNK_BYTES_MAX);
+        let b = member(1, 1);
         for (from, chunk) in [(&a, chunk(1, 2)), (&a, chunk(0, 2)), (&a, first())] {
             assert_eq!(receive(from, chunk), None);
         }
@@ -239,8 +243,9 @@ mod tests {
 
     #[test]
     fn lost_chunk_is_requested_again_while_other_chunks_arrive() {
-        let (mut transfers, effects, a) =
-            (Transfers::default(), &mut VecDeque::new(), member(0, 1));
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        let a = member(0, 1);
         transfers.begin(Time::ZERO, 1, (a.clone(), STATE), 1, effects);
         let now = Time::from_millis(400);
         transfers.begin(now, 2, (a.clone(), STATE), 1, effects);
@@ -252,7 +257,8 @@ mod tests {
 
     #[test]
     fn each_member_has_its_own_window() {
-        let (mut transfers, effects) = (Transfers::default(), &mut VecDeque::new());
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
         for child in 0..10 {
             transfers.begin(Time::ZERO, child, (member(0, 1), STATE), CHUNK_BYTES_MAX, effects);
         }

@@ -113,7 +113,8 @@ impl<P: Tap> Machine for Host<P> {
 impl<P: Tap> Network<Host<P>> {
     /// Starts a node. Its number is also its seed.
     pub fn boot(&mut self, number: usize, config: Config, tap: P) {
-        let (id, node) = (config.id.clone(), Node::new(config, number as u64, self.now));
+        let id = config.id.clone();
+        let node = Node::new(config, number as u64, self.now);
         self.add(number, id, Host { node, tap, outputs: Vec::new() });
         self.input(number, BOOT);
     }
@@ -125,7 +126,8 @@ impl<P: Tap> Network<Host<P>> {
 
     /// Passes a request to a node, and runs until the reply.
     pub fn request(&mut self, number: usize, command: Command) -> Reply {
-        let (request_id, timeout) = (self.random.draw(), Duration::from_secs(10));
+        let request_id = self.random.draw();
+        let timeout = Duration::from_secs(10);
         let mut read = self.log.len();
         self.input(number, Input::Request { request_id, timeout, command });
         let end = self.now + timeout;
@@ -198,7 +200,8 @@ impl Machine for PlanesHost {
                 PlanesOutput::Router(RouterOutput::Deliver {
                     payload, call: Some(call), ..
                 }) if !payload.is_empty() => {
-                    let (call, result) = (*call, Ok(Blob::from(&**payload)));
+                    let call = *call;
+                    let result = Ok(Blob::from(&**payload));
                     self.planes.route(now, RouterInput::Answer { call, result });
                 }
                 PlanesOutput::Router(_) => (),

@@ -29,15 +29,18 @@ pub fn member(number: usize, counter: u64) -> MemberId {
 
 /// A state machine, or a part of one, that runs on a [`Network`].
 pub trait Machine: Sized {
+    /// What the machine sends to its peers.
     type Frame;
     /// What the machine adds to [`Network::log`].
     type Report;
 
+    /// Reacts to `signal` at the virtual time `now`.
     fn handle(&mut self, now: Time, signal: Signal<Self::Frame>);
 
     /// Appends all that the machine wants to do.
     fn drain(&mut self, now: Time, actions: &mut Vec<Action<Self>>);
 
+    /// Returns when the machine needs its next [`Signal::Tick`].
     fn poll_timeout(&self) -> Option<Time> {
         None
     }
@@ -45,21 +48,31 @@ pub trait Machine: Sized {
 
 /// What a network tells a machine.
 pub enum Signal<F> {
+    /// A session with this peer is open.
     Connected(NodeId),
+    /// The session with this peer has ended.
     Disconnected(NodeId),
+    /// No host listens at this dialled address.
     Refused(Address),
+    /// A frame of this peer has arrived.
     Frame(NodeId, F),
+    /// Time has passed.
     Tick,
 }
 
 /// What a machine tells its network.
 pub enum Action<M: Machine> {
+    /// Send a frame to this peer.
     Send(NodeId, M::Frame),
+    /// Dial this address until a session opens.
     Dial(Address),
+    /// Stop dialling this address.
     HangUp(Address),
     /// Close a session after the frames that this machine has sent on it.
+    /// End the session with this peer.
     Disconnect(NodeId),
     Exit,
+    /// Append an entry to [`Network::log`].
     Report(M::Report),
 }
 
@@ -270,7 +283,9 @@ impl<M: Machine> Network<M> {
             .iter()
             .filter(|(_, station)| station.is_alive && station.backlog.is_none());
         let timer = awake
-            .filter_map(|(of, station)| Some((station.machine.as_ref()?.poll_timeout()?, *of)))
+            .filter_map(|(number, station)| {
+                Some((station.machine.as_ref()?.poll_timeout()?, *number))
+            })
             .min();
         let times = [frame, dial.map(|(at, _)| at), timer.map(|(at, _)| at)];
         let Some(next) = times.into_iter().flatten().min().filter(|at| *at <= end) else {
@@ -312,7 +327,8 @@ impl<M: Machine> Network<M> {
 
     fn pass_signals(&mut self) {
         while let Some((to, signal)) = self.signals.pop_front() {
-            let (now, station) = (self.now, self.station(to));
+            let now = self.now;
+            let station = self.station(to);
             if let Some(backlog) = &mut station.backlog {
                 backlog.push(signal);
             } else if let Some(machine) = &mut station.machine {
@@ -327,7 +343,8 @@ impl<M: Machine> Network<M> {
     }
 
     fn carry_out(&mut self, from: usize) {
-        let (now, mut actions) = (self.now, Vec::new());
+        let now = self.now;
+        let mut actions = Vec::new();
         self[from].drain(now, &mut actions);
         for action in actions {
             match action {
@@ -342,7 +359,7 @@ impl<M: Machine> Network<M> {
                 }
                 Action::Exit => {
                     self.station(from).is_alive = false;
-                    self.dials.retain(|(of, _), _| *of != from);
+                    self.dials.retain(|(dialer, _), _| *dialer != from);
                     self.numbers().into_iter().for_each(|to| self.close(from, to));
                 }
                 Action::Report(report) => self.log.push((now, from, report)),
@@ -384,7 +401,8 @@ impl<M: Machine> Network<M> {
     }
 
     fn close(&mut self, from: usize, to: usize) {
-        while let Some(index) = self.in_flight.iter().position(|of| (of.1, of.2) == (from, to))
+        while let Some(index) =
+            self.in_flight.iter().position(|frame| (frame.1, frame.2) == (from, to))
             && let Some((.., frame)) = self.in_flight.remove(index)
         {
             self.signals.push_back((to, Signal::Frame(self.stations[&from].id.clone(), frame)));

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn stamps_increase_and_follow_peers_up_to_a_bound() {
-        let (mut clock, at) = (HybridClock::default(), WallTime::from_millis);
+        let mut clock = HybridClock::default();
+        let at = WallTime::from_millis;
         clock.handle_wall(at(10_000));
         let before = clock.stamp();
         clock.handle_wall(at(1_000));

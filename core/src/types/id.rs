@@ -20,7 +20,8 @@ fn compare_short(a: &str, b: &str) -> Ordering {
     if ptr::eq(a, b) {
         return Ordering::Equal;
     }
-    let (a, b) = (a.as_bytes(), b.as_bytes());
+    let a = a.as_bytes();
+    let b = b.as_bytes();
     let mut at = 0;
     while at < a.len() && at < b.len() {
         if a[at] != b[at] {
@@ -165,7 +166,8 @@ struct MemberIdData {
 impl MemberId {
     /// Returns the id of the given incarnation of `node`.
     pub fn new(node: NodeId, incarnation: Incarnation) -> Self {
-        let (counter, nonce) = (incarnation.counter.to_le_bytes(), incarnation.nonce.to_le_bytes());
+        let counter = incarnation.counter.to_le_bytes();
+        let nonce = incarnation.nonce.to_le_bytes();
         let key = identity64("replica", &[&counter, &nonce, node.as_str().as_bytes()]);
         Self(Arc::new(MemberIdData { node, incarnation, key: MemberKey(key) }))
     }

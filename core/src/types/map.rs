@@ -109,7 +109,8 @@ impl<K, V> Map<K, V> {
             let second = self.chunks[chunk].split_off(middle);
             self.chunks.insert(chunk + 1, second);
             if middle <= index {
-                (chunk, index) = (chunk + 1, index - middle);
+                chunk = chunk + 1;
+                index = index - middle;
             }
         }
         self.len += 1;
@@ -163,7 +164,8 @@ impl<K: Ord, V> Map<K, V> {
             if key < upper[0].0.borrow() {
                 entries = lower;
             } else {
-                (index, entries) = (index + lower.len(), upper);
+                index = index + lower.len();
+                entries = upper;
             }
         }
         for (other, _) in entries {

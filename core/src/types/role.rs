@@ -68,7 +68,8 @@ impl Labels {
         key: impl Into<String>,
         value: impl Into<String>,
     ) -> Result<(), LabelError> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let mut checked = check_text("key", &key, LABEL_KEY_BYTES_MAX);
         if !value.is_empty() {
             checked = checked.and(check_text("value", &value, LABEL_VALUE_BYTES_MAX));

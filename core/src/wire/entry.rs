@@ -142,17 +142,21 @@ impl Key {
             4 => Self::Ended(rest.scope()?, rest.child()?, rest.generation()?),
             5 => Self::Merged(MemberKey(rest.number()?), rest.number()?),
             6 => {
-                let (scope, number) = (rest.scope()?, rest.number()?);
+                let scope = rest.scope()?;
+                let number = rest.number()?;
                 Self::Group(scope, rest.name()?, number)
             }
             7 => {
-                let (scope, dot) = (rest.scope()?, rest.dot()?);
+                let scope = rest.scope()?;
+                let dot = rest.dot()?;
                 Self::SharedEntry(SharedKey::Meta(scope, rest.name()?), dot)
             }
             8 => Self::SharedEntry(SharedKey::Members, rest.dot()?),
             9 => shared(rest.dot()?, SharedKey::Evicted(rest.node()?)),
             10 => {
-                let (scope, child, dot) = (rest.scope()?, rest.child()?, rest.dot()?);
+                let scope = rest.scope()?;
+                let child = rest.child()?;
+                let dot = rest.dot()?;
                 Self::SharedEntry(SharedKey::GivenUp(scope, child, rest.node()?), dot)
             }
             11 => Self::Assigned(rest.scope()?, rest.child()?),
@@ -522,8 +526,9 @@ pub(crate) struct MemberEntry {
 impl MemberEntry {
     /// Returns `None` if the member has no code for `kind`.
     pub(crate) fn version_of(&self, kind: &str) -> Option<u32> {
-        let version = self.versions.iter().find(|(of, _)| of == kind).map_or(1, |(_, of)| *of);
-        self.kinds.iter().any(|of| of == kind).then_some(version)
+        let version =
+            self.versions.iter().find(|(name, _)| name == kind).map_or(1, |(_, version)| *version);
+        self.kinds.iter().any(|name| name == kind).then_some(version)
     }
 }
 

@@ -60,7 +60,8 @@ pub struct Greeting {
 impl Greeting {
     /// Creates the greeting of `node` in `cluster`.
     pub fn new(cluster: impl Into<String>, node: NodeId) -> Self {
-        let (protocol_min, protocol_max) = (PROTOCOL_MIN, PROTOCOL_MAX);
+        let protocol_min = PROTOCOL_MIN;
+        let protocol_max = PROTOCOL_MAX;
         Self { cluster: cluster.into(), node, protocol_min, protocol_max }
     }
 
@@ -73,7 +74,8 @@ impl Greeting {
     /// as the reason.
     pub fn agree(&self, theirs: &Self) -> Result<u16, GreetingError> {
         if theirs.cluster != self.cluster {
-            let (ours, theirs) = (self.cluster.clone(), theirs.cluster.clone());
+            let ours = self.cluster.clone();
+            let theirs = theirs.cluster.clone();
             return Err(GreetingError::ClusterMismatch { ours, theirs });
         }
         if theirs.node == self.node {

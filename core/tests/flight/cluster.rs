@@ -72,7 +72,8 @@ pub(crate) fn scenario_with_rule(rule: &Rule, settings: RecorderSettings) -> Clu
     let mut cluster = Network::new(0);
     cluster.delay = [Duration::from_millis(1); 2];
     for (number, mut config) in ["a", "b", "c"].map(config).into_iter().enumerate() {
-        (config.rule, config.seeds) = (rule.clone(), vec![Address::new("a").unwrap()]);
+        config.rule = rule.clone();
+        config.seeds = vec![Address::new("a").unwrap()];
         let recorder = Recorder::new(config.clone(), number as u64, Time::ZERO, settings);
         let tap = Recording { recorder, steps: Vec::new(), drops_loser_states: false };
         cluster.boot(number, config, tap);
@@ -81,7 +82,8 @@ pub(crate) fn scenario_with_rule(rule: &Rule, settings: RecorderSettings) -> Clu
     for number in 0..10 {
         let process = start(&mut cluster, 0, &format!("cart/{number}"));
         let name = Name::new(format!("alias/{number}")).unwrap();
-        let (value, replicas) = ("value beside a name".into(), Replicas::All);
+        let value = "value beside a name".into();
+        let replicas = Replicas::All;
         let register = Command::Register { scope: scope(), name, process, value, replicas };
         assert!(matches!(cluster.request(1, register), Reply::Write(Ok(_))));
     }

@@ -139,7 +139,8 @@ const SETTINGS: [(usize, Payloads); 4] = [
 fn replay_ends_in_the_recorded_state() {
     for (bytes_max, payloads) in SETTINGS {
         for (node, host) in scenario(bytes_max, payloads).machines() {
-            let (dump, place) = (dump_of(host), format!("{node}, {payloads:?}, {bytes_max} bytes"));
+            let dump = dump_of(host);
+            let place = format!("{node}, {payloads:?}, {bytes_max} bytes");
             assert_eq!(dump.dropped == 0, bytes_max == LARGE, "{place}");
             assert_eq!(dump.dropped + dump.count, host.tap.steps.len() as u64, "{place}");
             assert_eq!(reread(&dump), dump, "{place}");
@@ -264,14 +265,17 @@ fn hashed_dump_contains_no_loser_state() {
 #[test]
 fn changed_input_or_hash_does_not_match() {
     let mut dump = dump_of(&scenario(LARGE, Payloads::Hashed)[0]);
-    let (hash, inputs) = (dump.state_hash.unwrap(), Vec::from_iter(dump.inputs()));
+    let hash = dump.state_hash.unwrap();
+    let inputs = Vec::from_iter(dump.inputs());
     let hash_with = |place: usize, other: (Time, Input)| {
-        let (mut node, mut inputs) = (dump.initial_node().unwrap(), inputs.clone());
+        let mut node = dump.initial_node().unwrap();
+        let mut inputs = inputs.clone();
         inputs[place] = other;
         inputs.iter().for_each(|(at, input)| drop(step(&mut node, *at, input)));
         node.state_hash()
     };
-    let (last, (at, input)) = (inputs.len() - 1, inputs.last().unwrap());
+    let last = inputs.len() - 1;
+    let (at, input) = inputs.last().unwrap();
     assert_eq!(hash_with(last, (*at, input.clone())), hash);
     assert_ne!(hash_with(last, (*at + Duration::from_micros(1), input.clone())), hash);
 
@@ -314,7 +318,8 @@ fn replay_reproduces_a_panic() {
 /// Returns `bytes` with the correct length and hash in the header, so that changes stay undetected.
 fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     const HEADER: usize = 26;
-    let (length, hash) = ((bytes.len() - HEADER) as u64, hash64(&bytes[HEADER..]));
+    let length = (bytes.len() - HEADER) as u64;
+    let hash = hash64(&bytes[HEADER..]);
     bytes[10..18].copy_from_slice(&length.to_le_bytes());
     bytes[18..26].copy_from_slice(&hash.to_le_bytes());
     bytes
@@ -408,7 +413,8 @@ fn recorder_recovers_after_an_oversized_input() {
     };
     assert_eq!(feed(0, Input::Flush), Ok(1));
 
-    let (key, value) = (Name::new("key").unwrap(), Some(vec![7; SMALL].into()));
+    let key = Name::new("key").unwrap();
+    let value = Some(vec![7; SMALL].into());
     let long = request(Command::WriteMeta { scope: scope(), key, value, replicas: Replicas::One });
     assert_eq!(feed(1, long), Err(DumpError::NothingRecorded { bytes_max: SMALL }));
 

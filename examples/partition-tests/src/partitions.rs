@@ -16,7 +16,8 @@ fn cart_survives_all_faults() {
     Simulation::new(3)
         .entity::<Cart>(|_| ())
         .client(SECOND / 2, async |client| {
-            let (cart, item) = (client.node().entity::<Cart>("7"), client.below(1_000));
+            let cart = client.node().entity::<Cart>("7");
+            let item = client.below(1_000);
             while cart.add(item).idempotency_key(client.id()).await.is_err() {
                 client.sleep(SECOND).await;
             }

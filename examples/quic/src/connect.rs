@@ -36,7 +36,8 @@ pub(crate) async fn accept(shared: Arc<Shared>) {
             continue;
         }
         make_room(&mut handshakes);
-        let (shared, from) = (Arc::clone(&shared), incoming.remote_address());
+        let shared = Arc::clone(&shared);
+        let from = incoming.remote_address();
         let task = tokio::spawn(shared.closing.clone().run_until_cancelled_owned(async move {
             let handshake = async { shared.handshake(&incoming.await?).await };
             if let Ok(Err(error)) = timeout(HANDSHAKE_TIMEOUT, handshake).await {

@@ -100,7 +100,8 @@ impl Quic {
             dials: Mutex::default(),
             peers: Mutex::default(),
         });
-        let (events, reported) = (AsyncMutex::new(receiver), Mutex::default());
+        let events = AsyncMutex::new(receiver);
+        let reported = Mutex::default();
         let quic = Self { address, shared: Arc::downgrade(&shared), closing, events, reported };
         tokio::spawn(quic.closing.clone().run_until_cancelled_owned(connect::accept(shared)));
         Ok(quic)

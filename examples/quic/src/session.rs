@@ -84,7 +84,8 @@ impl SessionTask {
         if let Some(previous) = previous {
             let _ = previous.await;
         }
-        let ((control, control_frames), (bulk, bulk_frames)) = (Queue::new(), Queue::new());
+        let (control, control_frames) = Queue::new();
+        let (bulk, bulk_frames) = Queue::new();
         let session = Session { peer: self.peer.clone(), end: self.end.clone(), control, bulk };
         let _ = self.events.send(Delivery::Connected(session)).await;
 

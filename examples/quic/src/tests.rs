@@ -39,7 +39,8 @@ impl Authority {
 }
 
 fn bind(cluster: &str, node: &str, credentials: Credentials) -> Quic {
-    let (cluster, node) = (cluster.to_owned(), NodeId::new(node).unwrap());
+    let cluster = cluster.to_owned();
+    let node = NodeId::new(node).unwrap();
     let listen = (Ipv4Addr::LOCALHOST, 0).into();
     Quic::bind(Config { cluster, node, listen, credentials, drain_timeout: TIMEOUT }).unwrap()
 }
@@ -96,7 +97,8 @@ async fn two_nodes_call_and_hand_over_a_child() {
 
 #[tokio::test]
 async fn wrong_certificates_are_rejected_on_both_sides() {
-    let (ours, other) = (Authority::new("shop"), Authority::new("shop"));
+    let ours = Authority::new("shop");
+    let other = Authority::new("shop");
     for is_dialer in [false, true] {
         for (name, credentials, expected) in [
             ("b", other.certify_trusting("b", &ours), "handshake failed"),
@@ -106,8 +108,8 @@ async fn wrong_certificates_are_rejected_on_both_sides() {
             ("b.shop.example", ours.certify("*.shop.example"), "not for node b."),
             ("b.", ours.certify("b"), "not for node b."),
         ] {
-            let (a, wrong) =
-                (bind("shop", "a", ours.certify("a")), bind("shop", name, credentials));
+            let a = bind("shop", "a", ours.certify("a"));
+            let wrong = bind("shop", name, credentials);
             let (dialer, acceptor) = if is_dialer { (&wrong, &a) } else { (&a, &wrong) };
             dialer.dial(&acceptor.local_address());
             let event = event(dialer).await;
@@ -157,7 +159,9 @@ async fn restarted_peer_replaces_its_session() {
     let authority = Authority::new("shop");
     let start = |name| bind("shop", name, authority.certify(name));
     for (restarting, staying) in [("a", "b"), ("b", "a")] {
-        let (stays, first, second) = (start(staying), start(restarting), start(restarting));
+        let stays = start(staying);
+        let first = start(restarting);
+        let second = start(restarting);
         let peer = NodeId::new(restarting).unwrap();
         first.dial(&stays.local_address());
         assert_eq!(event(&stays).await, TransportEvent::Connected { peer: peer.clone() });

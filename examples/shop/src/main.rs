@@ -41,7 +41,8 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let node = builder.start().await?;
     let leave = node.leave_on_signal()?;
 
-    let (address, mut app) = (listener.local_addr()?, routes::router(node.clone()));
+    let address = listener.local_addr()?;
+    let mut app = routes::router(node.clone());
     eprintln!("try http://{address}/carts/7");
     // The console can operate the cluster. Beyond loopback or behind a proxy, give it a token.
     if address.ip().is_loopback() {

@@ -51,7 +51,8 @@ fn carts_survive_restarts_kills_and_a_crash_of_the_database() {
 #[test]
 fn carts_survive_upgrade_from_previous_release() {
     let previous = env::var_os("ORDU_PREVIOUS").map(|folder| Path::new(&folder).join("shop"));
-    let (previous, database) = (previous.unwrap_or(PROGRAM.into()), TestServer::start(&[]));
+    let previous = previous.unwrap_or(PROGRAM.into());
+    let database = TestServer::start(&[]);
     for url in database.iter().map(|database| Some(database.url())).chain([None]) {
         eprintln!("== on {}", if url.is_some() { "PostgreSQL" } else { "the nodes' own disks" });
         let mut shop = Shop::new(previous.clone(), url);
@@ -75,12 +76,15 @@ fn carts_survive_upgrade_from_previous_release() {
 #[test]
 fn resources_level_off_with_a_fault_each_minute() {
     let minutes: usize = env::var("ORDU_DRILL_MINUTES").map_or(15, |text| text.parse().unwrap());
-    let (mut shop, third) = (Shop::new(PROGRAM.into(), None), minutes / 3);
+    let mut shop = Shop::new(PROGRAM.into(), None);
+    let third = minutes / 3;
     assert!(0 < third, "the drill needs at least three minutes");
     shop.articles = 10 * CARTS;
-    let (random, mut usages) = (RandomState::new(), Vec::new());
+    let random = RandomState::new();
+    let mut usages = Vec::new();
     for minute in 0..minutes {
-        let (began, drawn) = (Instant::now(), random.hash_one(minute) as usize);
+        let began = Instant::now();
+        let drawn = random.hash_one(minute) as usize;
         // A restart hides a leak, so the first process runs through the last two thirds.
         let node = 1 + drawn % 2;
         let faults: [(&str, &(dyn Fn() + Sync)); 5] = [
@@ -106,7 +110,8 @@ fn resources_level_off_with_a_fault_each_minute() {
     }
     for (index, resource) in ["memory", "open files", "the disk"].into_iter().enumerate() {
         let peak = |part: &[[u64; 3]]| part.iter().map(|usage| usage[index]).max().unwrap();
-        let (middle, last) = (peak(&usages[third..2 * third]), peak(&usages[2 * third..]));
+        let middle = peak(&usages[third..2 * third]);
+        let last = peak(&usages[2 * third..]);
         assert!(last <= middle * 5 / 4, "the use of {resource} grows from {middle} to {last}");
     }
 }
@@ -182,8 +187,8 @@ impl Shop {
         self.audit();
         let mut results = results.into_inner().unwrap();
         results.sort_unstable();
-        let (count, failed) =
-            (results.len(), results.iter().filter(|of| of.1 != Some(200)).count());
+        let count = results.len();
+        let failed = results.iter().filter(|result| result.1 != Some(200)).count();
         let [p99, max] = [count * 99 / 100, count - 1].map(|rank| results[rank].0.as_millis());
         eprintln!("== {name}: {count} requests, {failed} failed, p99 {p99} ms, max {max} ms");
         assert!(failed < count, "no request has succeeded");
@@ -205,7 +210,8 @@ impl Shop {
             // minreq reports a closed connection as a 503 without headers.
             (!response.headers.is_empty()).then_some(response.status_code)
         };
-        let (began, first) = (Instant::now(), send());
+        let began = Instant::now();
+        let first = send();
         let duration = began.elapsed();
         let repeated = key.is_some().then(|| until(|| send().filter(|status| *status == 200)));
         let (least, most) = match repeated.or(first) {

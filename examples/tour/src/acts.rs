@@ -102,7 +102,8 @@ async fn kill(cluster: &mut Cluster) -> Result<Measurements, Failure> {
 /// Restarts the killed node under its old name. It has no state, and must learn where all children
 /// run. Children move to it only later, when the members have been stable for a second.
 async fn restart(cluster: &mut Cluster) -> Result<Measurements, Failure> {
-    let (others, began) = (cluster.live(), Instant::now());
+    let others = cluster.live();
+    let began = Instant::now();
     cluster.start_node(KILLED, 0)?;
     cluster.wait_until_seen(&others, &[KILLED], true).await?;
     let detected = began.elapsed();
@@ -130,7 +131,8 @@ async fn freeze(cluster: &Cluster) -> Result<Measurements, Failure> {
 
 /// Splits the network. Both sides run all children until it heals.
 async fn cut(cluster: &Cluster) -> Result<Measurements, Failure> {
-    let (on_left, on_right) = (cluster.running(&LEFT).await?, cluster.running(&RIGHT).await?);
+    let on_left = cluster.running(&LEFT).await?;
+    let on_right = cluster.running(&RIGHT).await?;
 
     let began = Instant::now();
     cluster.cut(&LEFT, &RIGHT).await?;
@@ -163,7 +165,8 @@ async fn leave(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     let ((), detected, ()) = try_join!(left, noticed, cluster.deposit(&others))?;
     cluster.take(LEAVER).process.finish(TIMEOUT);
     let unanswered = cluster.call_until_answered(&others, &moved).await?;
-    let (affected, recovered) = (moved.len(), began.elapsed());
+    let affected = moved.len();
+    let recovered = began.elapsed();
     Ok(Measurements { affected, unanswered, detected, recovered, ..Default::default() })
 }
 
@@ -180,7 +183,8 @@ async fn blackout(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     cluster.start_nodes([0; NODES]).await?;
     let detected = began.elapsed();
     cluster.start_children(drop).await?;
-    let (affected, recovered) = (children.len(), began.elapsed());
+    let affected = children.len();
+    let recovered = began.elapsed();
     Ok(Measurements { affected, detected, recovered, ..Default::default() })
 }
 

@@ -50,8 +50,17 @@ impl Cluster {
         let mut secret = vec![0; 32];
         getrandom::fill(&mut secret).map_err(|error| format!("no random bytes: {error}"))?;
         let nodes = (0..NODES).map(|_| None).collect();
-        let (data, (round, answered, deposits)) = (TempDir::new()?, Default::default());
-        let mut cluster = Self { names, secret, dumps, nodes, data, round, answered, deposits };
+        let data = TempDir::new()?;
+        let mut cluster = Self {
+            names,
+            secret,
+            dumps,
+            nodes,
+            data,
+            round: Cell::default(),
+            answered: Cell::default(),
+            deposits: Cell::default(),
+        };
         cluster.start_nodes(ports).await?;
         Ok(cluster)
     }
@@ -194,7 +203,7 @@ impl Cluster {
 
     async fn sum(&self, children: &[usize]) -> Result<u64, Failure> {
         let replies = self.call(&self.live()[..1], children, false).await?;
-        Ok(replies[0].values().map(|of| of.calls).sum())
+        Ok(replies[0].values().map(|answer| answer.calls).sum())
     }
 
     /// Calls `children` by name from each of `callers` until all have answered. Returns the
@@ -217,7 +226,7 @@ impl Cluster {
         let mut census = Census::default();
         for child in self.children() {
             let answered: BTreeSet<_> =
-                answers.iter().map(|by| by.get(&child).map(|of| &of.process)).collect();
+                answers.iter().map(|by| by.get(&child).map(|answer| &answer.process)).collect();
             if instances[child] == 0 || answered.contains(&None) {
                 census.lost.insert(child);
             }

@@ -134,7 +134,8 @@ fn run(setup: Setup) -> Result<(), Failure> {
 /// Other programs need no such transport. They use `.secret(..).listen(..)` instead.
 async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultControl), Failure> {
     let net = Arc::new(TokioNet::new(tokio::runtime::Handle::current()));
-    let (id, name) = (setup.node.clone(), setup.node.as_str());
+    let id = setup.node.clone();
+    let name = setup.node.as_str();
     let mut config = Config::new(CLUSTER, id, (Ipv4Addr::LOCALHOST, setup.port).into());
     config.secret = Some(Secret::from_bytes(setup.secret.clone())?);
     let transport = Faulty::new(Tcp::bind(Arc::clone(&net), config).await?);
@@ -173,7 +174,11 @@ impl NodeService {
             }
             Request::Running => {
                 let instances = self.instances.lock().expect("the lock is not poisoned");
-                return Ok(instances.iter().filter_map(Weak::upgrade).map(|of| *of).collect());
+                return Ok(instances
+                    .iter()
+                    .filter_map(Weak::upgrade)
+                    .map(|instance| *instance)
+                    .collect());
             }
             Request::WaitUntilSeen { nodes, are_up } => {
                 while nodes.iter().any(|node| self.is_up(node) != are_up) {
@@ -201,7 +206,9 @@ impl NodeService {
 
     fn is_up(&self, node: &NodeId) -> bool {
         let member = self.node.members().into_iter().find(|member| member.node == *node);
-        member.is_some_and(|of| matches!(of.status, MemberStatus::Alive | MemberStatus::Suspect))
+        member.is_some_and(|member| {
+            matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect)
+        })
     }
 
     /// Starts the children in a range of the names, several at a time.

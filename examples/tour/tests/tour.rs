@@ -22,8 +22,8 @@ fn tour_loses_and_duplicates_nothing() {
     fs::write(&file, names.join("\n")).unwrap();
     let output = run(&["--json", file.path().to_str().unwrap()]);
 
-    let (out, errors) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{out}\n{errors}", output.status);
     assert!(errors.contains("watch the cluster at http://127.0.0.1:"), "{errors}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();

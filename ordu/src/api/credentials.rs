@@ -121,7 +121,8 @@ fn read_file(path: &Path) -> io::Result<FileContent> {
 
 /// Unlike [`Read::read_to_end`], this function zeroes each buffer that it outgrows.
 fn read_all(mut file: impl Read) -> io::Result<FileContent> {
-    let (mut content, mut length) = (FileContent::new(vec![0; 1 << 10]), 0);
+    let mut content = FileContent::new(vec![0; 1 << 10]);
+    let mut length = 0;
     while length <= FILE_BYTES_MAX {
         if length == content.len() {
             let mut larger = FileContent::new(vec![0; 2 * length]);
@@ -176,7 +177,8 @@ impl CredentialWatcher {
 
     /// Never completes.
     pub(crate) async fn watch(mut self, node: &Node) {
-        let (runtime, mut last) = (node.runtime(), Ok(self.applied.clone()));
+        let runtime = node.runtime();
+        let mut last = Ok(self.applied.clone());
         loop {
             runtime.sleep_until(runtime.now() + self.files.interval).await;
             let read = self.files.read().await;
@@ -204,7 +206,8 @@ impl CredentialWatcher {
         {
             tracing::info!(node = %node.id(), "dialling with another secret");
         }
-        (self.applied, self.credentials) = (contents, credentials);
+        self.applied = contents;
+        self.credentials = credentials;
         Ok(())
     }
 }

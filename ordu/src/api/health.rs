@@ -44,7 +44,8 @@ impl Health {
             Some(Err(reason)) => return Self::after_stop(node, reason),
             None => (false, vec![Problem::Unresponsive]),
         };
-        let (now, phase) = (node.runtime().now(), node.lifecycle().now());
+        let now = node.runtime().now();
+        let phase = node.lifecycle().now();
         let mut problems = Vec::from_iter(join_problem(node, &phase));
         problems.extend(node.lifecycle().abstains(now).then_some(Problem::Abstaining));
         let wall = node.runtime().wall();
@@ -98,7 +99,8 @@ fn join_problem(node: &Node, phase: &Phase) -> Option<Problem> {
 
 /// Returns the problems with quorums and children. A joining node knows too little about them.
 fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
-    let (domains, mut problems) = (node.domains(), Vec::new());
+    let domains = node.domains();
+    let mut problems = Vec::new();
     if !machine.is_ready() {
         return problems;
     }
@@ -141,7 +143,7 @@ fn child_problems(machine: &ordu_core::Node, scope: Scope, supervisor: &str) -> 
     }
     let delayed: Vec<_> = machine.delayed(scope).collect();
     for (delay, _) in LASTING_DELAYS {
-        let children = delayed.iter().filter(|(_, of)| *of == delay).map(|(child, _)| *child);
+        let children = delayed.iter().filter(|(_, cause)| *cause == delay).map(|(child, _)| *child);
         let (supervisor, count, children) = summary(children.collect());
         let problem = Problem::Delayed { supervisor, count, children, delay };
         problems.extend((0 < count).then_some(problem));

@@ -172,7 +172,8 @@ impl Node {
     pub fn wait_ready(&self) -> Operation<Result<(), WaitError>> {
         let node = self.clone();
         Operation::new((), Duration::from_secs(60), |(), timeout| async move {
-            let (runtime, deadline) = (node.runtime(), node.runtime().now() + timeout);
+            let runtime = node.runtime();
+            let deadline = node.runtime().now() + timeout;
             while let Phase::Ready { .. } = node.lifecycle().joined_by(deadline).await
                 && let Some(reason) = node.readiness_delay()
             {

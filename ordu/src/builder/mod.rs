@@ -459,7 +459,8 @@ impl NodeBuilder {
         let own_runtime = self.parts.own_runtime().unwrap_or_else(|| Arc::clone(&runtime));
         let watchdog = Watchdog::start(self.watched, Arc::clone(&runtime))
             .map_err(|source| StartNodeError::Watchdog { source })?;
-        let (mut config, address) = (self.config, transport.local_address());
+        let mut config = self.config;
+        let address = transport.local_address();
         config.address = address.clone();
         let repeats = Repeats::default();
         let callback_panics = CallbackPanics::catch_in(&mut config, &runtime, &repeats);
@@ -469,7 +470,9 @@ impl NodeBuilder {
         let seed = u64::from_le_bytes(seed);
         let created_at = runtime.now();
         let flight = self.flight.map(|make| make(&config, seed, created_at, Arc::clone(&runtime)));
-        self.observer.iter().for_each(|of| of.handle_creation(&config, seed, created_at));
+        self.observer
+            .iter()
+            .for_each(|observer| observer.handle_creation(&config, seed, created_at));
         let seeds = config.seeds.clone();
 
         let is_tcp = self.parts.messages.is_some();
@@ -492,7 +495,8 @@ impl NodeBuilder {
         let core = ordu_core::Node::new(config, seed, created_at);
         self.entities.start(&node);
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
-        let (kinds, sessions) = (self.kinds, Arc::clone(&transport));
+        let kinds = self.kinds;
+        let sessions = Arc::clone(&transport);
         let effects = Effects::new(node.clone(), sessions, kinds, record_saver, watchdog);
         let machine = Machine::new(node.clone(), core, flight, effects);
         node.engine().start(Box::new(machine));

@@ -134,7 +134,8 @@ impl SupervisorConfig {
     /// # }
     /// ```
     pub fn with_quorum(name: impl Into<String>, quorum: Quorum) -> Self {
-        let (mode, on_lease_expiry) = (Mode::Stopping(quorum), OnLeaseExpiry::default());
+        let mode = Mode::Stopping(quorum);
+        let on_lease_expiry = OnLeaseExpiry::default();
         Self { name: name.into(), mode, on_lease_expiry }
     }
 

@@ -229,7 +229,8 @@ impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
     }
 
     fn run(&mut self, message: &Blob, missed_periods: u64) -> Result<Option<Blob>, String> {
-        let (message, caller) = (Message::Encoded(message.clone().into()), self.caller());
+        let message = Message::Encoded(message.clone().into());
+        let caller = self.caller();
         let refused = |failure| format!("it refuses the message: {failure:?}");
         let (method, offset) = self.kind.accept(&message).map_err(refused)?;
         self.cx.set_missed_periods(missed_periods);
@@ -260,7 +261,8 @@ fn finish<T>(caller: Caller, work: impl Future<Output = T>) -> Result<T, String>
 }
 
 fn complete<T>(work: impl Future<Output = T>) -> Option<T> {
-    let (mut work, mut context) = (pin!(work), std::task::Context::from_waker(Waker::noop()));
+    let mut work = pin!(work);
+    let mut context = std::task::Context::from_waker(Waker::noop());
     (0..POLLS_MAX).find_map(|_| match work.as_mut().poll(&mut context) {
         Poll::Ready(output) => Some(output),
         Poll::Pending => None,
@@ -292,7 +294,8 @@ impl Runtime for Idle {
 
     /// The first poll lets a call win its race against the sleep.
     fn sleep_until(&self, at: Time) -> BoxFuture<()> {
-        let (clock, mut is_first) = (Arc::clone(&self.0), true);
+        let clock = Arc::clone(&self.0);
+        let mut is_first = true;
         Box::pin(poll_fn(move |_| {
             if std::mem::take(&mut is_first) {
                 return Poll::Pending;

@@ -73,7 +73,8 @@ impl NodeBuilder {
     /// [`Admin::set_credentials`](crate::admin::Admin::set_credentials) replaces them later. A
     /// [custom transport](Self::transport) does not use this setting.
     pub fn credentials(mut self, credentials: impl Into<Credentials>) -> Self {
-        (self.tcp.credentials, self.credential_files) = (Some(credentials.into()), None);
+        self.tcp.credentials = Some(credentials.into());
+        self.credential_files = None;
         self
     }
 
@@ -118,7 +119,8 @@ impl NodeBuilder {
             let (watcher, credentials) = CredentialWatcher::load(files).await.map_err(|error| {
                 StartNodeError::Invalid { what: "credential files".into(), source: error.into() }
             })?;
-            (self.parts.watcher, self.tcp.credentials) = (Some(watcher), Some(credentials));
+            self.parts.watcher = Some(watcher);
+            self.tcp.credentials = Some(credentials);
         }
         let failed = |source| StartNodeError::Transport { source };
         let (end, ended) = oneshot::channel();

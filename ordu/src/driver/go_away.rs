@@ -12,7 +12,8 @@ use crate::node::Node;
 /// Ends the calls, and then lets the leave continue. The node waits for its own calls until
 /// `until`, and for its store and its peers half as long again.
 pub(super) async fn end_calls(node: Node, until: Time) {
-    let (node, deadline) = (&node, until + until.since(node.runtime().now()) / 2);
+    let node = &node;
+    let deadline = until + until.since(node.runtime().now()) / 2;
     node.scheduler().until(until, node.open_calls().ended()).await;
     if let Some(store) = node.entity_store().embedded() {
         node.scheduler().until(deadline, store.hand_over()).await;

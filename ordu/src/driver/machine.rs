@@ -43,7 +43,9 @@ impl Machine {
         effects: Effects,
     ) -> Self {
         let now = node.runtime().now();
-        let (wall, is_unflushed, is_aborted) = (None, false, false);
+        let wall = None;
+        let is_unflushed = false;
+        let is_aborted = false;
         let longest_input = Peak::default();
         node.engine().post(Mail::Input(Input::HoldLeave(true)));
         Self { node, core, flight, effects, now, wall, is_unflushed, is_aborted, longest_input }
@@ -107,7 +109,8 @@ impl Machine {
 
     /// Records the time since [`Machine::read_clocks`] as the duration of an input.
     fn time_input(&mut self) {
-        let (began, now) = (self.now, self.node.runtime().now());
+        let began = self.now;
+        let now = self.node.runtime().now();
         let longest = self.longest_input.add(now, now.since(began));
         self.node.reporter().counters().set_longest_input(longest);
     }

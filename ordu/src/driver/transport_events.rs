@@ -19,7 +19,8 @@ use crate::telemetry::repeats::counted;
 ///
 /// If the [`Inbox`] is full, this task waits, which slows down the transport and the peers.
 pub(crate) async fn forward_events(transport: Arc<dyn Transport>, node: Node) {
-    let (mut distrusted, mut inbox) = (Set::new(), Inbox::new());
+    let mut distrusted = Set::new();
+    let mut inbox = Inbox::new();
     let mut stopped = pin!(node.lifecycle().stopped());
     while let Either::Right((event, _)) = select(&mut stopped, transport.next()).await {
         let Some(event) = event else { return tracing::debug!("the transport is closed") };
@@ -67,7 +68,8 @@ impl Inbox {
             Input::Disconnected { peer } => (false, Some(peer.clone())),
             _ => (false, None),
         };
-        let (barrier, mail) = (Arc::downgrade(&room), Mail::Transport(input, room));
+        let barrier = Arc::downgrade(&room);
+        let mail = Mail::Transport(input, room);
         if !is_urgent {
             node.engine().post(mail);
         } else if node.engine().post_urgent(mail) {
@@ -156,8 +158,8 @@ fn handle_frame(node: &Node, peer: &NodeId, frame: &Blob) -> Result<Option<Input
     let envelope = decode_frame(frame)?;
     if let Some(Envelope { incarnation, message: Message::Hello(hello), .. }) = &envelope {
         let known = node.view().read().members.get(peer).map(|member| member.incarnation);
-        let (from, is_outdated) =
-            (MemberId::new(peer.clone(), *incarnation), Some(*incarnation) < known);
+        let from = MemberId::new(peer.clone(), *incarnation);
+        let is_outdated = Some(*incarnation) < known;
         node.reporter().symptoms().handle_hello(&**node.runtime(), &from, is_outdated, hello);
     }
     if envelope.is_none() {
@@ -181,7 +183,8 @@ mod tests {
     /// The invalid frames are of either plane.
     #[tokio::test]
     async fn invalid_frame_blocks_peer_until_next_session() {
-        let ((node, transport), mut distrusted) = (test_node(), Set::new());
+        let (node, transport) = test_node();
+        let mut distrusted = Set::new();
         let mut input = |event| input_of(&*transport, &node, &mut distrusted, event);
         let peer = || NodeId::new("b").unwrap();
         let frame = |bytes: &[u8]| TransportEvent::Frame { peer: peer(), frame: bytes.into() };
@@ -199,7 +202,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn control_frames_overtake_all_but_the_end_of_their_session() {
-        let ((node, _), mut inbox) = (test_node(), Inbox::new());
+        let (node, _) = test_node();
+        let mut inbox = Inbox::new();
         let [b, c] = ["b", "c"].map(|name| NodeId::new(name).unwrap());
         let inputs = [
             from(&b, Message::Probe(Probe { id: 1 })),
@@ -226,7 +230,8 @@ mod tests {
     async fn handshake_that_times_out_is_no_refusal() {
         let (node, transport) = test_node();
         for (kind, is_refusal) in [(RejectionKind::TimedOut, false), (RejectionKind::Other, true)] {
-            let (address, reason) = (ordu_core::Address::new("b:1").ok(), "why".into());
+            let address = ordu_core::Address::new("b:1").ok();
+            let reason = "why".into();
             let event = TransportEvent::Rejected { address, from: None, kind, reason };
             let input = input_of(&*transport, &node, &mut Set::new(), event);
             assert_eq!(input.is_some(), is_refusal, "{kind:?}");

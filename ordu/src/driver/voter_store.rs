@@ -75,7 +75,8 @@ impl VoterStorage for VoterFile {
     }
 
     async fn save(&self, record: &[u8]) -> io::Result<()> {
-        let (path, record) = (self.path.clone(), record.to_vec());
+        let path = self.path.clone();
+        let record = record.to_vec();
         run_blocking(move || replace_file(&path, &record)).await
     }
 }
@@ -214,7 +215,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stopping_node_saves_its_last_record() {
-        let ((node, _), store) = (test_node(), Arc::new(SlowStore::default()));
+        let (node, _) = test_node();
+        let store = Arc::new(SlowStore::default());
         let saver = RecordSaver::new(store.clone(), node.clone());
         let record = |epoch| {
             let nodes = [node.id().clone()].into();

@@ -95,7 +95,8 @@ fn watch(new: &mpsc::Receiver<Weak<Instance>>, runtime: &dyn Runtime) -> Result<
 ///
 /// Returns a process that is being polled although its lease has expired.
 fn check_leases(watched: &mut Vec<Weak<Instance>>) -> Result<Option<Time>, ProcessId> {
-    let (mut next, mut late) = (None, None);
+    let mut next = None;
+    let mut late = None;
     watched.retain(|instance| {
         let Some(instance) = instance.upgrade() else { return false };
         let until = instance.lease_expiry();
@@ -145,7 +146,8 @@ mod tests {
     #[test]
     fn process_polled_at_the_expiry_of_its_renewed_lease_is_detected() {
         let (clock, set_time) = manual_clock();
-        let (instance, (started, new)) = (leased(&clock, at(5)), mpsc::channel());
+        let instance = leased(&clock, at(5));
+        let (started, new) = mpsc::channel();
         let own = Arc::clone(&instance);
         let body = Box::pin(async move {
             assert!(own.renew(at(9)));
@@ -161,7 +163,8 @@ mod tests {
     #[test]
     fn process_is_not_watched_after_its_end_or_an_expiry_between_polls() {
         let (clock, set_time) = manual_clock();
-        let (instance, ended) = (leased(&clock, at(5)), Arc::downgrade(&leased(&clock, at(9))));
+        let instance = leased(&clock, at(5));
+        let ended = Arc::downgrade(&leased(&clock, at(9)));
         let mut watched = vec![Arc::downgrade(&instance), ended];
         assert_eq!(instance.guarded(Box::pin(async { 3 })).now_or_never(), Some(Some(Ok(3))));
         set_time(at(5));
@@ -175,7 +178,8 @@ mod tests {
     #[test]
     fn dropped_watchdog_ends_after_the_last_poll() {
         let (clock, _) = manual_clock();
-        let (instance, (started, new)) = (leased(&clock, at(5)), mpsc::channel());
+        let instance = leased(&clock, at(5));
+        let (started, new) = mpsc::channel();
         started.send(Arc::downgrade(&instance)).unwrap();
         drop(started);
         let poll = instance.begin_poll();

@@ -51,7 +51,8 @@ pub fn encoding(bytes: &[u8]) -> usize {
 
 fn run<T: Data>(states: &[&[u8]]) -> Option<bool> {
     let known = |bytes: &[u8]| encode(&decode::<T>(bytes).ok()?).ok();
-    let (stored, decodes) = (states.first()?, |bytes: &[u8]| decode::<T>(bytes).is_ok());
+    let stored = states.first()?;
+    let decodes = |bytes: &[u8]| decode::<T>(bytes).is_ok();
     let mut unknown = Unknown::find(stored, known(stored)?, &decodes).ok()?;
     let has_fields = unknown.name().is_some();
     for state in states.iter().filter_map(|state| known(state)) {

@@ -114,7 +114,9 @@ pub fn parts_of(message: &Blob) -> Option<(String, Blob)> {
 
 pub(crate) fn check_length(message: &[u8]) -> Result<(), RequestError> {
     if PAYLOAD_BYTES_MAX < message.len() {
-        let (what, bytes, max) = ("message".to_owned(), message.len(), PAYLOAD_BYTES_MAX);
+        let what = "message".to_owned();
+        let bytes = message.len();
+        let max = PAYLOAD_BYTES_MAX;
         return Err(RequestError::TooLarge { what, bytes, max });
     }
     Ok(())

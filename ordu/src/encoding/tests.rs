@@ -30,7 +30,8 @@ enum Tagged {
 }
 
 fn tagged() -> Vec<Tagged> {
-    let (from, item) = ([10, 0, 0, 1].into(), Item { name: "a".into() });
+    let from = [10, 0, 0, 1].into();
+    let item = Item { name: "a".into() };
     vec![Tagged::Visit { from, item, note: None }, Tagged::Other(json!([-1, 0.5, {"a": null}]))]
 }
 

@@ -41,8 +41,15 @@ pub(crate) struct Lifecycle {
 
 impl Lifecycle {
     pub(crate) fn new(scheduler: Arc<Scheduler>) -> Self {
-        let (phase, is_ready, changed, progress, leave_loss, votes_again_at) = Default::default();
-        Self { scheduler, phase, is_ready, changed, progress, leave_loss, votes_again_at }
+        Self {
+            scheduler,
+            phase: Mutex::default(),
+            is_ready: AtomicBool::default(),
+            changed: Notify::default(),
+            progress: Mutex::default(),
+            leave_loss: Mutex::default(),
+            votes_again_at: Mutex::default(),
+        }
     }
 
     pub(crate) fn now(&self) -> Phase {

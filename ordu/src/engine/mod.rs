@@ -127,8 +127,14 @@ impl<M> Engine<M> {
     /// Creates an engine without a state machine. Mails wait until the [start](Self::start).
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
         let queue = Mutex::new(Some(Queue { mails: VecDeque::new(), urgent: 0 }));
-        let (queue_changed, running, driver_task, driver_task_waits) = Default::default();
-        Self { runtime, queue, queue_changed, running, driver_task, driver_task_waits }
+        Self {
+            runtime,
+            queue,
+            queue_changed: Notify::default(),
+            running: Mutex::default(),
+            driver_task: Notify::default(),
+            driver_task_waits: AtomicBool::default(),
+        }
     }
 
     /// Like [`Engine::submit`], but first waits while the queue is full.
@@ -277,8 +283,8 @@ impl<M> Engine<M> {
         let mut guard = lock(&self.running);
         self.driver_task_waits.store(false, Ordering::Relaxed);
         let running = guard.as_mut().expect("only the driver task removes the state machine");
-        let (mut left, end) =
-            (Self::DRIVER_TASK_MAILS_MAX, self.runtime.now() + Self::DRIVER_TASK_TURN);
+        let mut left = Self::DRIVER_TASK_MAILS_MAX;
+        let end = self.runtime.now() + Self::DRIVER_TASK_TURN;
         self.handle_queue(running, &mut left, || self.runtime.now() < end);
         if !running.has_ended() {
             running.run(|handler| handler.keep());

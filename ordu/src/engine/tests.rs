@@ -149,11 +149,13 @@ async fn no_concurrent_mail_is_lost() {
     let (engine, _expiries) = start().await;
     let barrier = Arc::new(Barrier::new(CALLERS));
     let callers = (0..CALLERS).map(|caller| {
-        let (engine, barrier) = (Arc::clone(&engine), Arc::clone(&barrier));
+        let engine = Arc::clone(&engine);
+        let barrier = Arc::clone(&barrier);
         tokio::spawn(async move {
             let mut random = Random::new(caller as u64);
             for round in 0..ROUNDS {
-                let (spins, wants_flush) = (random.below(100), random.below(4) == 0);
+                let spins = random.below(100);
+                let wants_flush = random.below(4) == 0;
                 barrier.wait().await;
                 let handled = run(&engine, move |worker| {
                     worker.wants_flush |= wants_flush;
@@ -216,7 +218,8 @@ async fn senders_wait_while_the_queue_is_full() {
 
 #[tokio::test(start_paused = true)]
 async fn a_limited_number_of_urgent_mails_overtakes() {
-    let (engine, max) = (Engine::new(test_runtime()), Engine::<usize>::URGENT_MAX);
+    let engine = Engine::new(test_runtime());
+    let max = Engine::<usize>::URGENT_MAX;
     engine.post(max);
     assert!((0..max).all(|number| engine.post_urgent(number)));
     assert!(!engine.post_urgent(max + 1));

@@ -25,9 +25,16 @@ impl Credits {
         let mut all = lock(&self.0);
         let known = all.get_or_default(process.clone());
         known.upgrade().unwrap_or_else(|| {
-            let (left, (batch, is_full)) = (Semaphore::new(CREDITS), Default::default());
-            let (all, process) = (self.clone(), process.clone());
-            let credit = Arc::new(Credit { all, process, left, batch, is_full });
+            let left = Semaphore::new(CREDITS);
+            let all = self.clone();
+            let process = process.clone();
+            let credit = Arc::new(Credit {
+                all,
+                process,
+                left,
+                batch: AtomicUsize::default(),
+                is_full: Notify::default(),
+            });
             *known = Arc::downgrade(&credit);
             credit
         })

@@ -56,8 +56,15 @@ impl Links {
         transport: Arc<dyn Transport>,
         awaits_sessions: bool,
     ) -> Self {
-        let (links, interruptions, dropped) = Default::default();
-        Self { me, runtime, transport, awaits_sessions, links, interruptions, dropped }
+        Self {
+            me,
+            runtime,
+            transport,
+            awaits_sessions,
+            links: RwLock::default(),
+            interruptions: watch::Sender::default(),
+            dropped: AtomicU64::default(),
+        }
     }
 
     pub(crate) fn interruptions(&self) -> watch::Receiver<()> {
@@ -92,9 +99,16 @@ impl Links {
             return link;
         }
         let new = || {
-            let (node, transport) = (node.clone(), Arc::clone(&self.transport));
-            let (state, credits, sent, received) = Default::default();
-            Arc::new(Link { node, transport, state, credits, sent, received })
+            let node = node.clone();
+            let transport = Arc::clone(&self.transport);
+            Arc::new(Link {
+                node,
+                transport,
+                state: Mutex::default(),
+                credits: Credits::default(),
+                sent: FrameCounter::default(),
+                received: FrameCounter::default(),
+            })
         };
         Arc::clone(write(&self.links).get_or_insert_with(node.clone(), new))
     }
@@ -330,7 +344,7 @@ impl Link {
     ) -> Sent<Open<Answer>> {
         let member = Some(lock(&self.state)).filter(|state| state.peer.is_connected());
         let incarnation =
-            member.and_then(|of| of.member.incarnation()).ok_or_else(|| self.unreachable())?;
+            member.and_then(|peer| peer.member.incarnation()).ok_or_else(|| self.unreachable())?;
         let member_id = MemberId::new(self.node.clone(), incarnation);
         let info = CallInfo { remaining, ..CallInfo::default() };
         let store = ProcessId { member_id, number: STORE_NUMBER };
@@ -373,7 +387,8 @@ impl Link {
         }
         while let Some(frame) = state.held.front() {
             let Some(()) = self.send(frame.clone())? else { return Ok(None) };
-            (state.held_bytes, state.unsent) = (state.held_bytes - frame.len(), 0);
+            state.held_bytes = state.held_bytes - frame.len();
+            state.unsent = 0;
             state.held.pop_front();
         }
         Ok(Some(()))
@@ -485,7 +500,9 @@ impl Link {
         let unsent = mem::take(&mut state.unsent);
         state.dropped += unsent;
         (state.bundle, state.held, state.held_bytes) = Default::default();
-        (state.calls, state.is_closing, state.go_away) = (0, false, None);
+        state.calls = 0;
+        state.is_closing = false;
+        state.go_away = None;
         drop(state);
         calls.into_iter().for_each(Waiter::end);
         unsent
@@ -525,7 +542,8 @@ impl Link {
             return Ok(Arrival::Nothing);
         }
         if let Arrival::Message { number: go_away::NUMBER, call: Some((call, ..)), .. } = arrival {
-            (state.is_closing, state.go_away) = (true, Some(call));
+            state.is_closing = true;
+            state.go_away = Some(call);
             self.answer_go_away(&mut state);
             return Ok(Arrival::Nothing);
         }

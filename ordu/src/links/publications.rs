@@ -82,7 +82,8 @@ impl Publications {
         self.count += 1;
         let last = self.last.insert(group.clone(), (self.count, now));
         let last = last.or(self.pruned.map(|(at, _)| (0, at)));
-        let (previous, pause) = last.map_or((0, Duration::MAX), |(of, at)| (of, now.since(at)));
+        let (previous, pause) =
+            last.map_or((0, Duration::MAX), |(number, at)| (number, now.since(at)));
         PublicationStamp { publisher, number: self.count, previous, pause, author }
     }
 }

@@ -108,7 +108,8 @@ async fn calls_of_earlier_incarnations_fail() {
 
 #[tokio::test]
 async fn monitors_report_the_end_of_a_process() {
-    let (a, b) = (Side::new(), Side::new());
+    let a = Side::new();
+    let b = Side::new();
     let mut early = a.monitor().unwrap().unwrap();
     a.flush(&b);
     b.flush(&a);
@@ -136,7 +137,8 @@ async fn monitors_report_the_end_of_a_process() {
 /// If the report of an end is lost, the next session must renew the monitor.
 #[tokio::test]
 async fn session_ends_if_the_end_of_a_process_cannot_be_reported() {
-    let (a, b) = (Side::new(), Side::new());
+    let a = Side::new();
+    let b = Side::new();
     let _monitor = a.monitor().unwrap().unwrap();
     let end = b.start();
     a.flush(&b);

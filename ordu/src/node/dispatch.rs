@@ -60,7 +60,8 @@ fn answer_for_store(
     let Some(store) = node.entity_store().embedded().cloned() else {
         return link.reply(call, Err(CallFailure::NoProcess));
     };
-    let (node, deadline) = (node.clone(), node.runtime().now() + time);
+    let deadline = node.runtime().now() + time;
+    let node = node.clone();
     Arc::clone(node.runtime()).spawn(Box::pin(async move {
         let answer = node.scheduler().limit(deadline, store.answer(&link.node, &request));
         link.reply(call, answer.await.as_deref().ok_or(CallFailure::Ended));

@@ -165,7 +165,8 @@ impl Node {
     ) -> Self {
         let scheduler = Scheduler::new(Arc::clone(runtime), Arc::clone(own_runtime));
         let lifecycle = Arc::new(Lifecycle::new(scheduler.clone()));
-        let (id, engine) = (config.id.clone(), Arc::new(Engine::new(Arc::clone(own_runtime))));
+        let id = config.id.clone();
+        let engine = Arc::new(Engine::new(Arc::clone(own_runtime)));
         let parts = NodeParts {
             requests: Requests::new(id.clone(), runtime.clone(), engine.clone(), lifecycle.clone()),
             identity: Identity::new(id),

@@ -52,7 +52,8 @@ pub(crate) fn at(second: u32) -> Time {
 
 #[track_caller]
 pub(crate) fn assert_at(runtime: &dyn Runtime, second: u32) {
-    let (now, expected) = (runtime.now(), at(second));
+    let now = runtime.now();
+    let expected = at(second);
     assert!((expected..expected + SECOND / 100).contains(&now), "{now} instead of {expected}");
 }
 
@@ -154,7 +155,8 @@ pub(crate) fn holder(number: u64, value: &str) -> Holder {
 
 /// Returns a node without a state machine, so that the test can read the mails in its engine.
 pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
-    let (runtime, transport) = (test_runtime(), Arc::new(TestTransport::default()));
+    let runtime = test_runtime();
+    let transport = Arc::new(TestTransport::default());
     let config = Config::new(NodeId::new("a").unwrap(), transport.local_address());
     let setup = NodeSetup {
         cluster: String::new(),

@@ -367,7 +367,8 @@ mod tests {
 
     #[test]
     fn peak_lasts_one_to_two_minutes() {
-        let (mut peak, long) = (Peak::default(), Duration::from_millis(9));
+        let mut peak = Peak::default();
+        let long = Duration::from_millis(9);
         peak.add(Time::from_millis(59_000), long);
         let mut at = |seconds: u64| peak.add(Time::from_millis(1_000 * seconds), Duration::ZERO);
         assert_eq!([at(60), at(119), at(120)], [long, long, Duration::ZERO]);

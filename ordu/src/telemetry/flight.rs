@@ -46,7 +46,8 @@ impl FlightRecorder {
     /// Creates a recorder that writes its dumps to `directory`. The directory is created with the
     /// first dump.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
-        let (directory, settings) = (directory.into(), RecorderSettings::default());
+        let directory = directory.into();
+        let settings = RecorderSettings::default();
         Self { directory, settings, files_max: 16 }
     }
 

@@ -17,7 +17,8 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
             info!(%member_id, "an incarnation of a member has ended");
         }
         Event::Conflict(Conflict { claim_key, rule, winner, loser, .. }) => {
-            let (winner, loser) = (&winner.process, &loser.process);
+            let winner = &winner.process;
+            let loser = &loser.process;
             counted!(
                 repeats, warn, "two processes claim one child or name",
                 %winner, %loser, ?claim_key, rule

@@ -150,7 +150,9 @@ impl Watch {
         observer: Option<&Arc<dyn Observer>>,
         activity: impl FnOnce() -> Option<Activity>,
     ) -> Self {
-        Self(observer.and_then(|of| Some(Box::new((Arc::clone(of), of.begin(activity()?))))))
+        Self(observer.and_then(|observer| {
+            Some(Box::new((Arc::clone(observer), observer.begin(activity()?))))
+        }))
     }
 
     #[inline]

@@ -419,7 +419,10 @@ pub(crate) const LASTING_DELAYS: [(Delay, &str); 3] = [
 ];
 
 fn delay_text(delay: Delay) -> &'static str {
-    LASTING_DELAYS.iter().find(|(of, _)| *of == delay).map_or("see `explain`", |(_, text)| text)
+    LASTING_DELAYS
+        .iter()
+        .find(|(lasting, _)| *lasting == delay)
+        .map_or("see `explain`", |(_, text)| text)
 }
 
 fn expiry_text(hours_left: u64) -> String {

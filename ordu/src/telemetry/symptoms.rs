@@ -66,7 +66,8 @@ struct Refusal {
 
 impl Symptoms {
     pub(crate) fn new(config: &Config) -> Self {
-        let (id, address) = (config.id.clone(), config.address.clone());
+        let id = config.id.clone();
+        let address = config.address.clone();
         let clock_tolerance = config.clock_tolerance;
         let symptoms = Self { id, address, clock_tolerance, observed: Mutex::default() };
         symptoms.set_seeds(&config.seeds);
@@ -129,7 +130,8 @@ impl Symptoms {
     }
 
     fn problem(&self, kind: RejectionKind, peer: &str, reason: &str) -> Problem {
-        let (peer, reason) = (peer.to_owned(), reason.to_owned());
+        let peer = peer.to_owned();
+        let reason = reason.to_owned();
         match kind {
             RejectionKind::WrongSecret => Problem::WrongSecret { peer, reason },
             RejectionKind::WrongCertificate => Problem::WrongCertificate { peer, reason },
@@ -194,7 +196,8 @@ impl Symptoms {
 
     /// Keeps one refusal for each IP address and code, because a stranger can vary the reason.
     fn add_stranger(&self, at: Time, address: &str, problem: Problem) {
-        let (strangers, peer) = (&mut lock(&self.observed).strangers, Some(address.to_owned()));
+        let peer = Some(address.to_owned());
+        let strangers = &mut lock(&self.observed).strangers;
         strangers.retain(|other| other.peer != peer || other.problem.code() != problem.code());
         push_recent(strangers, RECENT_MAX, Refusal { at, peer, problem });
     }
@@ -253,7 +256,7 @@ impl Symptoms {
         }
         let error = observed.credentials_error.clone();
         problems.extend(error.map(|error| Problem::InvalidCredentials { error }));
-        problems.extend(observed.validity.as_ref().and_then(|of| expiry(of, wall)));
+        problems.extend(observed.validity.as_ref().and_then(|validity| expiry(validity, wall)));
         problems.extend(observed.sessions.iter().filter_map(|(peer, ahead_ms)| {
             ahead_ms.map(|ahead_ms| Problem::ClocksApart { peer: peer.clone(), ahead_ms })
         }));

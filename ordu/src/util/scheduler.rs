@@ -37,8 +37,15 @@ pub(crate) struct Scheduler {
 
 impl Scheduler {
     pub(crate) fn new(runtime: Arc<dyn Runtime>, own_runtime: Arc<dyn Runtime>) -> Arc<Self> {
-        let ((parts, is_earlier, is_closed), wakes_at) = (Default::default(), u64::MAX.into());
-        Arc::new(Self { runtime, own_runtime, parts, wakes_at, is_earlier, is_closed })
+        let wakes_at = u64::MAX.into();
+        Arc::new(Self {
+            runtime,
+            own_runtime,
+            parts: Striped::default(),
+            wakes_at,
+            is_earlier: Notify::default(),
+            is_closed: AtomicBool::default(),
+        })
     }
 
     /// Like [`Scheduler::until`], but needs no timer. The deadline can be a few milliseconds late,
@@ -110,7 +117,8 @@ impl Scheduler {
     pub(crate) async fn run(&self) {
         loop {
             self.wakes_at.store(u64::MAX, Ordering::Relaxed);
-            let (now, mut next) = (self.own_runtime.now(), None);
+            let now = self.own_runtime.now();
+            let mut next = None;
             for part in self.parts.all() {
                 let mut deadlines = lock(part);
                 let expired = deadlines.pop_expired(now);
@@ -206,7 +214,8 @@ mod tests {
     /// Otherwise a call would never end if its process survives the node.
     #[tokio::test(start_paused = true)]
     async fn timeouts_expire_when_the_node_stops() {
-        let (scheduler, never) = (start(), Time::from_micros(u64::MAX));
+        let scheduler = start();
+        let never = Time::from_micros(u64::MAX);
         let own = Arc::clone(&scheduler);
         let before = tokio::spawn(async move { own.limit(never, pending::<()>()).await });
         tokio::task::yield_now().await;

@@ -24,7 +24,8 @@ impl TestNode {
     pub(super) async fn start(factory: &dyn Factory, cluster: &str, node: &str) -> Self {
         let node = NodeId::new(node).expect("the checks use valid names");
         let transport = factory.start(cluster, node.clone()).await;
-        let (runtime, connected) = (factory.runtime(), BTreeSet::new());
+        let runtime = factory.runtime();
+        let connected = BTreeSet::new();
         Self { node, transport, runtime, connected }
     }
 

@@ -31,7 +31,8 @@ async fn event(transport: &dyn Transport) -> Option<TransportEvent> {
 /// Returns a hub with the connected nodes `a` and `b`.
 async fn pair(seed: u64) -> (Hub, Mem, Mem) {
     let hub = Hub::new(seed);
-    let (a, b) = (mem(&hub, "a"), mem(&hub, "b"));
+    let a = mem(&hub, "a");
+    let b = mem(&hub, "b");
     a.dial(&b.local_address());
     assert_eq!((a.next().await, b.next().await), (connected("b"), connected("a")));
     (hub, a, b)

@@ -70,7 +70,8 @@ impl Certificates {
             roots.add(authority).map_err(|_| malformed("authorities"))?;
         }
 
-        let (roots, algorithms) = (Arc::new(roots), provider.signature_verification_algorithms);
+        let roots = Arc::new(roots);
+        let algorithms = provider.signature_verification_algorithms;
         let dialers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let dialers = dialers.build().expect("there is an authority");
         let verifier = Arc::new(Verifier { roots, algorithms, dialers });
@@ -94,7 +95,8 @@ impl Certificates {
         server.alpn_protocols = vec![Vec::from(tls::PROTOCOL)];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        let (client, server) = (Arc::new(client), Arc::new(server));
+        let client = Arc::new(client);
+        let server = Arc::new(server);
         Ok(Self { client, server, own, verifier, dates, authorities })
     }
 
@@ -129,7 +131,8 @@ impl Certificates {
     }
 
     pub(crate) fn describe(&self) -> String {
-        let (own, end) = (fingerprint(&self.own.cert[0]), self.validity().end);
+        let own = fingerprint(&self.own.cert[0]);
+        let end = self.validity().end;
         format!("certificate {own}, valid until {end}, authorities {}", self.authorities.join(" "))
     }
 
@@ -211,7 +214,8 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         check_length(rest)?;
-        let (first, algorithms) = (ParsedCertificate::try_from(first)?, self.algorithms.all);
+        let first = ParsedCertificate::try_from(first)?;
+        let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&first, &self.roots, rest, now, algorithms)
     }
 }
@@ -309,11 +313,12 @@ mod tests {
         let params = |name: &str, is_ca, year| {
             let mut params = CertificateParams::new([name.to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, name);
-            (params.is_ca, params.not_after) = (is_ca, date_time_ymd(year, 1, 1));
+            params.is_ca = is_ca;
+            params.not_after = date_time_ymd(year, 1, 1);
             params
         };
-        let (ca, key) =
-            (IsCa::Ca(BasicConstraints::Unconstrained), || KeyPair::generate().unwrap());
+        let ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = || KeyPair::generate().unwrap();
         let root = CertifiedIssuer::self_signed(params("root", ca, 2500), key()).unwrap();
         let unused = CertifiedIssuer::signed_by(params("old", ca, 2200), key(), &root).unwrap();
         let middle = CertifiedIssuer::signed_by(params("middle", ca, 2300), key(), &root).unwrap();
@@ -321,7 +326,8 @@ mod tests {
         let own = params("a", IsCa::NoCa, 2400).signed_by(&key, &middle).unwrap();
         let load = |chain: String| Credentials::tls(chain, key.serialize_pem(), root.pem());
 
-        let (of_own, of_root) = (fingerprint(own.der()), fingerprint(root.der()));
+        let of_own = fingerprint(own.der());
+        let of_root = fingerprint(root.der());
         let text = load(own.pem() + &unused.pem() + &middle.pem()).unwrap().to_string();
         let end = "2300-01-01T00:00:00Z";
         assert_eq!(text, format!("certificate {of_own}, valid until {end}, authorities {of_root}"));

@@ -196,7 +196,8 @@ impl AttackedHandshake {
     }
 
     fn perform_step(&mut self, side: usize, step: Step) {
-        let (verdict, expected) = (self.verdict(), self.setup.expected_peer(side));
+        let verdict = self.verdict();
+        let expected = self.setup.expected_peer(side);
         let is_true = self.setup.is_authenticated() || !self.is_attacked;
         if is_true && step != Step::Read {
             assert_eq!(self.setup.expected_errors(), None, "nodes that do not match are rejected");

@@ -10,7 +10,8 @@ fn sides(has_secret: bool) -> [Handshake; 2] {
     let secret = Secret::from_bytes(Vec::from_iter(0..32)).unwrap();
     let identity = |node: &str| {
         let mut greeting = Greeting::new("shop", NodeId::new(node).unwrap());
-        (greeting.protocol_min, greeting.protocol_max) = (1, 1);
+        greeting.protocol_min = 1;
+        greeting.protocol_max = 1;
         let keys = vec![derive_key(&secret, "shop")];
         let keyring = if has_secret { Keyring::Noise(keys) } else { Keyring::Plain };
         Arc::new(Identity::new(greeting, node.len() as u64, keyring))
@@ -36,7 +37,8 @@ fn transcript(has_secret: bool) -> [Vec<u8>; 5] {
     let statement = deliver(&mut dialer, &mut acceptor);
     acceptor.decide(&Verdict { admitted: true, sequence: 9, address: Address::new("b:1").ok() });
     let verdict = deliver(&mut acceptor, &mut dialer);
-    let (mut frame, mut record) = (Some("hello".into()), Vec::new());
+    let mut frame = Some("hello".into());
+    let mut record = Vec::new();
     Packer::new().pack(|_| frame.take(), &*dialer.into_channel().0, &mut record);
     [hello, welcome, statement, verdict, record]
 }

@@ -106,8 +106,10 @@ impl SentFrames {
 
 /// Packs frames while further frames are queued. Returns the stream and its frames.
 fn packed_records(bytes: &mut Bytes<'_>, is_long: bool) -> (Vec<u8>, Option<SentFrames>) {
-    let (mut packer, mut stream) = (Packer::new(), Vec::new());
-    let (mut waiting, mut sent) = (QueuedFrames::default(), SentFrames::default());
+    let mut packer = Packer::new();
+    let mut stream = Vec::new();
+    let mut waiting = QueuedFrames::default();
+    let mut sent = SentFrames::default();
     for number in 0..bytes.byte() % 16 {
         let how = bytes.byte();
         let lane = if how & 1 == 0 { Lane::Control } else { Lane::Bulk };
@@ -162,7 +164,8 @@ fn arbitrary_records(bytes: &mut Bytes<'_>) -> (Vec<u8>, Option<SentFrames>) {
         let pieces = bytes.byte() % 4;
         let mut plain = Vec::new();
         for _ in 0..pieces {
-            let (flags, length) = (bytes.byte() % 8, bytes.byte());
+            let flags = bytes.byte() % 8;
+            let length = bytes.byte();
             let piece = bytes.take(usize::from(length % 16));
             let claim = if length < 240 { piece.len() as u16 } else { u16::from(bytes.byte()) };
             plain.push(flags);
@@ -178,8 +181,10 @@ fn arbitrary_records(bytes: &mut Bytes<'_>) -> (Vec<u8>, Option<SentFrames>) {
 /// Unpacks `stream` as a session does. `cut` receives the number of remaining bytes, and returns
 /// the size of the next read.
 fn read(stream: &[u8], mut cut: impl FnMut(usize) -> usize) -> FrameRun {
-    let (mut unpacker, mut read) = (Unpacker::new(), FrameRun::default());
-    let (mut done, mut came) = (0, 0);
+    let mut unpacker = Unpacker::new();
+    let mut read = FrameRun::default();
+    let mut done = 0;
+    let mut came = 0;
     while came < stream.len() {
         came += cut(stream.len() - came);
         loop {
@@ -227,7 +232,8 @@ fn check_round_trip(read: &FrameRun) {
         assert!(frame.len() <= FRAME_BYTES_MAX, "no frame exceeds the limit");
         waiting.push(Lane::Bulk, frame.clone());
     }
-    let (mut packer, mut stream) = (Packer::new(), Vec::new());
+    let mut packer = Packer::new();
+    let mut stream = Vec::new();
     while waiting.pack(&mut packer, &mut stream) {}
     let again = self::read(&stream, |left| left);
     assert_eq!(again.frames, read.frames, "received frames can be sent again");

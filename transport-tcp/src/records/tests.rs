@@ -8,7 +8,8 @@ use crate::noise::NoiseChannel;
 fn channels() -> [NoiseChannel; 2] {
     let keys = [Key::new([7; 32])];
     let exchange = |dialer, entropy| NoiseChannel::new(dialer, &keys, b"test", [entropy; 32]);
-    let (mut a, mut b) = (exchange(true, 1), exchange(false, 2));
+    let mut a = exchange(true, 1);
+    let mut b = exchange(false, 2);
     b.read_exchange(&a.write_exchange(&[])).unwrap();
     a.read_exchange(&b.write_exchange(&[])).unwrap();
     [a, b]
@@ -16,7 +17,9 @@ fn channels() -> [NoiseChannel; 2] {
 
 /// Returns the next record, while `control` and `bulk` are queued.
 fn record(packer: &mut Packer, control: &[Blob], bulk: &[Blob], channel: &dyn Channel) -> Vec<u8> {
-    let (mut control, mut bulk, mut record) = (control.iter(), bulk.iter(), Vec::new());
+    let mut control = control.iter();
+    let mut bulk = bulk.iter();
+    let mut record = Vec::new();
     let next = |lane: Lane| match lane {
         Lane::Control => control.next().cloned(),
         Lane::Bulk => bulk.next().cloned(),
@@ -27,7 +30,8 @@ fn record(packer: &mut Packer, control: &[Blob], bulk: &[Blob], channel: &dyn Ch
 
 #[test]
 fn control_waits_for_at_most_one_bulk_record() {
-    let (mut packer, mut unpacker) = (Packer::new(), Unpacker::new());
+    let mut packer = Packer::new();
+    let mut unpacker = Unpacker::new();
     let first = record(&mut packer, &[], &[vec![1; FRAME_BYTES_MAX].into()], &Plain);
     assert_eq!(unpacker.unpack(&first, &Plain).unwrap().frames, []);
     let second = record(&mut packer, &["heartbeat".into()], &[], &Plain);
@@ -37,7 +41,8 @@ fn control_waits_for_at_most_one_bulk_record() {
 #[test]
 fn small_frames_share_a_record() {
     let frames = |length| Vec::from_iter((0..100).map(|byte| Blob::from(vec![byte; length])));
-    let (control, bulk) = (frames(20), frames(30));
+    let control = frames(20);
+    let bulk = frames(30);
     let record = record(&mut Packer::new(), &control, &bulk, &Plain);
     let arrived = Unpacker::new().unpack(&record, &Plain).unwrap().frames;
     assert_eq!(arrived, [control, bulk].concat(), "control first");
@@ -45,7 +50,8 @@ fn small_frames_share_a_record() {
 
 #[test]
 fn altered_truncated_or_reflected_record_is_rejected() {
-    let ([a, b], mut unpacker) = (channels(), Unpacker::new());
+    let [a, b] = channels();
+    let mut unpacker = Unpacker::new();
     let record = record(&mut Packer::new(), &["short".into()], &[vec![2; 40].into()], &a);
     let failed = Err(RecordError::DecryptionFailed);
     for bit in 8 * LENGTH_BYTES..8 * record.len() {

@@ -67,7 +67,8 @@ impl Pair {
 
     fn advance(&mut self, index: usize) {
         let mut connection = self.connections.remove(index);
-        let (dialer, acceptor) = (connection.dialer, 1 - connection.dialer);
+        let dialer = connection.dialer;
+        let acceptor = 1 - connection.dialer;
         let peer = |side: usize| Peer {
             node: name(side),
             incarnation: connection.incarnations[side],
@@ -89,7 +90,8 @@ impl Pair {
                 self.connections.insert(index, connection);
             }
             Phase::Decided(verdict) => {
-                let (id, peer) = (connection.id, peer(acceptor));
+                let id = connection.id;
+                let peer = peer(acceptor);
                 match self.tables[dialer].apply_verdict(&peer, &verdict, id) {
                     Outcome::Admitted { replaced: Some(old) } => self.closed.push((old, acceptor)),
                     Outcome::Admitted { replaced: None } => (),
@@ -166,7 +168,9 @@ fn below(random: &mut Random, bound: usize) -> usize {
 fn both_ends_keep_the_same_connection() {
     let mut kept = [0; 2];
     for seed in 0..20_000 {
-        let (mut random, mut pair, mut standing) = (Random::new(seed), Pair::new(), None);
+        let mut random = Random::new(seed);
+        let mut pair = Pair::new();
+        let mut standing = None;
         pair.dial(0);
         pair.dial(1);
         let dials_twice = seed % 3 == 0;

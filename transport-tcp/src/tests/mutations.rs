@@ -27,7 +27,9 @@ fn converse(changed_turn: usize, change: impl Fn(&mut Vec<u8>)) -> [Option<usize
     let channels = [true, false].map(|dialer| CERTIFICATES.channel(dialer));
     let mut received = [Some(Vec::new()), Some(Vec::new())];
     for turn in 0..TURNS {
-        let (from, to, mut bytes) = (turn % 2, 1 - turn % 2, Vec::from(PLAIN));
+        let from = turn % 2;
+        let to = 1 - turn % 2;
+        let mut bytes = Vec::from(PLAIN);
         channels[from].encrypt_stream(&mut bytes, 0);
         assert!(!bytes.windows(PLAIN.len()).any(|window| window == PLAIN), "in turn {turn}");
         if turn == changed_turn {

@@ -112,11 +112,13 @@ impl Scene {
     /// Runs `attack`, and checks its outcome. Then checks that the session with an honest peer has
     /// continued, and that a new peer can connect.
     pub(super) async fn run(mode: Mode, expected: Outcome, attack: impl AsyncFnOnce(&mut Self)) {
-        let (net, authorities) = (VirtualNet::new(), ["old", "new"].map(Authority::new));
+        let net = VirtualNet::new();
+        let authorities = ["old", "new"].map(Authority::new);
         let own = credentials(mode, &authorities, TARGET, &[0]);
         let target = Arc::new(bind(net.host(1), TARGET, own.clone()).await);
         let events = Arc::new(Mutex::new(Vec::new()));
-        let (source, log) = (Arc::clone(&target), Arc::clone(&events));
+        let source = Arc::clone(&target);
+        let log = Arc::clone(&events);
         net.spawn(Box::pin(async move {
             while let Some(event) = source.next().await {
                 log.lock().unwrap().push(event);
@@ -144,7 +146,10 @@ impl Scene {
     }
 
     fn outcome(&self) -> Outcome {
-        let (mut started, mut ended, mut frames, mut kinds) = (0, 0, 0, Vec::new());
+        let mut started = 0;
+        let mut ended = 0;
+        let mut frames = 0;
+        let mut kinds = Vec::new();
         for event in self.events.lock().unwrap().iter() {
             let count = |peer: &NodeId| usize::from(!peer.as_str().starts_with("honest"));
             match event {
@@ -250,7 +255,8 @@ impl Scene {
         let channel = self.attacker(&[0]).keyring().channel(true, &[], [1; 32]);
         let flags = flags | u8::from(self.mode == Mode::Noise);
         let mut out = [b"ordu".as_slice(), &[version, flags], bytes].concat();
-        let (mut stream, mut input) = (self.connect(HOST).await, Vec::with_capacity(16 << 10));
+        let mut stream = self.connect(HOST).await;
+        let mut input = Vec::with_capacity(16 << 10);
         loop {
             channel.encrypt_stream(&mut out, 0);
             write(&mut stream, &std::mem::take(&mut out)).await;
@@ -272,7 +278,8 @@ impl Scene {
     ) -> (DuplexStream, Option<Box<dyn Channel>>) {
         let entropy = Entropy { key: [1; 32], nonce: statement.sequence };
         let mut handshake = Handshake::dialer(identity, entropy);
-        let (mut stream, mut input) = (self.connect(HOST).await, Vec::with_capacity(16 << 10));
+        let mut stream = self.connect(HOST).await;
+        let mut input = Vec::with_capacity(16 << 10);
         for flight in 0.. {
             let step = handshake.handle(&input);
             if let Ok(Step::State(_)) = step {

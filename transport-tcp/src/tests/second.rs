@@ -29,9 +29,11 @@ impl Side {
         let tcp = Arc::new(bind(net, name, secret(0).into()).await);
         let side = Self { tcp, log: Arc::default(), pause: Arc::default() };
         let pause = Arc::clone(&side.pause);
-        let (tcp, log) = (Arc::clone(&side.tcp), Arc::clone(&side.log));
+        let tcp = Arc::clone(&side.tcp);
+        let log = Arc::clone(&side.log);
         if let Some(net) = messages {
-            let (own, log) = (Arc::downgrade(&tcp), Arc::clone(&log));
+            let own = Arc::downgrade(&tcp);
+            let log = Arc::clone(&log);
             tcp.separate_messages(Arc::new(net), move |peer, frame| {
                 log.lock().unwrap().push(text(frame));
                 own.upgrade().filter(|_| **frame == *b"end").inspect(|own| own.disconnect(peer));
@@ -102,7 +104,8 @@ fn connections(net: &VirtualNet) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn connection_opens_with_the_first_message_of_either_side() {
-    let (burst, none): (&[&str], &[&str]) = (&["one", "two", "three"], &[]);
+    let burst: &[&str] = &["one", "two", "three"];
+    let none: &[&str] = &[];
     for (of_a, of_b) in [(burst, none), (none, burst), (burst, burst)] {
         let (net, a, b) = pair().await;
         a.send("b", &["1 heartbeat"]);
@@ -187,14 +190,17 @@ async fn messages_and_bulk_frames_take_turns_on_the_first_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_finds_the_latest_address_behind_a_load_balancer() {
-    let (net, balancer) = (VirtualNet::new(), Address::new("balancer:1").unwrap());
-    let ([a, b], c) = (sides(&net, Some(net.host(2))).await, Side::start(net.host(3), "c", None));
+    let net = VirtualNet::new();
+    let balancer = Address::new("balancer:1").unwrap();
+    let [a, b] = sides(&net, Some(net.host(2))).await;
+    let c = Side::start(net.host(3), "c", None);
     let lead = |address: &Address, side: &Side| {
         let mut listeners = net.listeners.lock().unwrap();
         let listener = listeners[side.tcp.local_address().as_str()].clone();
         listeners.insert(address.to_string(), listener);
     };
-    let (old, new) = (b.tcp.local_address(), Address::new("new:1").unwrap());
+    let old = b.tcp.local_address();
+    let new = Address::new("new:1").unwrap();
     lead(&new, &b);
     b.tcp.advertise(new);
     net.listeners.lock().unwrap().remove(old.as_str());
@@ -231,7 +237,8 @@ async fn session_is_outdated_with_the_secret_of_its_second_connection() {
 /// Only the tasks of a connection can close its socket.
 #[tokio::test(start_paused = true)]
 async fn blocked_runtime_keeps_few_ended_connections() {
-    let (net, mut blocked) = (VirtualNet::new(), VirtualNet::new());
+    let net = VirtualNet::new();
+    let mut blocked = VirtualNet::new();
     blocked.is_blocked = true;
     let [a, b] = sides(&net, Some(blocked)).await;
     for ended in 0..70 {

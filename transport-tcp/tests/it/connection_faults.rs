@@ -22,7 +22,8 @@ async fn peer_replaces_its_old_session_with_or_without_a_restart() {
     for (leaving, staying, restarts) in
         [("a", "b", true), ("b", "a", true), ("a", "b", false), ("b", "a", false)]
     {
-        let (stays, mut leaves) = (start(config(staying)).await, start(config(leaving)).await);
+        let stays = start(config(staying)).await;
+        let mut leaves = start(config(leaving)).await;
         let proxy = Proxy::start(stays.local_address(), (Fault::HideEnd, ToAcceptor, 0)).await;
         leaves.dial(&proxy.address);
         assert_eq!(event(&leaves).await, connected(staying));
@@ -102,7 +103,8 @@ async fn survive(mut configs: [Config; 2], fault: (Fault, Direction, u64)) {
         config.limits.handshake = if can_stall { Duration::from_secs(1) } else { TIMEOUT };
     }
     let [a, b] = configs;
-    let (mut a, mut b) = (End::start(a).await, End::start(b).await);
+    let mut a = End::start(a).await;
+    let mut b = End::start(b).await;
     let proxy = Proxy::start(b.transport.local_address(), fault).await;
     a.transport.dial(&proxy.address);
     let deadline = tokio::time::Instant::now() + 3 * TIMEOUT;
@@ -126,7 +128,8 @@ async fn survive(mut configs: [Config; 2], fault: (Fault, Direction, u64)) {
 
 /// Returns the number of bytes that a handshake sends in `direction`.
 async fn handshake_bytes([a, b]: [Config; 2], direction: Direction) -> u64 {
-    let (a, b) = (start(a).await, start(b).await);
+    let a = start(a).await;
+    let b = start(b).await;
     let proxy = Proxy::start(b.local_address(), (Fault::Stall, direction, u64::MAX)).await;
     a.dial(&proxy.address);
     assert_eq!((event(&a).await, event(&b).await), (connected("b"), connected("a")));
@@ -166,7 +169,8 @@ async fn sessions_with_certificates_survive_all_faults() {
 /// Closing takes about a second, even if the peer does not read.
 #[tokio::test(flavor = "multi_thread")]
 async fn close_does_not_wait_for_stalled_peer() {
-    let (a, b) = (start(config("a")).await, start(config("b")).await);
+    let a = start(config("a")).await;
+    let b = start(config("b")).await;
     let proxy = Proxy::start(b.local_address(), (Fault::Stall, ToAcceptor, 400)).await;
     a.dial(&proxy.address);
     assert_eq!(event(&a).await, connected("b"));

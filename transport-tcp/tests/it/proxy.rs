@@ -50,8 +50,12 @@ impl Proxy {
     pub(crate) async fn start(to: Address, fault: (Fault, Direction, u64)) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::new(listener.local_addr().unwrap().to_string()).unwrap();
-        let (has_injected, bytes) = Default::default();
-        let proxy = Arc::new(Self { address, has_injected, bytes, fault });
+        let proxy = Arc::new(Self {
+            address,
+            has_injected: AtomicBool::default(),
+            bytes: SetOnce::default(),
+            fault,
+        });
         let own = Arc::clone(&proxy);
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
@@ -65,7 +69,8 @@ impl Proxy {
     async fn connect(self: Arc<Self>, mut near: TcpStream, mut far: TcpStream) -> io::Result<()> {
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
-        let ((near_in, near_out), (far_in, far_out)) = (near.split(), far.split());
+        let (near_in, near_out) = near.split();
+        let (far_in, far_out) = far.split();
         let to_acceptor = self.relay(near_in, far_out, Direction::ToAcceptor);
         tokio::try_join!(to_acceptor, self.relay(far_in, near_out, Direction::ToDialer))?;
         Ok(())

@@ -22,7 +22,8 @@ async fn both_sides_report_that_their_secrets_differ() {
         let a = start(Config { secret: dialer, ..config("a") }).await;
         let b = start(Config { secret: acceptor, ..config("b") }).await;
         a.dial(&b.local_address());
-        let (outgoing, incoming) = (event(&a).await, event(&b).await);
+        let outgoing = event(&a).await;
+        let incoming = event(&b).await;
         let loopback = Some([127, 0, 0, 1].into());
         assert!(matches!(incoming, TransportEvent::Rejected { from, .. } if from == loopback));
         let reasons = [rejection(outgoing, Some(b.local_address())), rejection(incoming, None)];

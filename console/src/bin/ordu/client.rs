@@ -105,7 +105,8 @@ impl Client {
                 "the port sends no HTTP, so it may be the one for peers".into(),
             ));
         }
-        let (status, mut body) = (response.status_code, Vec::new());
+        let status = response.status_code;
+        let mut body = Vec::new();
         let read = Read::take(response, RESPONSE_BYTES_MAX).read_to_end(&mut body);
         read.map_err(|error| unreachable(error.to_string()))?;
         let invalid = |_| unreachable(format!("unexpected response with status {status}"));

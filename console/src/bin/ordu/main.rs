@@ -92,7 +92,9 @@ impl Run<'_> {
     fn health(&self) -> Result<(), Failure> {
         let health: Health = self.client.get("health", &[])?;
         let printed = self.print(&health, || text::health(&health));
-        if !health.ready || health.problems.iter().any(|of| of.severity == Severity::Error) {
+        if !health.ready
+            || health.problems.iter().any(|problem| problem.severity == Severity::Error)
+        {
             return Err(Failure::Unmet("the node is not healthy".to_owned()));
         }
         printed
@@ -102,10 +104,12 @@ impl Run<'_> {
         let snapshot: Snapshot = self.client.get("snapshot", &[])?;
         let [prefix, supervisor, node, state] =
             ["prefix", "supervisor", "node", "state"].map(|name| self.option(name));
-        if let Some(node) = node.filter(|id| snapshot.members.iter().all(|of| of.id != *id)) {
+        if let Some(node) = node.filter(|id| snapshot.members.iter().all(|member| member.id != *id))
+        {
             return Err(not_found(format!("{node} is not a member")));
         }
-        let is_unknown = |name: &&str| snapshot.supervisors.iter().all(|of| of.name != *name);
+        let is_unknown =
+            |name: &&str| snapshot.supervisors.iter().all(|supervisor| supervisor.name != *name);
         if let Some(name) = supervisor.filter(is_unknown) {
             return Err(not_found(format!("unknown supervisor {name:?}")));
         }
@@ -122,7 +126,8 @@ impl Run<'_> {
 
     fn names(&self) -> Result<(), Failure> {
         let [registry, prefix] = ["registry", "prefix"].map(|name| (name, self.option(name)));
-        let (mut names, mut after) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut after = None;
         loop {
             let parameters = [registry, prefix, ("after", after.as_deref())];
             let page: Names = self.client.get("names", &parameters)?;
@@ -174,7 +179,8 @@ impl Run<'_> {
     }
 
     fn drain(&self) -> Result<(), Failure> {
-        let (node, began) = (self.value("node"), Instant::now());
+        let node = self.value("node");
+        let began = Instant::now();
         let seconds = *self.options.get_one("timeout").expect("the timeout has a default");
         let drain = || self.client.act(&Action::Drain { node: node.clone() });
         let member_if_up = || {

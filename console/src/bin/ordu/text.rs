@@ -46,9 +46,15 @@ pub(crate) fn names(names: &[NameEntry]) -> String {
 }
 
 pub(crate) fn plan(plan: &Plan) -> String {
-    let rows = plan.moves.iter().map(|of| {
-        let name = of.name.clone().unwrap_or_default();
-        [name, of.from.clone(), of.to.clone(), of.supervisor.clone(), short(&of.child)]
+    let rows = plan.moves.iter().map(|planned| {
+        let name = planned.name.clone().unwrap_or_default();
+        [
+            name,
+            planned.from.clone(),
+            planned.to.clone(),
+            planned.supervisor.clone(),
+            short(&planned.child),
+        ]
     });
     let mut text = match (plan.moves.len(), plan.staying) {
         (0, 0) => line("No child would move."),
@@ -66,13 +72,13 @@ pub(crate) fn health(health: &Health) -> String {
         (true, false) => "The node is ready, but has problems:",
         (false, _) => "The node is not ready.",
     };
-    let problems = health.problems.iter().map(|of| {
-        let severity = match of.severity {
+    let problems = health.problems.iter().map(|problem| {
+        let severity = match problem.severity {
             Severity::Info => "info",
             Severity::Warning => "warning",
             Severity::Error => "error",
         };
-        line(&format!("  {severity}: {}: {}", of.code, of.text))
+        line(&format!("  {severity}: {}: {}", problem.code, problem.text))
     });
     line(summary) + &problems.collect::<String>()
 }
@@ -82,10 +88,11 @@ pub(crate) fn detail(detail: &ChildDetail) -> String {
     let name = name.as_deref().unwrap_or("child");
     let mut text = line(&format!("{name} (kind {kind}, supervisor {supervisor}, id {id})")) + "\n";
     text.extend(detail.sentences.iter().map(|sentence| line(sentence)));
-    let candidates = detail.explanation["candidates"].as_array().into_iter().flatten().map(|of| {
-        let text = |field: &str| of[field].as_str().unwrap_or_default().to_owned();
-        [text("node"), of["children"].to_string(), text("exclusion")]
-    });
+    let candidates =
+        detail.explanation["candidates"].as_array().into_iter().flatten().map(|candidate| {
+            let text = |field: &str| candidate[field].as_str().unwrap_or_default().to_owned();
+            [text("node"), candidate["children"].to_string(), text("exclusion")]
+        });
     text += &format!("\n{}\n", table(["CANDIDATE", "OTHER CHILDREN", "OBSTACLE"], candidates));
     if let Some(mailbox) = &detail.mailbox {
         text += &format!("Messages in the mailbox: {}\n", mailbox.length);
@@ -134,13 +141,24 @@ pub(crate) fn top(snapshot: &Snapshot, size: Option<(usize, usize)>) -> String {
     let Snapshot { cluster, observer, supervisors, .. } = snapshot;
     let children: usize = supervisors.iter().map(|supervisor| supervisor.children).sum();
     let running: usize = snapshot.members.iter().map(|member| member.children).sum();
-    let (time, latest) = (clock(snapshot.time_ms), snapshot.events.len());
+    let time = clock(snapshot.time_ms);
+    let latest = snapshot.events.len();
     let title = format!("{cluster}, seen by {observer} at {time}: {running} of {children} run");
-    let supervisors = supervisors.iter().map(|of| {
-        let quorum =
-            format!("{} ({} of {})", if of.has_quorum { "yes" } else { "no" }, of.up, of.of);
-        let moves = if of.moves_paused { "paused" } else { "" };
-        [of.name.clone(), of.mode.clone(), of.children.to_string(), quorum, moves.to_owned()]
+    let supervisors = supervisors.iter().map(|supervisor| {
+        let quorum = format!(
+            "{} ({} of {})",
+            if supervisor.has_quorum { "yes" } else { "no" },
+            supervisor.up,
+            supervisor.supervisor
+        );
+        let moves = if supervisor.moves_paused { "paused" } else { "" };
+        [
+            supervisor.name.clone(),
+            supervisor.mode.clone(),
+            supervisor.children.to_string(),
+            quorum,
+            moves.to_owned(),
+        ]
     });
     let head = format!(
         "{}{}\n{}\n{}{}",

@@ -177,7 +177,8 @@ impl Cluster {
     /// Records the state of node `a`, and clears `seen`. A test calls this method before it sends
     /// bad input to `a`.
     pub(super) fn mark(&mut self) {
-        (self.marked, self.seen) = (self.state(), Seen::default());
+        self.marked = self.state();
+        self.seen = Seen::default();
         self.network[0].ticks = 0;
     }
 
@@ -203,7 +204,9 @@ impl Cluster {
         self.disconnect();
         self.run_for(4 * SECOND);
         self.mark();
-        let (key, value, replicas) = (name("last"), Some(Blob::from("1")), Replicas::Two);
+        let key = name("last");
+        let value = Some(Blob::from("1"));
+        let replicas = Replicas::Two;
         self.request("b", Command::WriteMeta { scope: scope(), key, value, replicas });
         let process = self.spawn("a");
         self.call("b", &process, Blob::from("ping"), SECOND);
@@ -236,7 +239,8 @@ impl Cluster {
     /// Gives the attacker `x` a higher incarnation, with an empty journal.
     pub(super) fn reincarnate(&mut self) {
         self.x = member("x", self.x.incarnation().counter + 1);
-        (self.journal, self.pushed) = (Journal::new(), 0);
+        self.journal = Journal::new();
+        self.pushed = 0;
         self.write_member("x", Presence::Active);
     }
 
@@ -275,8 +279,8 @@ impl Cluster {
     /// Sends a control message of the type `kind` with an arbitrary `body`, and asserts that the
     /// receiver ends the session.
     pub(super) fn send_invalid(&mut self, kind: u8, body: &impl Serialize) {
-        let (mut frame, closes) =
-            (encode_frame(&self.envelope(Message::Join)), self.seen.closes.len());
+        let mut frame = encode_frame(&self.envelope(Message::Join));
+        let closes = self.seen.closes.len();
         frame[0] = kind;
         encode_onto(body, &mut frame);
         self.send_frame(frame);
@@ -338,7 +342,8 @@ impl Cluster {
     pub(super) fn call(&mut self, node: &str, to: &ProcessId, payload: Blob, timeout: Duration) {
         self.serial += 1;
         let info = CallInfo { remaining: timeout, ..CallInfo::default() };
-        let (tag, to) = (self.serial, Target::Process(to.clone()));
+        let tag = self.serial;
+        let to = Target::Process(to.clone());
         let input = RouterInput::Call { tag, to, info, payload };
         self.network.with(number(node), |host, now| host.planes.route(now, input));
         self.settle();
@@ -357,7 +362,9 @@ impl Cluster {
         self.next_heartbeat = self.network.now + SECOND / 2;
         if !self.is_silent {
             self.heartbeat += 1;
-            let (member_id, counter, head) = (self.x.key(), self.heartbeat, self.pushed);
+            let member_id = self.x.key();
+            let counter = self.heartbeat;
+            let head = self.pushed;
             let link = Link::Open;
             let row = HeartbeatRow { member_id, counter, age_ms: 0, head, link, silent_ms: 0 };
             self.broadcast(Message::Heartbeat(Heartbeat { rows: [row].into(), is_table: true }));

@@ -66,7 +66,8 @@ const STRUCTURE: &[Row] = &[
         c.send_data(68, &(c.a.key(), CallKey(1), c.cart.number), b"garbage");
     }),
     ("W-13", "an unknown registry, supervisor and group", Ignored, |c| {
-        let (scope, child) = (Scope::named("unknown"), child("unknown"));
+        let scope = Scope::named("unknown");
+        let child = child("unknown");
         let operation = Operation::Unregister { scope, name: name("cart"), number: c.cart.number };
         c.send(Message::Forward(Forward { id: 1, operation }));
         c.send(Message::ChunkRequest(ChunkId {
@@ -119,7 +120,8 @@ const VALUES: &[Row] = &[
     }),
     ("D-13", "extreme times and durations", Ignored, |c| {
         for number in [0, i64::MAX as u64, i64::MIN as u64, u64::MAX] {
-            let (sent, wall) = (Time::from_micros(number), WallTime::from_millis(number));
+            let sent = Time::from_micros(number);
+            let wall = WallTime::from_millis(number);
             let hello = c.hello.clone().expect("the victim has greeted");
             for echo in [None, Some(sent), hello.echo] {
                 c.send(Message::Hello(Hello { sent, wall, echo, ..hello.clone() }));

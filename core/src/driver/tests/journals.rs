@@ -70,7 +70,8 @@ const FORGERIES: &[Row] = &[
         c.send_as(member("x", 4).incarnation(), message);
     }),
     ("C-16", "a request to an earlier incarnation of the victim", Ignored, |c| {
-        let (name, number) = (name("cart"), c.cart.number);
+        let name = name("cart");
+        let number = c.cart.number;
         let operation = Operation::Unregister { scope: scope(), name, number };
         let envelope = c.envelope(Message::Forward(Forward { id: 1, operation }));
         c.send_frame(encode_frame(&Envelope { to: Some(MemberKey(1)), ..envelope }));
@@ -87,7 +88,7 @@ const FORGERIES: &[Row] = &[
 
 /// Returns the total size of the journals on `node`, except those of the correct nodes.
 fn foreign_bytes(c: &Cluster, node: &str) -> usize {
-    let foreign = c.node(node).journals().filter(|(of, _)| **of != c.a && **of != c.b);
+    let foreign = c.node(node).journals().filter(|(writer, _)| **writer != c.a && **writer != c.b);
     foreign.map(|(_, journal)| journal.size()).sum()
 }
 
@@ -105,7 +106,8 @@ const SIZES: &[Row] = &[
     }),
     ("C-8", "large journals of invented members", Bounded, |c| {
         for number in 0..16 {
-            let (of, large) = (member(&format!("n{number}"), 1), entry(1, "~", bytes(LIMIT / 2)));
+            let of = member(&format!("n{number}"), 1);
+            let large = entry(1, "~", bytes(LIMIT / 2));
             c.send(Message::Delta(delta(&of, 0, 1, vec![large])));
         }
         assert!((6 * LIMIT..=7 * LIMIT).contains(&foreign_bytes(c, "a")));
@@ -204,7 +206,8 @@ const SIZES: &[Row] = &[
             let write = Write { value: Some(bytes(1)), seen: (0..40_000).map(writer).collect() };
             c.write_shared(SharedKey::Meta(scope(), name("key")), part, &write);
         }
-        let (value, replicas) = (Some(bytes(2)), Replicas::Two);
+        let value = Some(bytes(2));
+        let replicas = Replicas::Two;
         c.request("a", Command::WriteMeta { scope: scope(), key: name("key"), value, replicas });
         assert_eq!(c.node("b").metadata().next().map(|(_, value)| value), Some(bytes(2)));
     }),
@@ -213,9 +216,14 @@ const SIZES: &[Row] = &[
 /// Tries each kind of request that adds to the journal of node `a`. Asserts that all fail. Some
 /// requests are made on `a`, and the others on `b`.
 fn assert_all_additions_fail(c: &mut Cluster) {
-    let (scope, process, value) = (scope(), c.cart.clone(), bytes(1));
-    let (key, replicas, expected) = (name("cart"), Replicas::One, bytes(0));
-    let (group, metadata) = (key.clone(), value.clone());
+    let scope = scope();
+    let process = c.cart.clone();
+    let value = bytes(1);
+    let key = name("cart");
+    let replicas = Replicas::One;
+    let expected = bytes(0);
+    let group = key.clone();
+    let metadata = value.clone();
     let spec = ChildSpec::new("cart", "");
     let meta = Some(value.clone());
     for (node, command) in [

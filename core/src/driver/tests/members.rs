@@ -24,7 +24,8 @@ fn send_as_earlier(c: &mut Cluster, counter: u64) {
 }
 
 fn propose(c: &mut Cluster, proposer: MemberKey, nodes: &[&str]) {
-    let (ballot, nodes) = (Ballot { round: 1, proposer }, nodes.iter().copied().map(id).collect());
+    let ballot = Ballot { round: 1, proposer };
+    let nodes = nodes.iter().copied().map(id).collect();
     c.send(Message::Proposal(Proposal { epoch: 2, ballot, nodes: Some(nodes) }));
 }
 

@@ -17,7 +17,8 @@ const OPEN_MAX: u64 = 1 << 16;
 
 /// Calls a process on the attacked node `a`, with the longest possible timeout.
 fn call(c: &mut Cluster, (to, number): (MemberKey, u64), key: u64, payload: &[u8]) {
-    let (path, trace) = (Vec::<(MemberKey, u64)>::new(), None::<TraceContext>);
+    let path = Vec::<(MemberKey, u64)>::new();
+    let trace = None::<TraceContext>;
     let fields = (to, CallKey(key), number, u64::MAX, AnswerWhen::Handled, path, trace);
     c.send_data(CALL, &fields, payload);
 }
@@ -62,8 +63,11 @@ const MESSAGES: &[Row] = &[
         assert_eq!(c.seen.answers, 1);
     }),
     ("G-3", "the answer to an operation that went to another node", Bounded, |c| {
-        let (process, value, replicas) = (c.spawn("b"), bytes(0), Replicas::One);
-        let (scope, name) = (scope(), name("remote"));
+        let process = c.spawn("b");
+        let value = bytes(0);
+        let replicas = Replicas::One;
+        let scope = scope();
+        let name = name("remote");
         let id = c.submit("a", Command::Register { scope, name, process, value, replicas });
         c.send(Message::Forwarded(Forwarded { id, result: Err(Refusal::NoProcess) }));
         assert!(matches!(c.reply(id), Reply::Write(Ok(_))));

@@ -79,7 +79,8 @@ fn run_row(&(_, _, expected, attack): &Row) {
     let mut cluster = Cluster::new(|_| ());
     attack(&mut cluster);
     cluster.run_for(SECOND);
-    let (seen, none) = (&cluster.seen, Vec::new());
+    let seen = &cluster.seen;
+    let none = Vec::new();
     let are_all = |texts: &[String], part: &str| {
         !texts.is_empty() && texts.iter().all(|text| text.contains(part))
     };
@@ -128,7 +129,8 @@ fn digest(rows: Vec<DigestRow>) -> Message {
 
 /// Returns a heartbeat that reports one member as silent for `silent_ms`.
 fn heartbeat(of: &MemberId, counter: u64, silent_ms: u64, link: Link) -> Message {
-    let (member_id, age_ms) = (of.key(), silent_ms);
+    let member_id = of.key();
+    let age_ms = silent_ms;
     let row = HeartbeatRow { member_id, counter, age_ms, head: 0, link, silent_ms };
     Message::Heartbeat(Heartbeat { rows: vec![row], is_table: true })
 }
@@ -156,14 +158,16 @@ impl Cluster {
 
     /// Asks node `a` to register a name for its process `self.cart`.
     fn forward_name(&mut self, id: u64, value: Blob) {
-        let (name, number) = (name(&format!("forwarded/{id}")), self.cart.number);
+        let name = name(&format!("forwarded/{id}"));
+        let number = self.cart.number;
         let operation = Operation::Register { scope: scope(), name, number, value };
         self.send(Message::Forward(Forward { id, operation }));
     }
 
     /// Returns the command that registers a name for the process `cart` on node `a`.
     fn register(&self, text: &str, value: Blob) -> Command {
-        let (process, replicas) = (self.cart.clone(), Replicas::One);
+        let process = self.cart.clone();
+        let replicas = Replicas::One;
         Command::Register { scope: scope(), name: name(text), process, value, replicas }
     }
 }

@@ -24,7 +24,9 @@ const FLOODS: &[Row] = &[
     ("R-9", "one process joins one group, again and again", Bounded, |c| {
         let head = c.copy(&c.a).head();
         for id in 0..500 {
-            let (group, number, metadata) = (name("room"), c.cart.number, bytes(0));
+            let group = name("room");
+            let number = c.cart.number;
+            let metadata = bytes(0);
             let operation = Operation::JoinGroup { scope: scope(), group, number, metadata };
             c.send(Message::Forward(Forward { id, operation }));
         }

@@ -65,8 +65,11 @@ const CHILDREN: &[Row] = &[
     }),
     ("Q-5", "the highest restart budget and epoch", Bounded, |c| {
         let rank_inputs = RankInputs::unsupervised(1, Stamp::default(), Precedence::default());
-        let (epoch, includes) = (u64::MAX, vec![].into());
-        let (running, creator, failure) = (false, MemberKey(0), None);
+        let epoch = u64::MAX;
+        let includes = vec![].into();
+        let running = false;
+        let creator = MemberKey(0);
+        let failure = None;
         let claim = ClaimEntry {
             rank_inputs,
             epoch,
@@ -88,8 +91,10 @@ const CHILDREN: &[Row] = &[
     }),
     ("A-6", "endless intervals", Bounded, |c| {
         *c = Cluster::new(|config| {
-            (config.tuning.digest_interval, config.forget_after) = (Duration::MAX, Duration::MAX);
-            (config.backoff_min, config.backoff_max) = (Duration::MAX, Duration::MAX);
+            config.tuning.digest_interval = Duration::MAX;
+            config.forget_after = Duration::MAX;
+            config.backoff_min = Duration::MAX;
+            config.backoff_max = Duration::MAX;
         });
         c.write_spec("job", ChildSpec::new("crash", ""));
         c.run_for(3 * SECOND);
@@ -114,8 +119,13 @@ fn is_granted(c: &mut Cluster, change: fn(&mut LeaseReply)) -> bool {
     let request_id = c.submit("a", Command::Start { scope: Scope::named("locks"), spec });
     c.settle();
     for attempt in 1..100 {
-        let (session, have, refused) = (c.a.key(), c.copy(&c.a).head(), vec![]);
-        let (epoch, part, parts, abstains_ms) = (2, 0, 1, 0);
+        let session = c.a.key();
+        let have = c.copy(&c.a).head();
+        let refused = vec![];
+        let epoch = 2;
+        let part = 0;
+        let parts = 1;
+        let abstains_ms = 0;
         let mut reply =
             LeaseReply { session, epoch, attempt, part, parts, have, refused, abstains_ms };
         change(&mut reply);
@@ -150,7 +160,7 @@ const LEASES: &[Row] = &[
         c.push();
         c.write(&key, claim.encode());
         c.send(Message::LeaseRequest(LeaseRequest { epoch: 2, attempt: 1 }));
-        let refuses = |of: &Message| matches!(of, Message::LeaseReply(of) if of.refused.len() == 1);
+        let refuses = |message: &Message| matches!(message, Message::LeaseReply(reply) if reply.refused.len() == 1);
         assert_eq!(c.received(refuses), 1);
         assert_eq!(c.node("a").children().next(), Some((locks, child, before)));
     }),

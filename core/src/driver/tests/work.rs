@@ -28,7 +28,8 @@ fn shared(key: SharedKey, writer: u64, value: Blob) -> (Key, Blob) {
 
 fn handover(includes: u64) -> HandoverEntry {
     let includes = Vec::from_iter((0..includes).map(|number| (MemberKey(1), number))).into();
-    let (generation, stamp) = (Generation::default(), Stamp::default());
+    let generation = Generation::default();
+    let stamp = Stamp::default();
     HandoverEntry { generation, stamp, ballot: None, bytes: 1, includes, taken_over: None }
 }
 
@@ -47,7 +48,9 @@ const CROWDS: &[Row] = &[
         let generation = |creator| Generation::new(MemberKey(creator), Stamp::default());
         write_all(
             c,
-            (0..5_000).map(|of| (Key::Spec(scope(), child("job"), generation(of)), entry.clone())),
+            (0..5_000).map(|creator| {
+                (Key::Spec(scope(), child("job"), generation(creator)), entry.clone())
+            }),
         );
         c.run_for(SECOND);
         assert_refused(c, "too many generations");
@@ -146,7 +149,7 @@ const CHURN: &[Row] = &[
     }),
     ("R-5", "ever new incarnations, while the table of journals is full", Bounded, |c| {
         let earlier = (1..INCARNATIONS_MAX as u64).map(|counter| member("invented", counter));
-        c.send(digest(earlier.map(|of| digest_row(&of, 0, 0)).collect()));
+        c.send(digest(earlier.map(|member| digest_row(&member, 0, 0)).collect()));
         let [before, after] = [(); 2].map(|()| {
             (0..100).for_each(|_| c.reincarnate());
             crate::codec::encode(c.node("a")).len()

@@ -68,7 +68,8 @@ impl Acceptor {
     pub(crate) fn handle_voter_set(&mut self, now: Time, voter_set: VoterSet) -> Option<Output> {
         assert!(self.record.voter_set.epoch <= voter_set.epoch, "epochs never decrease");
         if self.record.voter_set.epoch < voter_set.epoch {
-            (self.record.promised, self.record.accepted) = (None, None);
+            self.record.promised = None;
+            self.record.accepted = None;
             self.old_leases_expire_at = now + self.promise;
             self.waiting = None;
         }

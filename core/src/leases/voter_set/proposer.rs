@@ -194,7 +194,8 @@ impl Proposer {
         let Some(nodes) = wanted else { return };
         self.round = self.round.saturating_add(1);
         let ballot = Ballot { round: self.round, proposer: me };
-        let (before, answers) = (before.clone(), Map::new());
+        let before = before.clone();
+        let answers = Map::new();
         self.attempt =
             Some(Attempt { ballot, before, nodes, is_accepting: false, answers, began: now });
         self.without_store.clear();
@@ -250,7 +251,8 @@ impl Proposer {
         };
         if attempt.is_accepting {
             let after = attempt.before.followed_by(attempt.nodes.clone());
-            (self.attempt, self.next) = (None, None);
+            self.attempt = None;
+            self.next = None;
             return self.outputs.push_back(ProposerOutput::Decided(after));
         }
         // If voters of the old set have accepted earlier proposals, continue with the proposal that

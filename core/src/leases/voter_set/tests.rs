@@ -141,7 +141,8 @@ struct Model {
 
 impl Model {
     fn new(seed: u64, voters: usize) -> Self {
-        let (mut network, voter_set) = (Network::new(seed), first(voters));
+        let mut network = Network::new(seed);
+        let voter_set = first(voters);
         for number in 0..MEMBERS {
             network.add(number, id(number), Member::new(number, &voter_set));
             (0..=number).for_each(|other| network.connect(number, other));
@@ -191,7 +192,8 @@ impl Model {
     fn step(&mut self) {
         let pause = Duration::from_millis(self.below(20) as u64);
         self.network.now = self.network.now + pause;
-        let (at, in_flight) = (self.below(MEMBERS), self.network.in_flight.len());
+        let at = self.below(MEMBERS);
+        let in_flight = self.network.in_flight.len();
         let which = self.below(in_flight.max(1));
         match self.below(1_000) {
             0..800 if 0 < in_flight => self.network.deliver(which),
@@ -219,8 +221,9 @@ fn one_voter_set_is_decided_per_epoch() {
         let mut model = Model::new(seed, 1 + usize::try_from(seed % 4).unwrap());
         for step in 0..4_000 {
             if step % 400 == 0 {
-                let (at, voter, adds) =
-                    (model.below(MEMBERS), model.below(MEMBERS), model.below(2) == 0);
+                let at = model.below(MEMBERS);
+                let voter = model.below(MEMBERS);
+                let adds = model.below(2) == 0;
                 let change = if adds { VoterChange::Add } else { VoterChange::Remove };
                 model.ask(at, change(id(voter)));
             }

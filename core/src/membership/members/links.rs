@@ -51,7 +51,8 @@ impl LinkReports {
         });
         let reported = Some(Reported { at, heard: heard.collect() });
         if heartbeat.is_table {
-            (self.table, self.broken) = (reported, None);
+            self.table = reported;
+            self.broken = None;
         } else {
             self.broken = reported;
         }
@@ -88,7 +89,7 @@ impl Members {
         let present = self.current.keys().filter_map(|node| self.present(node));
         let up: Vec<&IncarnationRecord> = present.filter(|record| record.state.is_up()).collect();
         let silence = |link: &LinkView| link.silence.saturating_add(link.age);
-        let between = |by, of| self.link_between(now, (by, of), peers, suspect_after);
+        let between = |by, subject| self.link_between(now, (by, subject), peers, suspect_after);
         let mut links = Vec::new();
         for observer in &up {
             for subject in up.iter().filter(|subject| subject.member_id != observer.member_id) {
@@ -171,8 +172,10 @@ impl Members {
             (record.counter, now.since(record.heard), peers.silence(now, record.member_id.node()))
         };
         let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let (age_ms, silent_ms) = (in_ms(age), in_ms(silent));
-        let (head, link) = (record.closed, self.link(record, peers));
+        let age_ms = in_ms(age);
+        let silent_ms = in_ms(silent);
+        let head = record.closed;
+        let link = self.link(record, peers);
         let has_row = record.state.is_up() || record.state == Liveness::Down;
         has_row.then_some(HeartbeatRow { member_id, counter, age_ms, head, link, silent_ms })
     }
@@ -199,7 +202,8 @@ impl Members {
         let (session, silence, age) = if self.is_own(by) {
             (self.link(of, peers), peers.silence(now, of.member_id.node()), Duration::ZERO)
         } else {
-            let (reports, key) = (&by.link_reports, of.member_id.key());
+            let reports = &by.link_reports;
+            let key = of.member_id.key();
             // A short heartbeat omits the links that work, so the last table speaks for these.
             let works = |(_, report): &(Time, LinkReport)| {
                 report.link == Link::Open
@@ -213,7 +217,8 @@ impl Members {
         // If `of` is suspect, the fault lies with `of`, so the link does not count as broken.
         let is_silent = !self.is_own(of) && of.state == Liveness::Suspect;
         let broken = suspect_after <= silence && !is_silent;
-        let (observer, subject) = (by.member_id.node().clone(), of.member_id.node().clone());
+        let observer = by.member_id.node().clone();
+        let subject = of.member_id.node().clone();
         Some(LinkView { observer, subject, session, silence, age, broken })
     }
 }

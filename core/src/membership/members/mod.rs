@@ -128,7 +128,8 @@ impl Members {
 
     /// Returns the reason if the later incarnation `member_id` cannot become a member.
     pub(super) fn check_admission(&self, member_id: &MemberId) -> Result<(), &'static str> {
-        let (node, key) = (member_id.node(), member_id.key());
+        let node = member_id.node();
+        let key = member_id.key();
         let latest = self.latest(node);
         assert!(latest < member_id.incarnation(), "only a later incarnation is admitted");
         if member_id.incarnation().counter.saturating_sub(latest.counter) > JUMP_MAX {
@@ -151,7 +152,8 @@ impl Members {
         timeouts: &mut Timeouts,
         outputs: &mut Outputs,
     ) -> bool {
-        let (node, key) = (member_id.node(), member_id.key());
+        let node = member_id.node();
+        let key = member_id.key();
         self.forgotten.remove(node);
         let is_down = silence >= settings.failure_timeout;
         let state = if is_down { Liveness::Down } else { Liveness::Alive };
@@ -186,7 +188,8 @@ impl Members {
         if record.state == Liveness::Retired {
             return false;
         }
-        (record.state, record.is_unreachable) = (Liveness::Retired, false);
+        record.state = Liveness::Retired;
+        record.is_unreachable = false;
         record.link_reports = LinkReports::default();
         let member_id = record.member_id.clone();
         outputs.push_back(MembershipOutput::Retired { member_id: member_id.clone() });
@@ -222,8 +225,10 @@ impl Members {
         if record.state == Liveness::Retired || record.entry.as_ref() == Some(&entry) {
             return None;
         }
-        let (address, presence) = (entry.address.clone(), entry.presence);
-        (record.role, record.entry) = (entry.role, Some(entry));
+        let address = entry.address.clone();
+        let presence = entry.presence;
+        record.role = entry.role;
+        record.entry = Some(entry);
         Some((address, presence))
     }
 
@@ -342,7 +347,8 @@ impl Members {
 
     pub(super) fn handle_connected(&mut self, node: &NodeId) {
         if let Some(record) = self.present_mut(node).filter(|record| record.is_unreachable) {
-            (record.is_unreachable, record.isolated) = (false, None);
+            record.is_unreachable = false;
+            record.isolated = None;
         }
     }
 
@@ -364,8 +370,10 @@ impl Members {
         timeouts: &mut Timeouts,
         outputs: &mut Outputs,
     ) -> bool {
-        let (suspect_after, down_after) = (timeouts.suspect_after(), timeouts.down_after());
-        let (mut suspects, mut fallen) = (Vec::new(), Vec::new());
+        let suspect_after = timeouts.suspect_after();
+        let down_after = timeouts.down_after();
+        let mut suspects = Vec::new();
+        let mut fallen = Vec::new();
         for (key, record) in &self.incarnations {
             if self.own == Some(*key) || matches!(record.state, Liveness::Down | Liveness::Retired)
             {
@@ -503,9 +511,11 @@ impl IncarnationRecord {
 
     /// Updates the state of a suspect or down incarnation after a new heartbeat.
     fn revive(&mut self, now: Time, timeouts: &mut Timeouts, outputs: &mut Outputs) {
-        let (suspect_after, down_after) = (timeouts.suspect_after(), timeouts.down_after());
+        let suspect_after = timeouts.suspect_after();
+        let down_after = timeouts.down_after();
         let silent = now.since(self.silent_since);
-        let (member_id, silent_since) = (self.member_id.clone(), self.silent_since);
+        let member_id = self.member_id.clone();
+        let silent_since = self.silent_since;
         if self.state == Liveness::Suspect && silent < suspect_after {
             self.state = Liveness::Alive;
             timeouts.check_at(silent_since + suspect_after);
@@ -513,7 +523,8 @@ impl IncarnationRecord {
             outputs.push_back(MembershipOutput::event(Event::MemberUp { member_id }));
         } else if self.state == Liveness::Down && silent < down_after {
             self.state = Liveness::Returning { head: None };
-            (self.since, self.isolated) = (now, None);
+            self.since = now;
+            self.isolated = None;
             outputs.push_back(MembershipOutput::Changed);
             timeouts.check_at(silent_since + down_after);
         }
@@ -543,9 +554,12 @@ impl IncarnationRecord {
 
     fn mark_down(&mut self, now: Time, outputs: &mut Outputs) {
         let was_up = self.state.is_up();
-        (self.state, self.since) = (Liveness::Down, now);
-        (self.link_reports, self.is_unreachable) = (LinkReports::default(), false);
-        let (member_id, silent) = (self.member_id.clone(), now.since(self.heard));
+        self.state = Liveness::Down;
+        self.since = now;
+        self.link_reports = LinkReports::default();
+        self.is_unreachable = false;
+        let member_id = self.member_id.clone();
+        let silent = now.since(self.heard);
         // If the member was not up, its journal is already hidden from lookups.
         if was_up {
             hide(member_id, silent, outputs);

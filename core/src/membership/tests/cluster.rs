@@ -58,7 +58,8 @@ impl Member {
     }
 
     fn receive(&mut self, now: Time, peer: &NodeId, frame: <Self as Machine>::Frame) {
-        let (stamp, membership) = (Stamp::first_of(self.wall(now)), self.membership.at(now));
+        let stamp = Stamp::first_of(self.wall(now));
+        let membership = self.membership.at(now);
         let verdict = membership.handle_sender(peer, frame.0, frame.1);
         let message = match frame.2 {
             Content::Message(message) => message,
@@ -129,7 +130,8 @@ impl Machine for Member {
     type Report = MembershipOutput;
 
     fn handle(&mut self, now: Time, signal: Signal<Self::Frame>) {
-        let (wall, is_tick) = (self.wall(now), matches!(signal, Signal::Tick));
+        let wall = self.wall(now);
+        let is_tick = matches!(signal, Signal::Tick);
         self.membership.at(now).handle_wall(wall);
         match signal {
             Signal::Connected(peer) => self.membership.handle_connected(&peer),
@@ -141,7 +143,8 @@ impl Machine for Member {
                 self.are_rows_due |= !was_open && self.membership.is_open(&peer);
             }
             Signal::Tick if self.next_rows <= now => {
-                (self.next_rows, self.are_rows_due) = (now + ROWS_EVERY, true);
+                self.next_rows = now + ROWS_EVERY;
+                self.are_rows_due = true;
             }
             Signal::Tick => (),
         }

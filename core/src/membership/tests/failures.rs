@@ -6,7 +6,8 @@ use crate::testing::network::Signal;
 #[test]
 fn silent_node_is_suspect_then_down() {
     for mut cluster in clusters(50, 4) {
-        let (stopped, at) = (cluster.member_id(4), cluster.now);
+        let stopped = cluster.member_id(4);
+        let at = cluster.now;
 
         // n4 loses power, so it falls silent and does not refuse connections.
         cluster.unplug(4);
@@ -34,7 +35,8 @@ fn one_broken_link_takes_no_member_down() {
         assert_eq!(cluster.events(|event| matches!(event, Event::MemberSuspect { .. })), 0);
 
         // n3 knows that n1 has lost its session with n2.
-        let (table, two) = (cluster.of(3).table(), cluster.member_id(2));
+        let table = cluster.of(3).table();
+        let two = cluster.member_id(2);
         assert!(table.may_mention(&cluster.member_id(1), &two));
         assert_eq!([1, 2].map(|number| table.reaches(&id(number), &two)), [false, true]);
     }
@@ -43,7 +45,9 @@ fn one_broken_link_takes_no_member_down() {
 #[test]
 fn dead_nodes_cannot_keep_each_other_up() {
     for mut cluster in clusters(30, 4) {
-        let (three, four, at) = (cluster.member_id(3), cluster.member_id(4), cluster.now);
+        let three = cluster.member_id(3);
+        let four = cluster.member_id(4);
+        let at = cluster.now;
 
         // n1 and n2 keep relaying the last heartbeats of the dead nodes.
         cluster.unplug(3);
@@ -63,7 +67,8 @@ fn dead_nodes_cannot_keep_each_other_up() {
 fn killed_node_goes_down_quickly() {
     for (seed, count) in (0..60).zip([2, 3, 5, 8].into_iter().cycle()) {
         let mut cluster = TestCluster::converged(seed, count);
-        let (stopped, at) = (cluster.member_id(count), cluster.now);
+        let stopped = cluster.member_id(count);
+        let at = cluster.now;
         cluster.kill(count);
         cluster.run_for(ms(150));
 
@@ -120,7 +125,8 @@ fn resumed_node_takes_no_member_down() {
 
 /// Runs one node from `from` to `to` without messages. Returns the times of its `Down` outputs.
 fn downs_alone(membership: &mut Membership, from: Time, to: Time) -> Vec<Time> {
-    let (mut at, mut downs) = (from, Vec::new());
+    let mut at = from;
+    let mut downs = Vec::new();
     while at <= to {
         membership.at(at).handle_tick();
         let is_down = |output: &MembershipOutput| matches!(output, MembershipOutput::Down { .. });
@@ -138,9 +144,11 @@ fn own_pause_does_not_count_as_silence() {
         [(300, 10_000, 8_999, 9_000), (2_300, 10_000, 8_999, 9_000), (2_300, 700, 1_500, 4_000)]
     {
         let mut cluster = TestCluster::converged(9, 3);
-        let (start, membership) = (cluster.now, cluster.of_mut(1));
+        let start = cluster.now;
+        let membership = cluster.of_mut(1);
         let resume = start + ms(silent_ms + 500 + stopped_ms);
-        let (early, late) = (resume + ms(least_ms), resume + ms(most_ms));
+        let early = resume + ms(least_ms);
+        let late = resume + ms(most_ms);
         let periods = [(start, start + ms(silent_ms)), (resume, early), (early, late)];
         let downs = periods.map(|(from, to)| downs_alone(membership, from, to).len());
         assert_eq!(downs, [0, 0, 2], "{silent_ms} ms, then {stopped_ms} ms");
@@ -164,7 +172,9 @@ fn resumed_node_waits_before_it_trusts_a_refusal() {
 #[test]
 fn delayed_heartbeat_does_not_keep_a_member_up() {
     for mut cluster in clusters(20, 3) {
-        let (three, count, at) = (cluster.member_id(3), cluster.of(3).heartbeat, cluster.now);
+        let three = cluster.member_id(3);
+        let count = cluster.of(3).heartbeat;
+        let at = cluster.now;
         cluster.unplug(3);
         cluster.run_for(ms(2_400));
 
@@ -262,7 +272,8 @@ fn slow_node_extends_its_own_timeouts() {
     assert_eq!(cluster.all_downs(), [], "late heartbeats count");
 
     // The slow node detects a failure later than the other one, but within three failure timeouts.
-    let (stopped, at) = (cluster.member_id(2), cluster.now);
+    let stopped = cluster.member_id(2);
+    let at = cluster.now;
     cluster.unplug(2);
     cluster.run_for(ms(12_000));
     let [fast, slow] = [1, 3].map(|number| cluster.down_at(number, &stopped).since(at));
@@ -304,7 +315,8 @@ fn takeover_delay_sets_a_timer() {
     let mut cluster = TestCluster::converged(1, 3);
     cluster.unplug(1);
     cluster.run_for(TIMEOUT + HEARTBEAT);
-    let (mut at, membership) = (cluster.now, cluster.of_mut(1));
+    let mut at = cluster.now;
+    let membership = cluster.of_mut(1);
     assert!(!membership.may_take_over(at));
     while !membership.may_take_over(at) {
         at = membership.fire();
@@ -315,9 +327,11 @@ fn takeover_delay_sets_a_timer() {
 #[test]
 fn only_a_higher_counter_ends_the_silence() {
     let mut cluster = TestCluster::converged(4, 2);
-    let (peer, heartbeat) = (cluster.member_id(2), cluster.of(2).heartbeat);
+    let peer = cluster.member_id(2);
+    let heartbeat = cluster.of(2).heartbeat;
     let before = cluster.of(1).table().silence(&peer, cluster.now).unwrap();
-    let (now, membership) = (cluster.now + ms(10), cluster.of_mut(1));
+    let now = cluster.now + ms(10);
+    let membership = cluster.of_mut(1);
     for (counter, silence) in [(heartbeat, before + ms(10)), (heartbeat + 1, ms(0))] {
         let _ = membership.at(now).handle_sender(peer.node(), peer.incarnation(), counter);
         assert_eq!(membership.table().silence(&peer, now), Some(silence));

@@ -7,7 +7,8 @@ use crate::types::limits::MEMBERS_MAX;
 #[test]
 fn impossible_counter_does_not_silence_a_node() {
     for mut cluster in clusters(20, 3) {
-        let (one, three) = (cluster.member_id(1), cluster.member_id(3));
+        let one = cluster.member_id(1);
+        let three = cluster.member_id(3);
         for count in 1_000..1_005 {
             cluster.replay(2, &one, count, relayed(&three, u64::MAX, 0, Link::Open));
             cluster.replay(3, &one, count, relayed(&three, u64::MAX, 0, Link::Open));
@@ -25,7 +26,8 @@ fn impossible_counter_does_not_silence_a_node() {
 #[test]
 fn node_exceeds_its_forged_counter() {
     for mut cluster in clusters(20, 3) {
-        let (three, forged) = (cluster.member_id(3), (1 << 32) - 1_000);
+        let three = cluster.member_id(3);
+        let forged = (1 << 32) - 1_000;
         cluster.forge(2, 1, relayed(&three, forged, 0, Link::Open));
 
         // The next heartbeat of n2 carries the forged counter to n3.
@@ -39,7 +41,8 @@ fn node_exceeds_its_forged_counter() {
 #[test]
 fn impossible_incarnation_is_refused() {
     let mut cluster = TestCluster::converged(1, 3);
-    let (forged, membership) = (member(3, u64::MAX), cluster.of_mut(1));
+    let forged = member(3, u64::MAX);
+    let membership = cluster.of_mut(1);
     assert!(!membership.handle_known_incarnation(&forged, ms(0)));
     assert_eq!(membership.handle_sender(&id(3), forged.incarnation(), 1), SenderStatus::Stale);
     assert_eq!(membership.handle_sender(&id(3), forged.incarnation(), 2), SenderStatus::Stale);
@@ -101,7 +104,9 @@ fn invented_members_are_bounded_and_do_not_prevent_a_join() {
 #[test]
 fn departed_nodes_do_not_displace_members() {
     let mut cluster = TestCluster::converged(1, 2);
-    let (now, other, membership) = (cluster.now, cluster.member_id(2), cluster.of_mut(1));
+    let now = cluster.now;
+    let other = cluster.member_id(2);
+    let membership = cluster.of_mut(1);
     for number in 0..MEMBERS_MAX + 200 {
         let stopped = member(10 + number, 1);
         membership.at(now + ms(number as u64)).handle_connected(stopped.node());
@@ -130,7 +135,8 @@ fn impossible_counter_in_a_welcome_is_ignored() {
     while cluster.of(3).peers().count() == 0 {
         cluster.run_for(ms(1));
     }
-    let (one, members) = (cluster.member_id(1), vec![(id(9), address(9))]);
+    let one = cluster.member_id(1);
+    let members = vec![(id(9), address(9))];
     let forged = Welcome { counter: u64::MAX, members, ..Welcome::default() };
     cluster.replay(3, &one, 1, Message::Welcome(forged));
     cluster.run_for(ms(3_000));

@@ -159,7 +159,8 @@ fn invented_incarnations_rarely_replace_a_node() {
         cluster.of_mut(2).handle_known_incarnation(&invented, ms(60_000));
         cluster.run_for(ms(100));
     }
-    let joins = cluster.log.iter().filter(|(.., of)| matches!(of, MembershipOutput::Joined { .. }));
+    let joins =
+        cluster.log.iter().filter(|(.., output)| matches!(output, MembershipOutput::Joined { .. }));
     let replaced = joins.count();
     assert!((2..7).contains(&replaced), "{replaced} new incarnations in a minute");
 }
@@ -180,7 +181,8 @@ fn next_greeting(peer: &mut Membership) -> Hello {
 #[test]
 fn delayed_frame_of_stopped_node_does_not_stop_its_successor() {
     let mut cluster = TestCluster::converged(1, 1);
-    let (later, peer) = (cluster.now + ms(100), cluster.of_mut(1));
+    let later = cluster.now + ms(100);
+    let peer = cluster.of_mut(1);
     peer.meet(2, RULE);
     assert!(peer.at(later).handle_known_incarnation(&member(2, 1), ms(0)));
 
@@ -216,12 +218,14 @@ fn older_of_two_nodes_with_one_id_stops() {
 #[test]
 fn forgotten_member_is_not_learned_again() {
     let mut cluster = TestCluster::converged(1, 3);
-    let (stopped, day) = (cluster.member_id(3), Duration::from_secs(24 * 60 * 60));
+    let stopped = cluster.member_id(3);
+    let day = Duration::from_secs(24 * 60 * 60);
     let retired = MembershipOutput::Retired { member_id: stopped.clone() };
     cluster.unplug(3);
     cluster.run_for(ms(4_500));
     for number in [1, 2] {
-        let (end, membership) = (cluster.now + day, cluster.of_mut(number));
+        let end = cluster.now + day;
+        let membership = cluster.of_mut(number);
         while membership.now < end {
             let at = membership.poll_timeout().unwrap().max(membership.now + HEARTBEAT);
             membership.at(at).handle_tick();
@@ -265,7 +269,8 @@ fn client_is_not_counted_and_gets_no_children() {
         cluster.publish_entry(2, Presence::Active, Role::Witness);
         cluster.run_for(ms(2_500));
         for number in 1..=2 {
-            let (table, client) = (cluster.of(number).table(), cluster.member_id(3));
+            let table = cluster.of(number).table();
+            let client = cluster.member_id(3);
             assert_eq!(cluster.live(number), [1, 2].map(id));
             assert_eq!(table.not_forgotten().count(), 3);
             assert!(!table.counts(&client) && table.counting().all(|counted| *counted != client));

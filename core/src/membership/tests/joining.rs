@@ -36,8 +36,9 @@ fn node_that_is_not_listed_joins_before_it_leaves() {
     membership.handle_member_list(Some([id(2)].into()));
     membership.handle_tick();
     let outputs = membership.take_outputs();
-    let joined = outputs.iter().position(|of| matches!(of, MembershipOutput::Joined { .. }));
-    let left = outputs.iter().position(|of| matches!(of, MembershipOutput::Leave(_)));
+    let joined =
+        outputs.iter().position(|output| matches!(output, MembershipOutput::Joined { .. }));
+    let left = outputs.iter().position(|output| matches!(output, MembershipOutput::Leave(_)));
     assert!(joined.is_some() && joined < left, "{outputs:?}");
 }
 

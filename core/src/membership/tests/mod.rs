@@ -37,14 +37,18 @@ fn clusters(seeds: u64, nodes: usize) -> impl Iterator<Item = TestCluster> {
 /// Returns a `Hello`. If it answers an earlier one, `echo` is the send time of that one.
 fn greeting(rule: &str, echo: Option<Time>) -> Hello {
     let wall = WallTime::from_millis(WALL_MS);
-    let (ring, shared_settings) = (Ring::VERSION, Config::new(id(1), address(1)).shared_settings());
-    let (sent, rule, protocols) = (Time::ZERO, rule.into(), ProtocolRange::OURS);
+    let ring = Ring::VERSION;
+    let shared_settings = Config::new(id(1), address(1)).shared_settings();
+    let sent = Time::ZERO;
+    let rule = rule.into();
+    let protocols = ProtocolRange::OURS;
     Hello { sent, wall, rule, echo, ring, shared_settings, superseded: None, protocols }
 }
 
 /// Returns a heartbeat that relays one counter.
 fn relayed(of: &MemberId, counter: u64, age_ms: u64, link: Link) -> Message {
-    let (member_id, silent_ms) = (of.key(), age_ms);
+    let member_id = of.key();
+    let silent_ms = age_ms;
     let row = HeartbeatRow { member_id, counter, age_ms, head: 0, link, silent_ms };
     Message::Heartbeat(Heartbeat { rows: vec![row], is_table: true })
 }

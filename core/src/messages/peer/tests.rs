@@ -71,7 +71,8 @@ impl Pair {
 
 #[test]
 fn bundle_carries_small_messages_to_one_incarnation() {
-    let (Pair { mut a, mut b }, mut bundle) = (Pair::connected(), Bundle::default());
+    let Pair { mut a, mut b } = Pair::connected();
+    let mut bundle = Bundle::default();
     assert!(!bundle.push(&process(1), &[0; 16 << 10]));
     assert_eq!(a.send_bundle(&bundle), None);
     assert!(bundle.push(&process(1), b"") && bundle.push(&process(1), b"xy"));
@@ -90,7 +91,8 @@ fn bundle_carries_small_messages_to_one_incarnation() {
 
 #[test]
 fn messages_for_other_incarnations_are_refused() {
-    let (mut pair, other) = (Pair::connected(), MemberKey(1));
+    let mut pair = Pair::connected();
+    let other = MemberKey(1);
     pair.assert_refuses(other, CallFailure::NoProcess, EndReason::NodeDown);
     let sent = pair.a.send(&process(1), b"x");
     assert_eq!(pair.ask(other, &sent), Arrival::Misaddressed { number: NUMBER });
@@ -112,7 +114,8 @@ fn open_calls_of_a_peer_are_limited() {
 #[test]
 fn hostile_frames_change_nothing() {
     let mut pair = Pair::connected();
-    let (monitor, call) = (pair.monitor(1), pair.call(2));
+    let monitor = pair.monitor(1);
+    let call = pair.call(2);
 
     // The peer sends the wrong types of answer: `Reply` to a monitor, and `Ended` to a call.
     let reply = pair.b.encode_reply(monitor.key, Ok(b"x"));
@@ -175,7 +178,8 @@ fn details_of_a_call_are_limited() {
 #[test]
 fn long_texts_are_cut() {
     let mut pair = Pair::connected();
-    let (monitor, call) = (pair.monitor(1), pair.call(2));
+    let monitor = pair.monitor(1);
+    let call = pair.call(2);
     let text = |length| "x".repeat(length);
     let other_kind = |length| CallFailure::OtherKind { kind: text(length), expected: text(length) };
     let frame = pair.b.reply(call, Err(other_kind(5_000))).unwrap();
@@ -314,11 +318,14 @@ struct World {
 impl World {
     fn step(&mut self, at: usize, step: &Step) {
         self.tags += 1;
-        let (tag, to, side) = (self.tags, process(1 - at), &mut self.sides[at]);
+        let tag = self.tags;
+        let to = process(1 - at);
+        let side = &mut self.sides[at];
         let in_flight = side.in_flight.len();
         match step {
             Step::Call => {
-                let (info, message) = (CallInfo::default(), tag.to_le_bytes());
+                let info = CallInfo::default();
+                let message = tag.to_le_bytes();
                 let (key, frame) = side.peer.call(&to, &info, AnswerWhen::Handled, &message, tag);
                 side.open.insert(tag, key);
                 side.in_flight.push(frame);

@@ -131,7 +131,8 @@ fn failed(tag: u32, failure: CallFailure, at: usize) -> (usize, RouterOutput<u32
 #[test]
 fn calls_return_the_reply_of_the_process() {
     let mut net = Net::start();
-    let (scope, name) = (Scope::named("shop"), Name::new("cart").unwrap());
+    let scope = Scope::named("shop");
+    let name = Name::new("cart").unwrap();
     for at in [0, 1] {
         let holder = Some(Holder::new(process(at), Blob::default()));
         let change = ViewChange::Name { scope, name: name.clone(), holder, loss: None };
@@ -208,9 +209,11 @@ fn invalid_requests_are_refused() {
     let free = Target::Name(Scope::named("shop"), Name::new("cart").unwrap());
     assert_eq!(outputs(&mut router, call_to(1, free)), [reply(1, Err(CallError::NotFound))]);
 
-    let (bytes, max) = (PAYLOAD_BYTES_MAX + 1, PAYLOAD_BYTES_MAX);
+    let bytes = PAYLOAD_BYTES_MAX + 1;
+    let max = PAYLOAD_BYTES_MAX;
     let payload = Blob::from(vec![0_u8; bytes]);
-    let (to, what) = (Target::Process(process(0)), "message".into());
+    let to = Target::Process(process(0));
+    let what = "message".into();
     let result = Err(RequestError::TooLarge { what, bytes, max }.into());
     let sent = (0, RouterOutput::Sent { tag: 1, result });
     assert_eq!(outputs(&mut router, RouterInput::Send { tag: 1, to, payload }), [sent]);
@@ -252,14 +255,17 @@ fn monitors_report_one_end() {
 #[test]
 fn messages_reach_all_members_of_a_group() {
     let mut net = Net::start();
-    let (scope, group) = (Scope::named("rooms"), Name::new("lobby").unwrap());
+    let scope = Scope::named("rooms");
+    let group = Name::new("lobby").unwrap();
     for (at, process) in [(0, process(0)), (0, process(1)), (1, process(1))] {
-        let (group, metadata) = (group.clone(), Some(Blob::default()));
+        let group = group.clone();
+        let metadata = Some(Blob::default());
         let change = ViewChange::Group { scope, group, process, metadata };
         assert_eq!(net.handle(at, RouterInput::View(change)), []);
     }
     let publish = |tag| {
-        let (group, payload) = (group.clone(), Blob::from("hi"));
+        let group = group.clone();
+        let payload = Blob::from("hi");
         RouterInput::Publish { tag, scope, group, payload }
     };
     let deliver = |at| {

@@ -86,8 +86,10 @@ impl Cluster {
 
     /// Writes the value `"right"` to the cluster's only metadata key.
     fn write_metadata(&mut self, node: usize) {
-        let (scope, key) = (Scope::named("default"), Name::new("key").unwrap());
-        let (value, replicas) = (Some(Blob::from("right")), Replicas::One);
+        let scope = Scope::named("default");
+        let key = Name::new("key").unwrap();
+        let value = Some(Blob::from("right"));
+        let replicas = Replicas::One;
         self.request(node, Command::WriteMeta { scope, key, value, replicas });
         self.run(1);
     }
@@ -190,7 +192,8 @@ fn node_without_a_common_version_is_refused() {
 /// first list disappear when the member that wrote them stops. The entries in the second list must
 /// outlive that member.
 fn future_entries() -> [Vec<(Blob, Blob)>; 2] {
-    let (scope, name) = (Scope::named("default"), Name::new("cart").unwrap());
+    let scope = Scope::named("default");
+    let name = Name::new("cart").unwrap();
     let child = ChildId::from_bytes([1; 16]);
     let dot = Dot { stamp: Stamp::from_u64(1), writer: MemberKey(1) };
     let owned = [Blob::from([127, 1]), Key::Name(scope, name.clone()).encode()];
@@ -243,9 +246,9 @@ fn unknown_entries_that_arrive_after_the_end_of_their_writer_are_adopted() {
     node.handle_message(&sender, Message::Delta(delta));
     cluster.run(15);
     let is_adopted = |(key, _): &(Blob, Blob)| {
-        [1, 2]
-            .iter()
-            .any(|of| cluster[*of].node.replication.value(&cluster.member_id(*of), key).is_some())
+        [1, 2].iter().any(|host| {
+            cluster[*host].node.replication.value(&cluster.member_id(*host), key).is_some()
+        })
     };
     assert!(shared.iter().all(is_adopted));
 }
@@ -321,7 +324,8 @@ fn value_that_a_relay_has_replaced_is_fetched_again() {
 
     // Node 0 writes and deletes an entry, which leaves a tombstone. Node 1 then relays the journal
     // of node 0, and reports that the tombstone was dropped.
-    let (owner, key) = (cluster.member_id(0), Blob::from([127]));
+    let owner = cluster.member_id(0);
+    let key = Blob::from([127]);
     let replication = &mut cluster[0].node.replication;
     replication.put(key.clone(), Blob::default());
     replication.delete(&key, 0);

@@ -85,7 +85,7 @@ impl Simulation {
         let value = is_put.then(|| Blob::from(format!("{}", self.clock).as_str()));
         let mut superseded = BTreeSet::new();
         for of in 0..SITES {
-            for seen in self.copy(at, of).keys().map(parts).filter(|(of, _)| *of == key) {
+            for seen in self.copy(at, of).keys().map(parts).filter(|(written, _)| *written == key) {
                 superseded.extend(self.written[&seen].1.iter().cloned());
                 superseded.insert(seen);
             }
@@ -135,7 +135,8 @@ impl Simulation {
             site.entries.handle_write(&holder, &entry, dot, None);
         }
         for (key, (_, value)) in after.iter().filter(|(key, new)| before.get(*key) != Some(*new)) {
-            let ((entry, dot), write) = (parts(key), Write::decode(value).unwrap());
+            let (entry, dot) = parts(key);
+            let write = Write::decode(value).unwrap();
             let known = (entry.clone(), dot);
             site.outdated.extend(self.written[&known].1.iter().cloned());
             site.received.insert(known);
@@ -146,7 +147,8 @@ impl Simulation {
     /// Delivers some or all new entries of a journal. `at` is the receiving node, and `of` is the
     /// owner of the journal.
     fn deliver(&mut self, at: usize, of: usize) {
-        let (has, head) = (self.sites[at].copies[of], self.sites[of].history.len() - 1);
+        let has = self.sites[at].copies[of];
+        let head = self.sites[of].history.len() - 1;
         let part = [self.below(head - has + 1), head - has];
         let version = has + part[self.below(2)];
         if at != of {
@@ -170,8 +172,8 @@ impl Simulation {
                 self.copy(at, place(holder)).get(key).map(|(version, _)| *version)
             },
             heads: &|| {
-                let head = |of: usize| self.sites[at].copies[of] as Version;
-                (0..SITES).map(|of| (self.sites[of].me.clone(), head(of))).collect()
+                let head = |owner: usize| self.sites[at].copies[owner] as Version;
+                (0..SITES).map(|owner| (self.sites[owner].me.clone(), head(owner))).collect()
             },
             is_everywhere: &|holder, version| {
                 let of = place(holder);
@@ -187,7 +189,7 @@ impl Simulation {
 
     /// Returns the latest value of `key` among the writes that are not superseded.
     fn expected(&self, key: &SharedKey) -> Option<&Blob> {
-        let of_key = || self.written.iter().filter(|((of, _), _)| of == key);
+        let of_key = || self.written.iter().filter(|((written, _), _)| written == key);
         let is_current = |write| !of_key().any(|(_, (_, superseded))| superseded.contains(write));
         let current = of_key().filter(|(write, _)| is_current(*write));
         let values = current.filter_map(|((_, dot), (value, _))| Some((dot, value.as_ref()?)));
@@ -221,7 +223,8 @@ fn nodes_converge_to_latest_unsuperseded_value() {
     for seed in 0..400 {
         let mut world = Simulation::new(seed);
         for _ in 0..400 {
-            let (at, of) = (world.below(SITES), world.below(SITES));
+            let at = world.below(SITES);
+            let of = world.below(SITES);
             match world.below(40) {
                 0 => world.write(at),
                 1..16 => world.deliver(at, of),
@@ -232,14 +235,14 @@ fn nodes_converge_to_latest_unsuperseded_value() {
         }
         for round in 0..12 {
             for at in 0..SITES {
-                for of in (0..SITES).filter(|of| *of != at) {
+                for of in (0..SITES).filter(|other| *other != at) {
                     let head = world.sites[of].history.len() - 1;
                     world.advance_copy(of, at, head);
                     world.carry_out(at);
                 }
             }
             for at in 0..SITES {
-                (0..SITES).for_each(|of| world.learn_acks(at, of));
+                (0..SITES).for_each(|other| world.learn_acks(at, other));
                 world.heartbeat(at);
             }
             for key in (0..KEYS).map(entry).filter(|_| 0 < round) {

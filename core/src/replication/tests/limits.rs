@@ -89,10 +89,11 @@ fn lost_messages_do_not_block_other_journals() {
 fn number_of_invented_journals_is_bounded() {
     let mut world = World::of(2);
     for page in 0..3 {
-        let rows = (0..4_000).map(|of| row(10 + page * 4_000 + of, 1)).collect();
+        let rows = (0..4_000).map(|index| row(10 + page * 4_000 + index, 1)).collect();
         world.inject(1, 0, Message::Digest(Digest { rows, answer: false }));
     }
-    let (now, node) = (world.now, &mut world[0]);
+    let now = world.now;
+    let node = &mut world[0];
     assert_eq!(node.writers().count(), INCARNATIONS_MAX);
 
     // Each restart adds a journal for the new incarnation, and drops another one.
@@ -107,7 +108,9 @@ fn invented_journals_do_not_keep_a_member_out() {
     let mut world = World::start(1, 3, DeltaLimits::default());
     world.connect(0, 1);
     world.run_until_idle();
-    let (now, node, real) = (world.now, &mut world[0], member_id(2));
+    let now = world.now;
+    let node = &mut world[0];
+    let real = member_id(2);
     assert!((10..).any(|of| !node.admit(now, &member_id(of), Duration::ZERO)));
 
     node.handle_peer(now, &real);

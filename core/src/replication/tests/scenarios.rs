@@ -394,7 +394,8 @@ fn journal_of_long_silent_node_is_ignored() {
 fn acks_of_previous_incarnation_are_ignored() {
     let mut world = World::of(2);
     world.write("a", "1");
-    let (now, here) = (world.now, &mut world[0]);
+    let now = world.now;
+    let here = &mut world[0];
     assert_eq!(here.acked(&member_id(0), &member_id(1)), 1);
 
     let restarted = MemberId::new(node(1), Incarnation { counter: 2, nonce: 1 });
@@ -419,7 +420,7 @@ fn invalid_messages_are_refused_without_effect() {
         (delta(1, 2, 1, vec![]), invalid),
         (digest(vec![row(0, 9)]), "it has version 9 of a journal that ends at 1"),
         (digest(vec![DigestRow { floor: 2, ..row(1, 1) }]), "it sent a malformed digest"),
-        (digest((0..5_000).map(|of| row(of, 1)).collect()), "it sent a malformed digest"),
+        (digest((0..5_000).map(|index| row(index, 1)).collect()), "it sent a malformed digest"),
         (need, "it has version 2 of a journal that ends at 1"),
         (ack, "it has version 18446744073709551615 of a journal that ends at 1"),
     ] {

@@ -160,12 +160,15 @@ impl Contention {
         ballot: u64,
         is_outbid: bool,
     ) {
-        let (retry, voters) = (self.retries.get_or_default(key), voters(context));
+        let retry = self.retries.get_or_default(key);
+        let voters = voters(context);
         let least = if is_outbid { BACK_OFF_MIN } else { voters.period() };
         let wait = least.saturating_mul(1 << retry.refusals.min(10)).min(voters.promise());
         let end = context.now + context.random.jittered(wait);
         retry.refusals = retry.refusals.saturating_add(1);
-        (retry.waits_since, retry.ballot, retry.not_before) = (None, retry.ballot.max(ballot), end);
+        retry.waits_since = None;
+        retry.ballot = retry.ballot.max(ballot);
+        retry.not_before = end;
         self.set_timer(key, Some(end));
     }
 

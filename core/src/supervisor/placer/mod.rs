@@ -302,7 +302,8 @@ impl Placer {
         turn: ClaimTurn,
     ) -> Result<Option<NodeId>, String> {
         let (child, creation) = context.children.unclaimed_child(&key);
-        let (spec, me) = (&creation.spec(), context.me.node());
+        let spec = &creation.spec();
+        let me = context.me.node();
         let Some(strategy) = spec.placement.strategy(&context.config.strategies) else {
             return Ok(Some(me.clone()));
         };
@@ -330,7 +331,8 @@ pub(super) fn describe_candidates<'a>(
     loads: &Loads,
     is_able: impl Fn(&NodeId, Option<Exclusion>) -> bool,
 ) -> Vec<Candidate<'a>> {
-    let (group, location) = (child.group(key.0), child.location(key.0));
+    let group = child.group(key.0);
+    let location = child.location(key.0);
     let candidates = child.checked_candidates(key.1, candidate_set).map(|(node, exclusion)| {
         let (labels, weight) = candidate_set.labels_and_weight(node);
         let itself = usize::from(location.as_ref().is_some_and(|place| place.node == *node));

@@ -113,11 +113,13 @@ impl Runs {
         let StateId::Moved(scope, child, number) = chunk.id.state else { return };
         let key = (scope, child);
         let state = self.fetches.handle_chunk(context.now, (from, key), chunk, context.effects);
-        let (Some(state), Some(child)) = (state, context.children.child(&key)) else { return };
+        let Some(state) = state else { return };
+        let Some(child) = context.children.child(&key) else { return };
         let Some(handover) = child.handover_at((from.key(), number)).cloned() else {
             // The source has withdrawn the state, so the child must not wait for it.
             let number = self.instances.process_of(&key);
-            let waiting = number.filter(|of| self.instances[*of].phase == RunPhase::Fetching);
+            let waiting =
+                number.filter(|number| self.instances[*number].phase == RunPhase::Fetching);
             return waiting.into_iter().for_each(|number| self.withdraw_request(context, number));
         };
         let id = handover.id();
@@ -132,7 +134,8 @@ impl Runs {
         let Some(number) = self.instances.process_of(&key) else { return };
         let instance = self.instances.edit(number);
         if instance.phase == RunPhase::Fetching {
-            (instance.state, instance.initial_state) = (Some(state), Some(id));
+            instance.state = Some(state);
+            instance.initial_state = Some(id);
             self.end_fetch(context, key, number);
         } else if instance.phase == RunPhase::Running {
             context.effects.push_back(Effect::Emit(Output::Merge { number, state }));
@@ -157,7 +160,8 @@ impl Runs {
     /// child.
     pub(crate) fn handle_merged(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(key) = self.instances.child_of(number) else { return };
-        let (instance, child) = (self.instances.edit(number), context.children.child(&key));
+        let instance = self.instances.edit(number);
+        let child = context.children.child(&key);
         let known = child.map_or(0, Child::epoch);
         instance.claim.epoch = instance.claim.epoch.max(known).saturating_add(1);
         // The winner now has the states that its rivals have received.
@@ -193,16 +197,20 @@ impl Runs {
     /// Repeats unanswered requests for chunks, and ends the transfers that take too long. Runs at
     /// every heartbeat.
     pub(in crate::supervisor) fn check_fetches(&mut self, context: &mut Context<'_>) {
-        let (now, interval) = (context.now, context.config.heartbeat_interval);
+        let now = context.now;
+        let interval = context.config.heartbeat_interval;
         let stalled = self.fetches.stalled(now, interval);
-        let stalled: Vec<_> = stalled.map(|(key, of, time)| (key, of.from.clone(), time)).collect();
+        let stalled: Vec<_> =
+            stalled.map(|(key, transfer, time)| (key, transfer.from.clone(), time)).collect();
         for (key, source, silence) in stalled {
             let Some(number) = self.instances.process_of(&key) else { continue };
             match abort(context, &self.instances[number], &source, silence) {
                 None => (),
                 Some(Abort::ForRival) => self.withdraw_request(context, number),
                 Some(Abort::AssignTo(to)) => {
-                    let (child, source, next) = (key.1, source.node().clone(), to.clone());
+                    let child = key.1;
+                    let source = source.node().clone();
+                    let next = to.clone();
                     let event = Event::MoveAborted { child, source, next };
                     context.effects.push_back(Effect::event(event));
                     self.withdraw_request(context, number);

@@ -73,19 +73,24 @@ impl Runs {
     /// requests the lease first, with a ballot above `refused`.
     pub(super) fn claim(&mut self, context: &mut Context<'_>, key: ChildKey, refused: u64) {
         let (child, creation) = context.children.unclaimed_child(&key);
-        let (generation, spec) = (creation.generation(), creation.spec());
+        let generation = creation.generation();
+        let spec = creation.spec();
         let (reason, takeovers, moves) = child.succession();
         let is_exclusive = context.config.is_exclusive(key.0);
         let (takeovers, moves) = if is_exclusive { (0, 0) } else { (takeovers, moves) };
         let number = context.next_number();
         let origin = Some(Origin { stamp: generation.stamp(), id: key.1 });
-        let (stamp, precedence) = (context.clock.stamp(), spec.precedence.clone());
+        let stamp = context.clock.stamp();
+        let precedence = spec.precedence.clone();
         // `begin_run` replaces this ballot by a higher one.
         let ballot = is_exclusive.then_some(refused);
         let rank_inputs =
             RankInputs { number, stamp, origin, takeovers, ballot, moves, precedence };
-        let (epoch, running, failure) = (child.epoch().saturating_add(1), false, None);
-        let (creator, includes) = (generation.creator(), ThinList::default());
+        let epoch = child.epoch().saturating_add(1);
+        let running = false;
+        let failure = None;
+        let creator = generation.creator();
+        let includes = ThinList::default();
         let claim = ClaimEntry {
             rank_inputs,
             epoch,
@@ -246,7 +251,8 @@ impl Runs {
 
     fn handle_run_end(&mut self, context: &mut Context<'_>, number: u64, end: Outcome) {
         let instance = &self.instances[number];
-        let (key, is_stopping) = (instance.key, instance.deferred_stop.is_some());
+        let key = instance.key;
+        let is_stopping = instance.deferred_stop.is_some();
         let has_failed = matches!(end, Outcome::StartFailed { .. } | Outcome::Failed { .. });
         let is_last = match instance.spec.restart {
             Restart::Permanent => end == Outcome::Ignored,
@@ -367,8 +373,9 @@ impl Runs {
     }
 
     pub(crate) fn audit(&self, quorums: &Quorums) -> Result<(), String> {
-        let mut fetching = self.instances.iter().filter(|(_, of)| of.phase == RunPhase::Fetching);
-        if !fetching.all(|(_, of)| self.fetches.get(&of.key).is_some()) {
+        let mut fetching =
+            self.instances.iter().filter(|(_, instance)| instance.phase == RunPhase::Fetching);
+        if !fetching.all(|(_, instance)| self.fetches.get(&instance.key).is_some()) {
             return Err("a child waits for no transfer".into());
         }
         self.instances.audit(quorums)

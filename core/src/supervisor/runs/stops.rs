@@ -163,7 +163,8 @@ impl Runs {
             return false;
         };
         let instance = self.instances.edit(number);
-        (instance.failures, instance.failed_at) = (0, VecDeque::new());
+        instance.failures = 0;
+        instance.failed_at = VecDeque::new();
         self.stop(context, number, StopReason::Restarting, AfterStop::Restarted);
         true
     }
@@ -175,7 +176,8 @@ impl Runs {
             // Keep the claim until the process has stopped.
             let then = AfterStop::Removed(DeletionReason::LeaseExpired);
             self.instances.set_phase(number, RunPhase::Stopping { then });
-            let (reason, grace) = (StopReason::LeaseExpired, Duration::ZERO);
+            let reason = StopReason::LeaseExpired;
+            let grace = Duration::ZERO;
             context.effects.push_back(Effect::Emit(Output::Stop { number, reason, grace }));
             context.effects.push_back(Effect::event(Event::LeaseExpired(child)));
         } else if instance.phase == RunPhase::Fetching {
@@ -211,7 +213,7 @@ impl Runs {
     /// merge. Reports a state that was too large for the winner.
     pub(crate) fn release(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(key) = self.instances.child_of(number) else { return };
-        let bytes = self.instances.edit(number).own_state.take().map_or(0, |of| of.len());
+        let bytes = self.instances.edit(number).own_state.take().map_or(0, |state| state.len());
         if STATE_BYTES_MAX < bytes {
             let loss = StateLoss::TooLarge { bytes, max: STATE_BYTES_MAX };
             self.kept.report_loss(context, key, number, loss);
@@ -243,7 +245,8 @@ impl Runs {
         event: ProcessEvent,
     ) -> Option<Blob> {
         let instance = self.instances.edit(number);
-        let (key, unused) = (instance.key, instance.own_state.take());
+        let key = instance.key;
+        let unused = instance.own_state.take();
         let (state, is_lost) = match event {
             ProcessEvent::Stopped { state, is_state_lost } => (state, is_state_lost),
             // The process ended before it learned that it must stop.

@@ -71,7 +71,8 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         moves: 4,
         ..RankInputs::unsupervised(1, STAMP, Precedence::new("p").unwrap())
     };
-    let (value, includes) = (Blob::from("xyz"), ThinList::from(vec![(MemberKey(9), 4)]));
+    let value = Blob::from("xyz");
+    let includes = ThinList::from(vec![(MemberKey(9), 4)]);
     let claim = ClaimEntry {
         rank_inputs: rank_inputs.clone(),
         epoch: 5,
@@ -82,7 +83,8 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         includes: includes.clone(),
     };
     let failure = StrategyFailure { generation: GENERATION, reason: "x".into() };
-    let (ballot, taken_over) = (Some(1), Some(((MemberKey(8), 5), 2)));
+    let ballot = Some(1);
+    let taken_over = Some(((MemberKey(8), 5), 2));
     let handover = HandoverEntry {
         generation: GENERATION,
         stamp: STAMP,

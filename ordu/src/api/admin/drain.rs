@@ -47,7 +47,8 @@ impl Admin {
     ///
     /// Returns an error if the member loses a state, or stops before it is empty.
     pub fn drain(&self, node: &NodeId) -> Operation<Result<(), DrainError>> {
-        let (this, node) = (self.clone(), node.clone());
+        let this = self.clone();
+        let node = node.clone();
         Operation::new((), DRAIN_TIMEOUT, |(), timeout| async move {
             let runtime = this.node.runtime();
             let deadline = runtime.now() + timeout;

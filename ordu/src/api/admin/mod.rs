@@ -76,7 +76,8 @@ impl Admin {
     /// member that is down, goes down or is evicted at once hands over nothing, as in a crash, and
     /// that is no error.
     pub fn evict(&self, node: &NodeId) -> Evict {
-        let (this, node) = (self.node.clone(), node.clone());
+        let this = self.node.clone();
+        let node = node.clone();
         Evict::new(false, MEMBER_TIMEOUT, |at_once, timeout| async move {
             this.requests().send(Command::Evict { node, at_once }, timeout).await
         })
@@ -235,7 +236,9 @@ impl Admin {
         kind: impl TryInto<Name, Error: Into<NameError>>,
         percent: impl Into<Option<u8>>,
     ) -> Operation<Result<CausalToken, WriteError>> {
-        let (node, kind, percent) = (self.node.clone(), Name::new(kind), percent.into());
+        let node = self.node.clone();
+        let kind = Name::new(kind);
+        let percent = percent.into();
         Operation::new((), TIMEOUT, move |(), timeout| async move {
             let kind = kind.map_err(RequestError::from)?;
             node.requests().send(Command::SetRollout { kind, percent }, timeout).await

@@ -50,7 +50,8 @@ impl Admin {
     /// Fails like a [call](crate::Call) if the process has ended, if its node is unreachable, or if
     /// the process itself waits for the caller.
     pub fn inspect_process(&self, process: &ProcessId) -> Operation<Result<Inspection, CallError>> {
-        let (node, process) = (self.node.clone(), process.clone());
+        let node = self.node.clone();
+        let process = process.clone();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let route = Route::new(node.clone(), To::Process(process), None);
             let deadline = node.runtime().now() + timeout;
@@ -150,9 +151,12 @@ async fn ask<T: Data>(
     question: &[u8],
     timeout: Duration,
 ) -> Result<T, CallError> {
-    let (node, message) = (route.node(), Message::Encoded(Blob::from(question).into()));
-    let (options, route) = (CallOptions::new(node.runtime().now(), timeout), Arc::clone(route));
-    let ask = async move { route.transmit(&mut Some(message), &options).await.map_err(|of| *of) };
+    let node = route.node();
+    let message = Message::Encoded(Blob::from(question).into());
+    let options = CallOptions::new(node.runtime().now(), timeout);
+    let route = Arc::clone(route);
+    let ask =
+        async move { route.transmit(&mut Some(message), &options).await.map_err(|error| *error) };
     let answer = node.scheduler().on_machine(ask).await?;
     take_with(node, answer, decode_own)
         .map_err(|error| CallError::MalformedReply { reason: error.to_string() })

@@ -88,7 +88,9 @@ impl Groups {
         group: impl TryInto<Name, Error: Into<NameError>>,
         process: impl Into<Recipient>,
     ) -> JoinGroup {
-        let (node, key, process) = (self.node.clone(), self.key(Name::new(group)), process.into());
+        let node = self.node.clone();
+        let key = self.key(Name::new(group));
+        let process = process.into();
         JoinGroup::new(Blob::default(), TIMEOUT, |metadata, timeout| async move {
             let (scope, group) = key?;
             let process = process.process(&node)?;
@@ -107,7 +109,9 @@ impl Groups {
         group: impl TryInto<Name, Error: Into<NameError>>,
         process: impl Into<Recipient>,
     ) -> Operation<Result<CausalToken, WriteError>> {
-        let (node, key, process) = (self.node.clone(), self.key(Name::new(group)), process.into());
+        let node = self.node.clone();
+        let key = self.key(Name::new(group));
+        let process = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let (scope, group) = key?;
             let process = process.process(&node)?;
@@ -164,7 +168,8 @@ impl Groups {
         &self,
         group: impl TryInto<Name, Error: Into<NameError>>,
     ) -> Operation<Result<Subscription<T>, WriteError>> {
-        let (this, group) = (self.clone(), Name::new(group));
+        let this = self.clone();
+        let group = Name::new(group);
         Operation::new((), TIMEOUT, |(), timeout| {
             this.join_reader(group, timeout).map_ok(Subscription::new)
         })
@@ -177,8 +182,10 @@ impl Groups {
         timeout: Duration,
     ) -> BoxFuture<Result<GroupReader, WriteError>> {
         Box::pin(async move {
-            let ((scope, group), node) = (self.key(group)?, &self.node);
-            let (deadline, (sender, reader)) = (node.runtime().now() + timeout, oneshot::channel());
+            let (scope, group) = self.key(group)?;
+            let node = &self.node;
+            let deadline = node.runtime().now() + timeout;
+            let (sender, reader) = oneshot::channel();
             let begin = |local: LocalProcess| {
                 // If the caller is gone, the dropped reader ends the process.
                 drop(sender.send(GroupReader::new(local.clone())));
@@ -187,7 +194,8 @@ impl Groups {
             let code = ProcessFnOnce { kind: Kind::subscriber(), begin: Box::new(begin) };
             let process = Spawn::of(node, Ok(code), |_, process| process).timeout(timeout).await?;
             let reader = reader.await.map_err(|_| RequestError::Interrupted)?;
-            let (metadata, replicas) = (Blob::default(), Replicas::Up);
+            let metadata = Blob::default();
+            let replicas = Replicas::Up;
             let command = Command::JoinGroup { scope, group, process, metadata, replicas };
             let joined: Result<CausalToken, WriteError> =
                 node.requests().send(command, deadline.since(node.runtime().now())).await;
@@ -219,14 +227,16 @@ impl Groups {
         group: Result<Name, NameError>,
         message: Result<Vec<u8>, EncodingError>,
     ) -> Operation<Result<Published, RequestError>> {
-        let (this, key, author) =
-            (self.clone(), self.key(group), self.author().unwrap_or_default());
+        let this = self.clone();
+        let key = self.key(group);
+        let author = self.author().unwrap_or_default();
         Operation::new((), TIMEOUT, move |(), timeout| async move {
             let message = message?;
             check_length(&message)?;
             let node = this.node.clone();
             let publish = async move {
-                let (group, deadline) = (key?, this.node.runtime().now() + timeout);
+                let group = key?;
+                let deadline = this.node.runtime().now() + timeout;
                 this.node.lifecycle().ready_by(deadline).await.ok_or(RequestError::NotReady)?;
                 let Some(gate) = current_gate() else {
                     return Ok(this.send_to_members(&group, author, message));
@@ -259,9 +269,11 @@ impl Groups {
         };
         // The lock makes the publications leave in the order of their numbers.
         let mut publications = lock(node.publications());
-        let (me, now) = (node.identity().key().0, node.runtime().now());
+        let me = node.identity().key().0;
+        let now = node.runtime().now();
         publications.stamp(me, author, group, now, has_members).write(&mut message);
-        let (message, mut published) = (Payload::from(Blob::from(message)), Published::default());
+        let message = Payload::from(Blob::from(message));
+        let mut published = Published::default();
         let members = group_by_node(node.view().read().scope(group.0).groups.get(&group.1));
         for (member_id, numbers) in members {
             if member_id.key() == node.identity().key() {
@@ -281,7 +293,9 @@ impl Groups {
 
     fn deliver(&self, number: u64, delivery: Delivery) {
         let instance = self.node.processes().get(number).ok_or(CallFailure::NoProcess);
-        if let Err(failure) = instance.and_then(|to| to.deliver(delivery).map_err(|of| of.0)) {
+        if let Err(failure) =
+            instance.and_then(|to| to.deliver(delivery).map_err(|refusal| refusal.0))
+        {
             let process = self.node.processes().label(number);
             self.node.reporter().record_refused_message(&process, failure);
         }
@@ -292,7 +306,9 @@ impl Groups {
         let Some(link) = self.node.links().get(peer.node()) else { return false };
         let is_sent = matches!(link.publish(peer.key(), group, message), Ok(Some(())));
         if !is_sent && link.owe_gap() {
-            let (node, to, group) = (self.node.clone(), peer.key(), group.clone());
+            let node = self.node.clone();
+            let to = peer.key();
+            let group = group.clone();
             self.node.runtime().spawn(Box::pin(async move {
                 drop(node.links().when_room(|| link.report_gap(to, &group)).await);
             }));

@@ -86,8 +86,14 @@ pub(super) struct GroupReader {
 impl GroupReader {
     pub(super) fn new(local: LocalProcess) -> Self {
         let interruptions = local.node().links().interruptions();
-        let (seen, authors) = Default::default();
-        Self { local, interruptions, since: Time::ZERO, seen, authors, held: None }
+        Self {
+            local,
+            interruptions,
+            since: Time::ZERO,
+            seen: Map::default(),
+            authors: Map::default(),
+            held: None,
+        }
     }
 
     async fn next<T: Data>(&mut self) -> Option<Result<T, Gap>> {
@@ -107,7 +113,8 @@ impl GroupReader {
                 return Some(Err(Gap));
             }
         }
-        let (node, Delivery { message, method, .. }) = (self.local.node(), self.held.take()?);
+        let node = self.local.node();
+        let Delivery { message, method, .. } = self.held.take()?;
         Some(take_on(node, message.into_arguments(method.1)).map_err(|error| {
             node.record_undecodable(format!("a publication: {error}"));
             self.local.report_drop(Dropped::Message, &format!("cannot decode {error}"), 1);

@@ -87,7 +87,9 @@ impl Registry {
         name: impl TryInto<Name, Error: Into<NameError>>,
         process: impl Into<Recipient>,
     ) -> Register {
-        let (node, key, process) = (self.node.clone(), self.key(Name::new(name)), process.into());
+        let node = self.node.clone();
+        let key = self.key(Name::new(name));
+        let process = process.into();
         let settings = (Blob::default(), Replicas::default());
         Register::new(settings, TIMEOUT, |(value, replicas), timeout| async move {
             let (scope, name) = key?;
@@ -106,7 +108,9 @@ impl Registry {
         name: impl TryInto<Name, Error: Into<NameError>>,
         process: impl Into<Recipient>,
     ) -> Operation<Result<CausalToken, WriteError>> {
-        let (node, key, process) = (self.node.clone(), self.key(Name::new(name)), process.into());
+        let node = self.node.clone();
+        let key = self.key(Name::new(name));
+        let process = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let (scope, name) = key?;
             let process = process.process(&node)?;
@@ -121,7 +125,8 @@ impl Registry {
         process: impl Into<Recipient>,
         mut matches: impl FnMut(&Name, &Holder) -> bool + Send + 'static,
     ) -> Operation<Result<Vec<Name>, WriteError>> {
-        let (registry, process): (_, Recipient) = (self.clone(), process.into());
+        let registry = self.clone();
+        let process: Recipient = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let node = &registry.node;
             registry.scope.clone().map_err(RequestError::from)?;
@@ -162,7 +167,9 @@ impl Registry {
         process: impl Into<Recipient>,
         mut change: impl FnMut(&Blob) -> V + Send + 'static,
     ) -> Operation<Result<ValueChange, WriteError>> {
-        let (node, key, process) = (self.node.clone(), self.key(Name::new(name)), process.into());
+        let node = self.node.clone();
+        let key = self.key(Name::new(name));
+        let process = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let (scope, name) = key?;
             let deadline = node.runtime().now() + timeout;
@@ -180,8 +187,10 @@ impl Registry {
                 if timeout.is_zero() {
                     return Err(WriteError::TimedOut { wanted: 1 });
                 }
-                let (name, process) = (name.clone(), process.clone());
-                let (expected, value) = (old.clone(), new.clone());
+                let name = name.clone();
+                let process = process.clone();
+                let expected = old.clone();
+                let value = new.clone();
                 let command = Command::Update { scope, name, process, expected, value };
                 let updated: Result<_, WriteError> = node.requests().send(command, timeout).await;
                 match updated {
@@ -274,7 +283,8 @@ impl Registry {
     }
 
     fn write_meta(&self, key: Result<Name, NameError>, value: Option<Blob>) -> Write {
-        let (node, key) = (self.node.clone(), self.key(key));
+        let node = self.node.clone();
+        let key = self.key(key);
         Write::new(Replicas::default(), TIMEOUT, |replicas, timeout| async move {
             let (scope, key) = key?;
             node.requests().send(Command::WriteMeta { scope, key, value, replicas }, timeout).await

@@ -42,7 +42,8 @@ type Filter<'a> = dyn Fn(&Name, &Holder) -> bool + Send + 'a;
 impl Registry {
     /// Starts a query over many names.
     pub fn select<'a>(&self) -> Select<'a> {
-        let (registry, part) = (self.clone(), RegistryPart::default());
+        let registry = self.clone();
+        let part = RegistryPart::default();
         Select { registry, part, limit: usize::MAX, filters: Vec::new() }
     }
 }

@@ -82,7 +82,8 @@ impl Registry {
     ///
     /// Fails if the registry is not declared on this node.
     pub fn subscribe(&self) -> Result<NameEvents, UnknownRegistry> {
-        let (node, scope) = (self.node.clone(), self.scope.clone()?);
+        let node = self.node.clone();
+        let scope = self.scope.clone()?;
         let listener = node.view().name_changes.listen();
         let mut subscription = NameEvents { node, scope, listener, version: 0, snapshot: None };
         if subscription.listener.is_some() {
@@ -154,7 +155,8 @@ mod tests {
     const LOSS: DeletionReason = DeletionReason::NodeLost;
 
     fn set(node: &Node, scope: &str, name: &str, holder: Option<Holder>) {
-        let (scope, name) = (Scope::named(scope), Name::new(name).unwrap());
+        let scope = Scope::named(scope);
+        let name = Name::new(name).unwrap();
         node.view().apply(ViewChange::Name { scope, name, holder, loss: Some(LOSS) });
     }
 
@@ -174,7 +176,8 @@ mod tests {
         set(&node, "default", "old", None);
         node.view().close();
 
-        let (old, new) = (Name::new("old").unwrap(), Name::new("new").unwrap());
+        let old = Name::new("old").unwrap();
+        let new = Name::new("new").unwrap();
         for event in [
             NameEvent::Snapshot { names: vec![(old.clone(), holder(1, ""))], missed: 0 },
             NameEvent::Registered { name: new.clone(), found: holder(2, "") },

@@ -19,7 +19,8 @@ struct Recorded {
 
 /// Records the numbers of `node` now, after each `interval`, and when the node has stopped.
 pub(crate) async fn record_every(node: Node, interval: Duration) {
-    let (mut recorded, mut has_stopped) = (Recorded::default(), false);
+    let mut recorded = Recorded::default();
+    let mut has_stopped = false;
     loop {
         recorded = record(&Stats::fresh(&node, interval).await, &recorded);
         if has_stopped {
@@ -54,7 +55,8 @@ fn record(stats: &Stats, earlier: &Recorded) -> Recorded {
             } else {
                 describe_counter!(name.clone(), unit, help);
                 let counter = counter!(name.clone(), labels_of(&labels));
-                let (series, value) = ((name, labels), value as u64);
+                let series = (name, labels);
+                let value = value as u64;
                 // The numbers of a peer start again at zero if the cluster has forgotten it.
                 let before = earlier.counters.get(&series).filter(|before| **before <= value);
                 counter.increment(value - before.unwrap_or(&0));

@@ -128,10 +128,16 @@ impl Definition {
             Reader::One(read) => (kind, vec![sample("", &[], Vec::new(), read(stats))]),
             Reader::Many(read) => {
                 let values = read(stats).into_iter();
-                (kind, values.map(|(of, value)| sample("", labels, of, value)).collect())
+                (
+                    kind,
+                    values
+                        .map(|(label_values, value)| sample("", labels, label_values, value))
+                        .collect(),
+                )
             }
             Reader::Histogram(read) => {
-                let (histogram, mut samples) = (read(stats), Vec::new());
+                let histogram = read(stats);
+                let mut samples = Vec::new();
                 let buckets = histogram.buckets();
                 let buckets = buckets.map(|(le, count)| (le.as_secs_f64().to_string(), count));
                 for (le, count) in buckets.chain([("+Inf".to_owned(), histogram.count())]) {
@@ -152,75 +158,84 @@ impl Definition {
 }
 
 const TABLE: &[Definition] = &[
-    one("ordu_ready", "1 if the node is ready and does not leave.", |of| f64::from(of.is_ready)),
+    one("ordu_ready", "1 if the node is ready and does not leave.", |stats| {
+        f64::from(stats.is_ready)
+    }),
     many("ordu_members", &["status"], "Members that the node knows.", members),
-    one("ordu_names", "Names in all registries of the cluster.", |of| of.names as f64),
+    one("ordu_names", "Names in all registries of the cluster.", |stats| stats.names as f64),
     many("ordu_children", &["kind", "state"], "Children of the cluster.", children),
-    one("ordu_children_stranded", "Children of the cluster that no member can run.", |of| {
-        of.machine.stranded as f64
+    one("ordu_children_stranded", "Children of the cluster that no member can run.", |stats| {
+        stats.machine.stranded as f64
     }),
-    one("ordu_children_quarantined", "Children of the cluster in quarantine.", |of| {
-        of.machine.quarantined as f64
+    one("ordu_children_quarantined", "Children of the cluster in quarantine.", |stats| {
+        stats.machine.quarantined as f64
     }),
-    many("ordu_processes", &["kind"], "Processes on the node.", |of| {
-        by_kind(of, |kind| kind.count as f64)
+    many("ordu_processes", &["kind"], "Processes on the node.", |stats| {
+        by_kind(stats, |kind| kind.count as f64)
     }),
     many("ordu_starts_total", &["reason"], "Attempts to start a child on the node.", starts),
-    one("ordu_failures_total", "Failures of children on the node.", |of| of.totals.failures as f64),
-    one("ordu_quarantines_total", "Children that the node has put into quarantine.", |of| {
-        of.totals.quarantines as f64
+    one("ordu_failures_total", "Failures of children on the node.", |stats| {
+        stats.totals.failures as f64
     }),
-    one("ordu_conflicts_total", "Conflicts that a process of the node won or lost.", |of| {
-        of.totals.conflicts as f64
+    one("ordu_quarantines_total", "Children that the node has put into quarantine.", |stats| {
+        stats.totals.quarantines as f64
     }),
-    one("ordu_merges_total", "Processes of the node that were merged into a winner.", |of| {
-        of.totals.merges as f64
+    one("ordu_conflicts_total", "Conflicts that a process of the node won or lost.", |stats| {
+        stats.totals.conflicts as f64
     }),
-    one("ordu_moved_state_bytes_total", "States that the node has handed over.", |of| {
-        of.totals.moved_bytes as f64
+    one("ordu_merges_total", "Processes of the node that were merged into a winner.", |stats| {
+        stats.totals.merges as f64
     }),
-    one("ordu_lost_states_total", "Final states that the node has discarded.", |of| {
-        of.totals.lost_states as f64
+    one("ordu_moved_state_bytes_total", "States that the node has handed over.", |stats| {
+        stats.totals.moved_bytes as f64
     }),
-    many("ordu_leases", &["state"], "Leases that the node holds or has requested.", |of| {
-        let (held, requested) = (of.machine.leases_held, of.machine.leases_requested);
+    one("ordu_lost_states_total", "Final states that the node has discarded.", |stats| {
+        stats.totals.lost_states as f64
+    }),
+    many("ordu_leases", &["state"], "Leases that the node holds or has requested.", |stats| {
+        let held = stats.machine.leases_held;
+        let requested = stats.machine.leases_requested;
         labelled([("held", held as f64), ("requested", requested as f64)])
     }),
-    one("ordu_expired_leases_total", "Leases of the node that have expired.", |of| {
-        of.totals.expired_leases as f64
+    one("ordu_expired_leases_total", "Leases of the node that have expired.", |stats| {
+        stats.totals.expired_leases as f64
     }),
-    one("ordu_shards", "Shards on the node.", |of| of.entities.shards as f64),
-    one("ordu_shard_fences_total", "Shards that another node took while they ran here.", |of| {
-        of.entities.fences as f64
+    one("ordu_shards", "Shards on the node.", |stats| stats.entities.shards as f64),
+    one("ordu_shard_fences_total", "Shards that another node took while they ran here.", |stats| {
+        stats.entities.fences as f64
     }),
-    one("ordu_entities_awake", "Entities in the memory of the node.", |of| {
-        of.entities.awake as f64
+    one("ordu_entities_awake", "Entities in the memory of the node.", |stats| {
+        stats.entities.awake as f64
     }),
-    one("ordu_entities_awake_bytes", "Estimated memory of the idle ones among them.", |of| {
-        of.entities.awake_bytes as f64
+    one("ordu_entities_awake_bytes", "Estimated memory of the idle ones among them.", |stats| {
+        stats.entities.awake_bytes as f64
     }),
-    one("ordu_entities_overdue", "Entities with a timer that fails, or is over 10 s late.", |of| {
-        of.entities.overdue_timers as f64
-    }),
+    one(
+        "ordu_entities_overdue",
+        "Entities with a timer that fails, or is over 10 s late.",
+        |stats| stats.entities.overdue_timers as f64,
+    ),
     histogram(
         "ordu_commit_duration_seconds",
         "Latency of each batch of writes to the store.",
-        |of| &of.entities.commit_latency,
+        |stats| &stats.entities.commit_latency,
     ),
-    one("ordu_committed_records_total", "Records in these batches.", |of| {
-        of.entities.committed_records as f64
+    one("ordu_committed_records_total", "Records in these batches.", |stats| {
+        stats.entities.committed_records as f64
     }),
-    one("ordu_calls_total", "Completed calls that the node has made.", |of| of.calls as f64),
-    many("ordu_call_errors_total", &["reason"], "Calls of the node that failed.", |of| {
-        let count = |reason| of.totals.call_errors.get(reason).copied().unwrap_or(0);
+    one("ordu_calls_total", "Completed calls that the node has made.", |stats| stats.calls as f64),
+    many("ordu_call_errors_total", &["reason"], "Calls of the node that failed.", |stats| {
+        let count = |reason| stats.totals.call_errors.get(reason).copied().unwrap_or(0);
         labelled(CALL_ERRORS.map(|reason| (reason, count(reason) as f64)))
     }),
-    histogram("ordu_call_duration_seconds", "Latency of one in 16 calls of the node.", |of| {
-        &of.call_latency
+    histogram("ordu_call_duration_seconds", "Latency of one in 16 calls of the node.", |stats| {
+        &stats.call_latency
     }),
-    one("ordu_dropped_messages_total", "Messages dropped without an error for the sender.", |of| {
-        of.dropped_messages as f64
-    }),
+    one(
+        "ordu_dropped_messages_total",
+        "Messages dropped without an error for the sender.",
+        |stats| stats.dropped_messages as f64,
+    ),
     one("ordu_dropped_tasks_total", "Tasks that have not run to their end.", |stats| {
         stats.totals.dropped_tasks as f64
     }),
@@ -233,14 +248,17 @@ const TABLE: &[Definition] = &[
     one("ordu_overloaded_calls_total", "Calls that the node has refused as overloaded.", |stats| {
         stats.totals.overloaded_calls as f64
     }),
-    many("ordu_mailbox_messages", &["kind"], "Unread messages on the node.", |of| {
-        by_kind(of, |kind| kind.messages as f64)
+    many("ordu_mailbox_messages", &["kind"], "Unread messages on the node.", |stats| {
+        by_kind(stats, |kind| kind.messages as f64)
     }),
-    many("ordu_mailbox_max_messages", &["kind"], "Unread messages in the fullest mailbox.", |of| {
-        by_kind(of, |kind| kind.mailbox_len_max as f64)
-    }),
-    many("ordu_mailbox_max_age_seconds", &["kind"], "Age of the oldest unread message.", |of| {
-        by_kind(of, |kind| kind.mailbox_age_max.as_secs_f64())
+    many(
+        "ordu_mailbox_max_messages",
+        &["kind"],
+        "Unread messages in the fullest mailbox.",
+        |stats| by_kind(stats, |kind| kind.mailbox_len_max as f64),
+    ),
+    many("ordu_mailbox_max_age_seconds", &["kind"], "Age of the oldest unread message.", |stats| {
+        by_kind(stats, |kind| kind.mailbox_age_max.as_secs_f64())
     }),
     many("ordu_slow_queue_messages", &["kind", "key"], "Length of a slow queue.", |stats| {
         by_slow_queue(stats, |queue| queue.length as f64)
@@ -248,22 +266,26 @@ const TABLE: &[Definition] = &[
     many("ordu_slow_queue_age_seconds", &["kind", "key"], "Age of its oldest message.", |stats| {
         by_slow_queue(stats, |queue| queue.waited.as_secs_f64())
     }),
-    many("ordu_peer_frames_total", &["peer", "direction"], "Frames to and from a member.", |of| {
-        by_peer(of, |peer| [peer.sent_frames, peer.received_frames])
+    many(
+        "ordu_peer_frames_total",
+        &["peer", "direction"],
+        "Frames to and from a member.",
+        |stats| by_peer(stats, |peer| [peer.sent_frames, peer.received_frames]),
+    ),
+    many("ordu_peer_bytes_total", &["peer", "direction"], "Size of these frames.", |stats| {
+        by_peer(stats, |peer| [peer.sent_bytes, peer.received_bytes])
     }),
-    many("ordu_peer_bytes_total", &["peer", "direction"], "Size of these frames.", |of| {
-        by_peer(of, |peer| [peer.sent_bytes, peer.received_bytes])
-    }),
-    one("ordu_journals", "Journals on the node.", |of| of.machine.journals as f64),
-    many("ordu_journal_entries", &["writer"], "Entries of journals, with tombstones.", |of| {
-        let (all, own) = (of.machine.journal_entries, of.machine.own_journal_entries);
+    one("ordu_journals", "Journals on the node.", |stats| stats.machine.journals as f64),
+    many("ordu_journal_entries", &["writer"], "Entries of journals, with tombstones.", |stats| {
+        let all = stats.machine.journal_entries;
+        let own = stats.machine.own_journal_entries;
         labelled([("self", own as f64), ("others", all.saturating_sub(own) as f64)])
     }),
-    one("ordu_journal_tombstones", "Tombstones in all journals on the node.", |of| {
-        of.machine.journal_tombstones as f64
+    one("ordu_journal_tombstones", "Tombstones in all journals on the node.", |stats| {
+        stats.machine.journal_tombstones as f64
     }),
-    one("ordu_longest_input_seconds", "Longest input of the last one to two minutes.", |of| {
-        of.longest_input.as_secs_f64()
+    one("ordu_longest_input_seconds", "Longest input of the last one to two minutes.", |stats| {
+        stats.longest_input.as_secs_f64()
     }),
 ];
 
@@ -301,7 +323,7 @@ fn starts(Stats { totals, .. }: &Stats) -> Values {
 }
 
 fn by_kind(stats: &Stats, read: fn(&ProcessStats) -> f64) -> Values {
-    labelled(stats.processes.iter().map(|(kind, of)| (kind.as_str(), read(of))))
+    labelled(stats.processes.iter().map(|(kind, processes)| (kind.as_str(), read(processes))))
 }
 
 /// Omits the other queues, because each key becomes a series in the database of the metrics.

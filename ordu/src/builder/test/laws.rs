@@ -49,14 +49,17 @@ where
         let law = "not idempotent: a state that arrives twice counts twice";
         expect(law, &[("a", &a), ("merge(a, a)", &merge(&a, &a)?)], (0, 1))?;
         let law = "lossy: a merge with a new process loses what the other side has added";
-        let (won, lost) = (merge(&a, &P::default())?, merge(&P::default(), &a)?);
+        let won = merge(&a, &P::default())?;
+        let lost = merge(&P::default(), &a)?;
         expect(law, &[("a", &a), ("merge(a, new)", &won)], (0, 1))?;
         expect(law, &[("a", &a), ("merge(new, a)", &lost)], (0, 1))?;
         let law = "not commutative: the result depends on which side wins";
-        let (ab, ba) = (merge(&a, &b)?, merge(&b, &a)?);
+        let ab = merge(&a, &b)?;
+        let ba = merge(&b, &a)?;
         expect(law, &[("a", &a), ("b", &b), ("merge(a, b)", &ab), ("merge(b, a)", &ba)], (2, 3))?;
         let law = "not associative: the result depends on which two of three sides meet first";
-        let (left, right) = (merge(&ab, &c)?, merge(&a, &merge(&b, &c)?)?);
+        let left = merge(&ab, &c)?;
+        let right = merge(&a, &merge(&b, &c)?)?;
         let results = [("merge(merge(a, b), c)", &left), ("merge(a, merge(b, c))", &right)];
         expect(law, &[("a", &a), ("b", &b), ("c", &c), results[0], results[1]], (3, 4))
     })
@@ -83,8 +86,10 @@ pub fn check_merge_of_changes<P: Process + Data + Debug, C: Debug>(
         Ok::<P, String>(state)
     };
     search("merge", (states, vec(&changes, 0..4), vec(&changes, 0..4)), |(base, ours, theirs)| {
-        let (a, b) = (changed(&base, &ours)?, changed(&base, &theirs)?);
-        let (merged, all) = (merger.merge(&a, &b)?, changed(&a, &theirs)?);
+        let a = changed(&base, &ours)?;
+        let b = changed(&base, &theirs)?;
+        let merged = merger.merge(&a, &b)?;
+        let all = changed(&a, &theirs)?;
         if is_same(&merged, &changed(&b, &ours)?) {
             return Ok(());
         }
@@ -135,7 +140,9 @@ fn expect<P: Data + Debug>(
     if is_same(values[left].1, values[right].1) {
         return Ok(());
     }
-    Err(values.iter().fold(law.to_owned(), |text, (name, of)| format!("{text}\n{name} = {of:?}")))
+    Err(values
+        .iter()
+        .fold(law.to_owned(), |text, (name, value)| format!("{text}\n{name} = {value:?}")))
 }
 
 fn is_same<P: Data>(a: &P, b: &P) -> bool {
@@ -216,11 +223,11 @@ mod tests {
     #[test]
     fn lawful_merge_can_still_lose_a_change() {
         let unions = (0..100_u32).prop_map(Union);
-        let exact = check_merge_of_changes(unions, 0..9_u32, |of, bit| of.0 |= 1_u32 << bit);
+        let exact = check_merge_of_changes(unions, 0..9_u32, |state, bit| state.0 |= 1_u32 << bit);
         assert_eq!(exact, Ok(()));
         let counters = (0..100_u32).prop_map(Max);
         assert_eq!(check_merge(&counters), Ok(()));
-        let broken = check_merge_of_changes(counters, 1..9_u32, |of, more| of.0 += more);
+        let broken = check_merge_of_changes(counters, 1..9_u32, |state, more| state.0 += more);
         assert!(broken.unwrap_err().0.ends_with("merge(a, b) = Max(1)\nall changes = Max(2)"));
     }
 
@@ -234,7 +241,7 @@ mod tests {
             }
 
             fn compare(&self, a: &Contender<'_>, b: &Contender<'_>) -> Ordering {
-                let weight = |of: &[u8]| of.first().map_or(f32::NAN, |byte| f32::from(*byte));
+                let weight = |bytes: &[u8]| bytes.first().map_or(f32::NAN, |byte| f32::from(*byte));
                 weight(b.precedence).partial_cmp(&weight(a.precedence)).unwrap_or(Ordering::Equal)
             }
         }

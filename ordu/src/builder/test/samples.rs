@@ -85,7 +85,11 @@ impl<P: Actor> Samples<P> {
     where
         P: Process,
     {
-        self.add("args", &format!("v{}", P::VERSION), encode(args).map_err(|of| of.to_string()))
+        self.add(
+            "args",
+            &format!("v{}", P::VERSION),
+            encode(args).map_err(|error| error.to_string()),
+        )
     }
 
     /// Adds a call to a process, and its reply. Old nodes send both.
@@ -124,7 +128,8 @@ impl<P: Actor> Samples<P> {
     }
 
     fn add(mut self, sort: &str, name: &str, bytes: Result<Vec<u8>, String>) -> Self {
-        let (sort, name) = (sort.into(), name.into());
+        let sort = sort.into();
+        let name = name.into();
         self.present.push(bytes.map(|bytes| Specimen { sort, name, bytes }));
         self
     }
@@ -195,8 +200,10 @@ impl<P: Actor> Samples<P> {
 
 impl Specimen {
     fn parse(line: &str) -> Option<Self> {
-        let ((sort, name), digits) =
-            line.trim().rsplit_once(' ').and_then(|of| Some((of.0.split_once(' ')?, of.1)))?;
+        let ((sort, name), digits) = line
+            .trim()
+            .rsplit_once(' ')
+            .and_then(|halves| Some((halves.0.split_once(' ')?, halves.1)))?;
         let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
         let bytes = (0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?;
         Some(Self { sort: sort.into(), name: name.into(), bytes })
@@ -265,7 +272,8 @@ mod tests {
             (Samples::<NewReply>::new(&path).compare(true), 4, "the reply `add`"),
             (Samples::<Renamed>::new(&path).compare(true), 3, "the method is gone"),
         ] {
-            let (error, line) = (result.unwrap_err(), format!("line {line}: "));
+            let error = result.unwrap_err();
+            let line = format!("line {line}: ");
             assert!(error.starts_with(&line) && error.contains(reason), "{error}");
         }
         for damaged in ["state v1 8", "state v1 zz", "state", "call add 82", "song v1 00"] {

@@ -40,7 +40,8 @@ impl DnsSeeds {
     /// Creates a discovery that finds members on port `port` of the addresses of `name`. The name
     /// is resolved every 30 s, and every second while the node has no peer.
     pub fn new(name: impl Into<String>, port: u16) -> Self {
-        let (interval, servers) = (Duration::from_secs(30), Vec::new());
+        let interval = Duration::from_secs(30);
+        let servers = Vec::new();
         Self { name: name.into(), port, interval, servers }
     }
 

@@ -45,7 +45,8 @@ impl Discovery for SeedFile {
         let path = &self.path;
         let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         if Self::BYTES_MAX < text.len() as u64 {
-            let (path, max) = (path.display(), Self::BYTES_MAX);
+            let path = path.display();
+            let max = Self::BYTES_MAX;
             return Err(format!("{path} exceeds the limit of {max} bytes for a seed file").into());
         }
         parse(path, &text)

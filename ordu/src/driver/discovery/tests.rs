@@ -39,7 +39,8 @@ fn start(scripts: &[&'static [&'static str]], is_alone: bool) -> Node {
 
 /// Checks the next addresses that the node receives, and after how many seconds they come.
 async fn expect(node: &Node, expected: &[&str], seconds: RangeInclusive<u64>) {
-    let (before, mail) = (Instant::now(), timeout(3_600 * SECOND, node.engine().next()).await);
+    let before = Instant::now();
+    let mail = timeout(3_600 * SECOND, node.engine().next()).await;
     let Ok(Mail::Input(Input::Seeds(seeds))) = mail else { panic!("no seeds") };
     assert_eq!(Vec::from_iter(seeds.iter().map(Address::as_str)), expected);
     assert!(seconds.contains(&before.elapsed().as_secs()), "after {:?}", before.elapsed());

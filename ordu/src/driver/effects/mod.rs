@@ -199,7 +199,8 @@ impl Effects {
             self.inputs.push(Input::Process { number, event });
             return;
         };
-        let (scope, has_lease) = (start.scope, start.lease.is_some());
+        let scope = start.scope;
+        let has_lease = start.lease.is_some();
         let process = self.process(number);
         let local = LocalProcess::new(self.node.clone(), process, kind, Some(start));
         if has_lease {
@@ -279,7 +280,8 @@ impl Effects {
         let levels = levels(node.processes().all());
         let begin = node.runtime().now();
         let count = u32::try_from(levels.len()).unwrap_or(u32::MAX).max(1);
-        let (share, mut rest) = (stop_by.since(begin) / count, Vec::new());
+        let share = stop_by.since(begin) / count;
+        let mut rest = Vec::new();
         for (level, above) in levels.into_iter().zip((0..count).rev()) {
             let level_end = begin + share * (count - above);
             let mut awaited = Vec::new();

@@ -164,7 +164,8 @@ fn one_edit(before: &[&[u8]], after: &[&[u8]]) -> Option<Vec<Option<usize>>> {
     }
     let head = zip(before, after).take_while(|(a, b)| a == b).count();
     let tail = before.len().min(after.len()) - head;
-    let (from, to) = (before.len() - tail, after.len() - tail);
+    let from = before.len() - tail;
+    let to = after.len() - tail;
     // The removal of one of several equal neighbours has more than one place.
     let is_clear = from < to || head == 0 || before[head - 1] != before[from - 1];
     let origin =
@@ -186,9 +187,12 @@ fn by_key<'a>(before: &[&'a [u8]], after: &[&'a [u8]]) -> Option<Vec<Option<usiz
         columns.retain(|_, values| values.len() == list.len());
         columns
     };
-    let (old, new) = (columns(before), columns(after));
+    let old = columns(before);
+    let new = columns(after);
     let by_each = fields(before.first()?).into_iter().filter_map(|(name, _)| {
-        let (old, new, mut origins) = (old.get(name)?, new.get(name)?, vec![None; after.len()]);
+        let old = old.get(name)?;
+        let new = new.get(name)?;
+        let mut origins = vec![None; after.len()];
         new.iter().for_each(|(value, index)| origins[*index] = old.get(value).copied());
         Some(origins)
     });

@@ -46,7 +46,9 @@ impl<'a> Search<'a> {
         }
         match (split(stored), split(known)) {
             (Parts::Map(old), Parts::Map(new)) => {
-                let (shape, mut new, mut rest) = (shape(&old), Map::from_iter(new), vec![]);
+                let shape = shape(&old);
+                let mut new = Map::from_iter(new);
+                let mut rest = vec![];
                 for (key, value) in old {
                     if let Some(known) = new.remove(key) {
                         let inner = self.missing(depth + 1, value, known, agrees)?;
@@ -98,7 +100,8 @@ impl<'a> Search<'a> {
         stored: &[&'a [u8]],
         known: &[&[u8]],
     ) -> Result<(), String> {
-        let (stored, mut lacking) = (fields(depth, stored), Map::<_, isize>::new());
+        let stored = fields(depth, stored);
+        let mut lacking = Map::<_, isize>::new();
         stored.iter().for_each(|(field, ..)| *lacking.get_or_default(*field) += 1);
         fields(depth, known).iter().for_each(|(field, ..)| *lacking.get_or_default(*field) -= 1);
         for (field, shape, value) in stored {
@@ -142,7 +145,9 @@ fn agree(stored: &[u8], known: &[u8]) -> bool {
     match (split(stored), split(known)) {
         (Parts::Map(stored), Parts::Map(known)) => {
             let known = Map::from_iter(known);
-            stored.iter().all(|(key, value)| known.get(key).is_none_or(|of| agree(value, of)))
+            stored.iter().all(|(key, value)| {
+                known.get(key).is_none_or(|known_value| agree(value, known_value))
+            })
         }
         (Parts::List(old), Parts::List(new)) => {
             old.len() == new.len() && old.iter().zip(new).all(|(old, new)| agree(old, new))

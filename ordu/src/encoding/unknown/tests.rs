@@ -52,7 +52,10 @@ fn field_without_a_place_is_refused() {
 #[test]
 fn struct_in_a_tuple_changes_beside_a_counter() {
     let stored = json!([{"name": 1, "gift": 1}, 0]);
-    let written = rewritten::<(Item, u8)>(stored, |all| (all.0.name, all.1) = (2, 1));
+    let written = rewritten::<(Item, u8)>(stored, |all| {
+        all.0.name = 2;
+        all.1 = 1;
+    });
     assert_eq!(written, Ok((json!([{"name": 2, "gift": 1}, 1]), false)));
 }
 
@@ -133,9 +136,11 @@ impl Shelf<Marked> {
 
     /// The edits below [`PLAIN_EDITS`] must keep all fields without a report.
     fn edit(&mut self, kind: u64, name: u64, random: &mut Random) {
-        let (Self { list, other, map }, new) = (self, Marked { name, mark: None });
+        let Self { list, other, map } = self;
+        let new = Marked { name, mark: None };
         let [i, j] = [(); 2].map(|()| random.below(list.len().max(1) as u64) as usize);
-        let (key, new_key) = (random.below(3), random.below(u64::MAX));
+        let key = random.below(3);
+        let new_key = random.below(u64::MAX);
         match kind {
             _ if list.is_empty() => list.push(new),
             0 => list.push(new),
@@ -152,7 +157,10 @@ impl Shelf<Marked> {
             11 => _ = map.entry(key).and_modify(|item| mem::swap(item, &mut list[i])),
             12 => _ = map.entry(key).and_modify(|item| *item = list.remove(i)),
             13 => _ = map.remove(&key).map(|item| map.insert(new_key, item)),
-            14 => (list[i].name, list[j].name) = (name, name + 1),
+            14 => {
+                list[i].name = name;
+                list[j].name = name + 1;
+            }
             15 => {
                 list[i].name = name;
                 list.swap(i, j);
@@ -171,7 +179,8 @@ const PLAIN_EDITS: u64 = 9;
 #[test]
 fn each_value_keeps_its_own_fields_or_the_node_reports() {
     for seed in 0..1_000 {
-        let (mut random, has_twins) = (Random::new(seed), seed % 2 == 0);
+        let mut random = Random::new(seed);
+        let has_twins = seed % 2 == 0;
         let names = if has_twins { 4 } else { 1 << 60 };
         let mut item = |mark| Marked { name: random.below(names), mark: Some(mark) };
         let map = (0..3).map(|key| (key, item(key))).collect();
@@ -179,7 +188,8 @@ fn each_value_keeps_its_own_fields_or_the_node_reports() {
         let mut unknown =
             Unknown::find(&encode(&truth).unwrap(), truth.known(), &|_| true).unwrap();
         for _ in 0..6 {
-            let (before, kind) = (truth.clone(), random.below(17));
+            let before = truth.clone();
+            let kind = random.below(17);
             // A new value that equals a removed one counts as that value.
             let name = random.below(if kind < PLAIN_EDITS { names } else { 1 << 60 });
             truth.edit(kind, name, &mut random);

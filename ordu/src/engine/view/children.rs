@@ -25,7 +25,8 @@ struct StoredChild {
 impl StoredChild {
     fn view(&self, id: ChildId) -> ChildView {
         let mut view = ChildView::new(id, self.family.0.clone(), self.process.clone());
-        (view.name, view.parent) = (self.name.clone(), self.family.1);
+        view.name = self.name.clone();
+        view.parent = self.family.1;
         view
     }
 }
@@ -87,7 +88,8 @@ mod tests {
         let [first, second, parent] = [1, 2, 3].map(|byte| ChildId::from_bytes([byte; 16]));
         for id in [first, first, second] {
             let mut view = ChildView::new(id, "cart".into(), None);
-            (view.name, view.parent) = (Name::new("cart/7").ok(), Some(parent));
+            view.name = Name::new("cart/7").ok();
+            view.parent = Some(parent);
             children.set(id, Some(view.clone()));
             assert_eq!((children.get(id), children.families.len()), (Some(view), 1));
         }

@@ -144,7 +144,8 @@ impl View {
                     None => names.remove(&key),
                 };
                 let before = before.map(StoredHolder::holder);
-                let (old, new) = (before.as_ref(), after.as_ref());
+                let old = before.as_ref();
+                let new = after.as_ref();
                 tables.change(scope, |scope| scope.set_holder(&name, old, new));
                 tables.version += 1;
                 let version = tables.version;
@@ -215,12 +216,16 @@ impl View {
     }
 
     pub(crate) fn is_leaving(&self, node: &NodeId) -> bool {
-        self.read().members.get(node).is_some_and(|of| of.status == MemberStatus::Leaving)
+        self.read().members.get(node).is_some_and(|member| member.status == MemberStatus::Leaving)
     }
 
     pub(crate) fn supervisors(&self) -> Vec<Scope> {
         let scopes = &self.read().scopes;
-        scopes.iter().filter(|(_, of)| !of.children.is_empty()).map(|(scope, _)| *scope).collect()
+        scopes
+            .iter()
+            .filter(|(_, view)| !view.children.is_empty())
+            .map(|(scope, _)| *scope)
+            .collect()
     }
 }
 
@@ -236,7 +241,8 @@ mod tests {
     }
 
     fn set(view: &View, text: &str, held_by: Option<u64>) {
-        let (name, holder) = (Name::new(text).unwrap(), held_by.map(|number| holder(number, "v")));
+        let name = Name::new(text).unwrap();
+        let holder = held_by.map(|number| holder(number, "v"));
         view.apply(ViewChange::Name { scope: shop(), name, holder, loss: None });
     }
 
@@ -269,7 +275,8 @@ mod tests {
 
     #[test]
     fn stopped_child_stays_until_it_ends() {
-        let (view, child) = (View::default(), ChildId::from_bytes([7; 16]));
+        let view = View::default();
+        let child = ChildId::from_bytes([7; 16]);
         let at = |process| Some(ChildView::new(child, "cart".into(), process));
         for shown in [at(Some(process(1))), at(None), None, None] {
             view.apply(ViewChange::Child { scope: shop(), child, view: shown.clone() });
@@ -283,7 +290,8 @@ mod tests {
         let view = View::default();
         set(&view, "x", Some(0));
         std::thread::scope(|threads| {
-            let writer = threads.spawn(|| (0..20_000).for_each(|of| set(&view, "x", Some(of % 3))));
+            let writer =
+                threads.spawn(|| (0..20_000).for_each(|number| set(&view, "x", Some(number % 3))));
             while !writer.is_finished() {
                 assert!(view.holder(shop(), b"x").is_some());
                 assert_eq!(view.read().scope(shop()).names.len(), 1);
@@ -293,9 +301,11 @@ mod tests {
 
     #[test]
     fn queries_include_what_a_lookup_returned() {
-        let (view, names) = (View::default(), (0..50_000).map(|of| (of, format!("n/{of:06}"))));
+        let view = View::default();
+        let names = (0..50_000).map(|number| (number, format!("n/{number:06}")));
         std::thread::scope(|threads| {
-            threads.spawn(|| names.clone().for_each(|(of, name)| set(&view, &name, Some(of))));
+            threads
+                .spawn(|| names.clone().for_each(|(number, name)| set(&view, &name, Some(number))));
             for (number, name) in names.clone() {
                 while view.holder(shop(), name.as_bytes()).is_none() {
                     spin_loop();

@@ -110,7 +110,7 @@ impl NamesByProcess {
         let number = process.number;
         let names = self.0.get(&process.member_id).into_iter();
         let names = names.flat_map(move |names| names.range((number, None)..));
-        names.take_while(move |(of, _)| *of == number).filter_map(|(_, name)| name.as_ref())
+        names.take_while(move |(holder, _)| *holder == number).filter_map(|(_, name)| name.as_ref())
     }
 }
 

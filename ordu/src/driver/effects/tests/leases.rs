@@ -36,7 +36,8 @@ async fn renewal_extends_all_leases_except_listed_ones() {
 /// There is no grace period, whether the state machine or the lease guard ends the process.
 #[tokio::test(start_paused = true)]
 async fn process_with_expired_lease_is_dropped_at_once() {
-    let (mut harness, grace) = (Harness::new(), 60 * SECOND);
+    let mut harness = Harness::new();
+    let grace = 60 * SECOND;
     harness.run(leased(1, OnStart::Succeed)).await;
     harness.output(Output::Stop { number: 1, reason: StopReason::LeaseExpired, grace });
     harness.output(Output::Renew { until: at(6), except: Vec::new() });
@@ -67,7 +68,8 @@ async fn lease_expiry_during_or_before_the_start_is_an_exit() {
 async fn no_message_is_received_after_lease_expiry() {
     let mut harness = Harness::new();
     harness.run(leased(1, OnStart::Succeed)).await;
-    let (last, late) = (harness.call(Do::LoseLease), harness.call(Do::Add(1)));
+    let last = harness.call(Do::LoseLease);
+    let late = harness.call(Do::Add(1));
     assert_eq!((last.await, late.await), (Ok(99), Err(CallFailure::NoProcess)));
     assert_eq!(harness.event().await, expired());
 }

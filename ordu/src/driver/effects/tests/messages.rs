@@ -27,7 +27,8 @@ async fn messages_of_a_lost_state_are_counted() {
     harness.send(Do::Add(1));
     harness.send(Do::Add(2));
     harness.stop(StopReason::Moving).await;
-    let (child, reason) = (Some(start().child), StateLoss::ChildEnded);
+    let child = Some(start().child);
+    let reason = StateLoss::ChildEnded;
     harness.output(Output::Event(Event::StateLost { child, number: 1, reason }));
     assert_eq!(harness.node.dropped_messages(), 2);
 }

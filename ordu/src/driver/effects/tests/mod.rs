@@ -148,7 +148,8 @@ struct Harness {
 
 impl Harness {
     fn new() -> Self {
-        let ((node, transport), stops) = (test_node(), Stops::default());
+        let (node, transport) = test_node();
+        let stops = Stops::default();
         let code = (kind_of::<Puppet>(Arc::clone(&stops)), process_code::<Puppet>());
         let kinds = Kinds::from_iter([("puppet".into(), code)]);
         let watchdog = Watchdog::start(Set::new(), Arc::clone(node.runtime())).unwrap();
@@ -169,7 +170,8 @@ impl Harness {
         start: Start,
         function: impl Fn(Context) -> F + Send + Sync + 'static,
     ) -> Self {
-        let (mut harness, code) = (Self::new(), function_code(function));
+        let mut harness = Self::new();
+        let code = function_code(function);
         harness.effects.kinds.insert("puppet".into(), (Kind::function("puppet"), code));
         harness.run(start).await;
         harness
@@ -248,7 +250,8 @@ impl Harness {
 
 #[tokio::test(start_paused = true)]
 async fn reply_is_sent_to_its_caller_unless_that_is_gone() {
-    let (mut harness, (answer, answered)) = (Harness::new(), oneshot::channel());
+    let mut harness = Harness::new();
+    let (answer, answered) = oneshot::channel();
     let ids = [answer, oneshot::channel().0].map(|to| harness.effects.expect_reply(None, to));
     for request_id in ids.into_iter().rev() {
         harness.output(Output::Reply { request_id, reply: Reply::Converged(Ok(())) });
@@ -260,7 +263,8 @@ async fn reply_is_sent_to_its_caller_unless_that_is_gone() {
 async fn envelopes_are_encoded_and_sent_unchanged() {
     let mut harness = Harness::new();
     for (peer, heartbeat) in [("b", 5), ("c", 5), ("b", 6)] {
-        let (to, envelope) = (NodeId::new(peer).unwrap(), envelope(heartbeat, Join));
+        let to = NodeId::new(peer).unwrap();
+        let envelope = envelope(heartbeat, Join);
         let sent = TransportCall::Send(to.clone(), Lane::Control, encode_frame(&envelope).into());
         harness.output(Output::Send { to, envelope });
         assert_eq!(harness.transport.calls(), [sent]);

@@ -46,7 +46,8 @@ async fn unknown_kind_fails_to_start() {
 #[tokio::test(start_paused = true)]
 async fn hanging_process_is_dropped_after_grace_period() {
     let mut harness = Harness::running(None).await;
-    let (begun, unread) = (harness.call(Do::Hang), harness.call(Do::Add(1)));
+    let begun = harness.call(Do::Hang);
+    let unread = harness.call(Do::Add(1));
     sleep(60 * SECOND).await;
     assert_eq!(harness.stop(StopReason::Terminated).await, STATE_LOST);
     harness.assert_at(65);
@@ -138,7 +139,8 @@ impl Drop for Bomb {
 
 #[tokio::test(start_paused = true)]
 async fn panic_in_destructor_is_contained_even_during_a_panic() {
-    let (mut harness, bomb) = (Harness::new(), Bomb);
+    let mut harness = Harness::new();
+    let bomb = Bomb;
     drop(harness.node.spawn_fn(async move |_: Context| drop(bomb)));
 
     harness.effects.kinds.insert("puppet".into(), (kind_of::<Bomb>(()), process_code::<Bomb>()));
@@ -162,9 +164,11 @@ async fn stopping_node_gives_processes_a_grace_period() {
 /// Child 2 hangs, and does not stop.
 #[tokio::test(start_paused = true)]
 async fn nested_children_stop_before_their_parents() {
-    let (mut harness, id) = (Harness::new(), |number| ChildId::from_bytes([number as u8; 16]));
+    let mut harness = Harness::new();
+    let id = |number| ChildId::from_bytes([number as u8; 16]);
     for (number, parent) in [(1_u64, None), (2, Some(1)), (3, Some(1)), (4, Some(3))] {
-        let (child, parent) = (id(number), parent.map(id));
+        let child = id(number);
+        let parent = parent.map(id);
         harness.run(Start { number, child, parent, ..puppet(OnStart::Succeed, None) }).await;
     }
     assert!(harness.instance(2).deliver(to_puppet(Do::Hang, None)).is_ok());
