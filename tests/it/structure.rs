@@ -5,23 +5,31 @@ use std::fs;
 
 use ordu_tests::{root, sources};
 
-/// The crates in which no modules import from each other.
-const LAYERED: &[&str] = &["ordu", "sim"];
-
 const FILES_PER_TYPE_MAX: usize = 3;
 
 /// For each module of `package`, the modules beside it from which it or its submodules import. A
 /// name is a path, such as `call::route`. Tests do not count.
 fn imports(package: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports = BTreeMap::<String, BTreeSet<String>>::new();
+    let reexports = reexports(package);
     // A binary is a crate of its own.
-    for (file, code) in product(package).filter(|(of, _)| of != "lib.rs" && !of.starts_with("bin/"))
-    {
-        let own = Vec::from_iter(file.trim_end_matches(".rs").split('/').filter(|of| *of != "mod"));
+    let is_root = |file: &str| ["lib.rs", "main.rs"].contains(&file) || file.starts_with("bin/");
+    for (file, code) in product(package).filter(|(file, _)| !is_root(file)) {
+        let own =
+            Vec::from_iter(file.trim_end_matches(".rs").split('/').filter(|part| *part != "mod"));
         imports.entry(own[0].to_owned()).or_default();
         for used in used_paths(&code, &own) {
             let is_module = used[0].starts_with(|c: char| c.is_ascii_lowercase());
-            assert!(is_module, "{package}/src/{file} must import {} from its module", used[0]);
+            // A re-export would hide from which module the item comes.
+            if !is_module {
+                let is_reexport = reexports.contains(&used[0]);
+                assert!(
+                    !is_reexport,
+                    "{package}/src/{file} must import {} from its module",
+                    used[0]
+                );
+                continue;
+            }
             // A module and its submodules are one thing, so they can use each other.
             if let Some(at) = own.iter().zip(&used).position(|(own, used)| own != used) {
                 imports.entry(own[..=at].join("::")).or_default().insert(used[..=at].join("::"));
@@ -31,9 +39,17 @@ fn imports(package: &str) -> BTreeMap<String, BTreeSet<String>> {
     imports
 }
 
+/// Returns the words in the `pub use` statements at the root of `package`.
+fn reexports(package: &str) -> BTreeSet<String> {
+    let code = fs::read_to_string(root().join(package).join("src/lib.rs")).unwrap_or_default();
+    let statements = code.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next());
+    statements.flat_map(|statement| statement.split(|c| !is_in_word(c))).map(String::from).collect()
+}
+
 /// Returns the paths within the crate that `code`, the text of the module `own`, names.
 fn used_paths(code: &str, own: &[&str]) -> Vec<Vec<String>> {
-    let lines = code.lines().take_while(|line| *line != "#[cfg(test)]");
+    let begins_tests = |line: &str| line == "#[cfg(test)]" || line.starts_with("#[cfg(all(test");
+    let lines = code.lines().take_while(|line| !begins_tests(line));
     let code: String = lines.map(|line| line.split("//").next().unwrap()).collect();
     let parent = own[..own.len() - 1].iter().map(|name| format!("{name}::"));
     let code = code.replace("super::", &format!("crate::{}", parent.collect::<String>()));
@@ -74,7 +90,11 @@ fn check_order(package: &str) {
 
 #[test]
 fn modules_have_no_import_cycle_at_any_depth() {
-    for package in LAYERED {
+    let files = sources("", &["rs"]);
+    let packages = files.keys().filter_map(|file| Some(file.split_once("/src/")?.0));
+    let packages = BTreeSet::from_iter(packages);
+    assert!(packages.contains("transport-tcp"), "the search finds the crates");
+    for package in packages {
         let mut rest = imports(package);
         // Remove the modules that import from none of the others, until nothing changes.
         loop {
@@ -101,7 +121,8 @@ fn first_column(heading: &str) -> Vec<String> {
 fn methods_of_a_core_type_stand_in_few_files() {
     let mut files = BTreeMap::<_, BTreeSet<_>>::new();
     for (file, code) in product("core") {
-        for block in code.lines().filter(|of| of.starts_with("impl") && !of.contains(" for ")) {
+        for block in code.lines().filter(|line| line.starts_with("impl") && !line.contains(" for "))
+        {
             let rest = if block.starts_with("impl<") { "> " } else { " " };
             let name = block.split_once(rest).and_then(|(_, name)| name.split(['<', ' ']).next());
             files.entry(name.map(String::from)).or_default().insert(file.clone());

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::first;
 use crate::greet::{self, GreetError};
 use crate::handshake::{Handshake, HandshakeError, Step, Verdict};
 use crate::net::{Net, within};
@@ -115,6 +116,6 @@ async fn greet<N: Net>(
         greet::send(&mut stream, &handshake.take_output()).await?;
         return Err(GreetError::Superseded { peer: peer.node });
     }
-    session.start(shared, (stream, handshake), Vec::new(), running);
+    first::start(session, shared, (stream, handshake), Vec::new(), running);
     Ok(())
 }

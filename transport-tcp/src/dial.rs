@@ -2,11 +2,12 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
+use ordu_core::Address;
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, Random};
 
+use crate::backoff::Backoff;
+use crate::first;
 use crate::greet::{self, GreetError};
 use crate::handshake::{Handshake, HandshakeError, Peer};
 use crate::net::{Net, within};
@@ -14,28 +15,6 @@ use crate::session::Session;
 use crate::shared::{Delivery, Shared};
 use crate::signal::Signal;
 use crate::table::Outcome;
-
-/// Pause after the first failed attempt to dial. Each further failure doubles the pause.
-const REDIAL_MIN: Duration = Duration::from_millis(50);
-/// Longest pause between attempts to dial.
-const REDIAL_MAX: Duration = Duration::from_secs(2);
-
-/// The pauses between the attempts to dial.
-pub(crate) struct Backoff {
-    random: Random,
-    pause: Duration,
-}
-
-impl Backoff {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { random: Random::new(seed), pause: REDIAL_MIN }
-    }
-
-    pub(crate) async fn wait(&mut self, net: &impl Net) {
-        net.sleep_until(net.now() + self.random.jittered(self.pause)).await;
-        self.pause = (2 * self.pause).min(REDIAL_MAX);
-    }
-}
 
 /// The repeated attempts to dial one address, until `stop` is raised or a session starts.
 pub(crate) struct Dial<N: Net> {
@@ -127,7 +106,7 @@ impl<N: Net> Dial<N> {
             drop(state);
             let advertised = verdict.address.filter(|advertised| advertised != address);
             let addresses = [address.clone()].into_iter().chain(advertised).collect();
-            session.start(shared, (stream, handshake), addresses, running);
+            first::start(session, shared, (stream, handshake), addresses, running);
         }
         Ok(())
     }

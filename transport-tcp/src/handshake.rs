@@ -52,9 +52,6 @@ const KIND_ALERT: u8 = 2;
 /// hash of the name of the cluster, so that the peer can usually tell which setting differs.
 const ALERT_NOT_AUTHENTICATED: u8 = 0x80;
 
-/// The nonce of the first record. The handshake uses lower nonces.
-pub(crate) const FIRST_RECORD_NONCE: u64 = 1;
-
 /// The id of a session: one random number chosen by the dialer, and one chosen by the acceptor.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct SessionId(pub(crate) u64, pub(crate) u64);

@@ -20,12 +20,17 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod accept;
+mod backoff;
 mod channel;
 mod config;
+mod connection;
 mod credentials;
 mod dial;
+mod first;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+#[cfg(any(test, fuzzing))]
+mod fuzz_input;
 mod greet;
 mod handshake;
 mod net;

@@ -16,8 +16,10 @@ use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::Lane;
 
 use crate::channel::Channel;
-use crate::handshake::FIRST_RECORD_NONCE;
 use crate::noise::TAG_BYTES;
+
+/// The nonce of the first record. The handshake uses lower nonces.
+pub(crate) const FIRST_RECORD_NONCE: u64 = 1;
 
 /// The size of the length prefix of a record.
 const LENGTH_BYTES: usize = 2;

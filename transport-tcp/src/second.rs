@@ -14,92 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::Address;
-use tokio::sync::{Mutex, MutexGuard, SetOnce, watch};
 
-use crate::channel::Proof;
-use crate::dial::Backoff;
+use crate::backoff::Backoff;
+use crate::connection;
 use crate::greet::{self, GreetError};
 use crate::handshake::{Handshake, Statement};
 use crate::net::{Net, within};
-use crate::outbox::Outbox;
 use crate::records::Notice;
 use crate::session::Session;
 use crate::shared::Shared;
-use crate::signal::Signal;
 
 /// How long messages wait for the second connection, before the first one carries them.
 const TIMEOUT: Duration = Duration::from_millis(250);
-
-/// What the first connection does with the queued messages.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum MessageDuty {
-    /// It leaves them to the second connection.
-    Leave,
-    /// It sends them.
-    Carry,
-    /// It completes the frames that it has begun, and then sends [`Notice::Switched`].
-    Switch,
-}
-
-#[derive(Default)]
-pub(crate) struct Second {
-    /// Accepts frames before the connection opens.
-    pub(crate) outbox: Outbox,
-    /// What has authenticated the peer, once the connection is admitted.
-    pub(crate) proof: SetOnce<Proof>,
-    /// Raised once the caller has handled all frames before the peer's [`Notice::Switched`].
-    pub(crate) is_expected: Signal,
-    /// Raised once the first connection has sent [`Notice::Switched`].
-    pub(crate) has_switched: Signal,
-    /// Raised once both sides have the connection.
-    is_open: Signal,
-    /// Raised with the first message of either side.
-    is_needed: Signal,
-    /// Raised [`TIMEOUT`] after that.
-    is_late: Signal,
-    /// Why the connection has not opened so far.
-    failure: watch::Sender<Option<String>>,
-    /// Locked while a frame is delivered.
-    delivery: Mutex<()>,
-}
-
-impl Second {
-    /// Lets the connection open, unless it has.
-    pub(crate) fn request(&self) {
-        // To raise the signal takes a lock.
-        if !self.is_needed.is_raised() {
-            self.is_needed.raise();
-        }
-    }
-
-    pub(crate) fn duty_of_first(&self) -> MessageDuty {
-        if self.has_switched.is_raised() {
-            MessageDuty::Leave
-        } else if self.is_open.is_raised() {
-            MessageDuty::Switch
-        } else if self.is_late.is_raised() {
-            MessageDuty::Carry
-        } else {
-            MessageDuty::Leave
-        }
-    }
-
-    /// Returns why the connection does not open; `None` if it is open, or no attempt has failed.
-    pub(crate) fn failure(&self) -> Option<String> {
-        self.failure.borrow().clone().filter(|_| !self.is_open.is_raised())
-    }
-
-    /// Keeps the end of the session from being reported.
-    pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
-        self.delivery.lock().await
-    }
-
-    /// Drops the queued frames of an ended session, and waits for a frame that is being delivered.
-    pub(crate) async fn close(&self) {
-        self.outbox.close();
-        drop(self.turn().await);
-    }
-}
 
 /// Opens the connection once it is needed. Without `addresses`, asks the peer to dial. The attempts
 /// last as long as the session, because heartbeats and leases must not depend on their success.
@@ -113,30 +39,23 @@ pub(crate) async fn open<N: Net>(
     let second = &session.second;
     let fall_back = async {
         net.sleep_until(net.now() + TIMEOUT).await;
-        second.is_late.raise();
-        session.outbox.wake();
+        session.fall_back();
     };
     let connect = async {
         if addresses.is_empty() {
             net.sleep_until(net.now() + shared.limits.handshake).await;
-            second.failure.send_replace(Some("the connection of the peer has not arrived".into()));
+            second.set_failure("the connection of the peer has not arrived".into());
         } else {
             dial(&shared, &session, &addresses).await;
-            switch(&session);
+            session.switch();
         }
     };
     let opened = async {
-        second.is_needed.raised().await;
+        second.needed().await;
         session.outbox.post(Notice::NeedsSecond);
         tokio::join!(fall_back, connect);
     };
     session.end.cancels(second.is_open.cancels(opened)).await;
-}
-
-/// Moves the messages of this side to the second connection, which both sides must have.
-pub(crate) fn switch(session: &Session) {
-    session.second.is_open.raise();
-    session.outbox.wake();
 }
 
 async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses: &[Address]) {
@@ -147,7 +66,7 @@ async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses
             let attempt = within(&*shared.net, shared.limits.handshake, attempt).await;
             let Err(error) = attempt.unwrap_or(Err(GreetError::TimedOut)) else { return };
             tracing::debug!(%address, %error, "cannot open a second connection");
-            session.second.failure.send_replace(Some(format!("{address}: {error}")));
+            session.second.set_failure(format!("{address}: {error}"));
         }
         backoff.wait(&*shared.net).await;
     }
@@ -200,7 +119,7 @@ pub(crate) fn start<N: Net>(
         let Some(Ok(stream)) = session.end.cancels(adopted).await else {
             return session.end.raise();
         };
-        let read = session.carry(&shared, stream, handshake, true);
+        let read = connection::carry(&session, &shared, stream, handshake, true);
         shared.second_net().spawn(Box::pin(async move {
             read.await;
             drop(running);

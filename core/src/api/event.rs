@@ -7,10 +7,10 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::duty::Duty;
-use crate::api::output::Conflict;
+use crate::resolution::Rank;
 use crate::spec::{Exclusion, VoterSet};
 use crate::types::{Address, ChildId, MemberId, NodeId, ProcessId, Scope, WallTime};
-use crate::wire::message::CallFailure;
+use crate::wire::message::{CallFailure, ClaimKey};
 
 /// An event for logs, metrics and tests.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -248,4 +248,18 @@ pub enum StateLoss {
     /// The node is leaving, and has made no progress for nine tenths of the timeout of the leave.
     #[error("no member started the child from the state in time")]
     TimedOut,
+}
+
+/// The result of a conflict between two processes that claim the same child or name.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Conflict {
+    /// The name that both processes claim, or the child that both processes run.
+    pub claim_key: ClaimKey,
+    /// The name and version of the conflict rule.
+    pub rule: String,
+    /// Rank of the process that wins the conflict.
+    pub winner: Rank,
+    /// The rank of the process that loses the conflict and stops.
+    pub loser: Rank,
 }

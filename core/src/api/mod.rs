@@ -3,6 +3,7 @@ mod discard;
 mod duty;
 mod error;
 mod event;
+mod exit;
 mod explain;
 mod input;
 mod links;
@@ -12,6 +13,6 @@ mod start;
 pub mod transport;
 
 pub use crate::api::{
-    config::*, discard::*, duty::*, error::*, event::*, explain::*, input::*, links::*, output::*,
-    progress::*, start::*,
+    config::*, discard::*, duty::*, error::*, event::*, exit::*, explain::*, input::*, links::*,
+    output::*, progress::*, start::*,
 };

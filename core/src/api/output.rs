@@ -12,9 +12,9 @@ use crate::api::error::{
     StartChildError, WaitError, WriteError,
 };
 use crate::api::event::Event;
+use crate::api::exit::ExitReason;
 use crate::api::start::Start;
 use crate::crdt::CausalToken;
-use crate::resolution::Rank;
 use crate::ring::Weight;
 use crate::spec::{VoterRecord, VoterSet};
 use crate::types::{
@@ -404,56 +404,4 @@ impl ChildView {
     pub fn new(id: ChildId, kind: String, process: Option<ProcessId>) -> Self {
         Self { id, kind, name: None, process, parent: None }
     }
-}
-
-/// The result of a conflict between two processes that claim the same child or name.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Conflict {
-    /// The name that both processes claim, or the child that both processes run.
-    pub claim_key: ClaimKey,
-    /// The name and version of the conflict rule.
-    pub rule: String,
-    /// Rank of the process that wins the conflict.
-    pub winner: Rank,
-    /// The rank of the process that loses the conflict and stops.
-    pub loser: Rank,
-}
-
-/// Why a node has stopped.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
-#[non_exhaustive]
-pub enum ExitReason {
-    /// The node was asked to leave, and has left the cluster.
-    #[error("it left the cluster")]
-    Left,
-    /// A later incarnation of the node has joined.
-    #[error("a newer incarnation of the node replaced it")]
-    Superseded {
-        /// The later incarnation.
-        by: Incarnation,
-    },
-    /// An operator has evicted the node. The node can join again after a restart.
-    #[error("an operator evicted it")]
-    Evicted,
-    /// An operator has set a list of allowed members, and the node is not on it.
-    #[error("it is not on the list of members")]
-    NotListed,
-    /// The node could not join the cluster. The node refused a peer or was refused by a peer, and
-    /// no other peer admitted the node.
-    #[error("it could not join the cluster: {reason}")]
-    Refused {
-        /// A text that names the peer, gives the cause of the refusal, and says how to solve the
-        /// problem.
-        reason: String,
-    },
-    /// The monotonic clock wrapped around, or went back by more than a heartbeat interval. With
-    /// voters, the limit is 1 ms. Leases and timeouts cannot rely on such a clock.
-    #[error("its monotonic clock jumped from {from} to {to}; use a clock that never goes back")]
-    BrokenClock {
-        /// The latest valid reading.
-        from: Time,
-        /// The invalid reading.
-        to: Time,
-    },
 }

@@ -3,7 +3,8 @@
 use core::iter::repeat_with;
 use core::mem;
 
-use crate::spec::strategy::{BUILT_IN_NAMES, Candidate, Choice, Placement, PlacementStrategy};
+use crate::spec::placement::Placement;
+use crate::spec::strategy::{BUILT_IN_NAMES, Candidate, Choice, PlacementStrategy};
 use crate::types::{Map, Random, hash64, hash64_seeded};
 
 impl PlacementStrategy for Placement {

@@ -7,8 +7,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::resolution::Precedence;
+use crate::spec::placement::Placement;
 use crate::spec::requirement::Requirement;
-use crate::spec::strategy::Placement;
 use crate::types::{Blob, ChildId, Name};
 
 /// The specification of a child. Any node that has registered an implementation of the process kind

@@ -7,13 +7,9 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::spec::voters::Voters;
+use crate::spec::voters::{EPOCHS_MAX, Voters};
 use crate::types::limits::{LINEAGE_MAX, VOTERS_MAX};
 use crate::types::{Blob, MemberKey, NodeId, hash64};
-
-/// The exclusive upper limit for the epochs (version numbers) of voter sets and for the round
-/// numbers of ballots. The limit ensures that incrementing these numbers never overflows.
-pub(crate) const EPOCHS_MAX: u64 = 1 << 62;
 
 /// The first byte of a stored [`VoterRecord`].
 const RECORD_FORMAT: u8 = 1;

@@ -8,11 +8,13 @@ use core::convert::Infallible;
 use core::fmt;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use crate::spec::voter_set::EPOCHS_MAX;
 use crate::types::limits::VOTERS_MAX;
 use crate::types::{IdError, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// The exclusive upper limit for the epochs (version numbers) of voter sets and for the round
+/// numbers of ballots. The limit ensures that incrementing these numbers never overflows.
+pub(crate) const EPOCHS_MAX: u64 = 1 << 62;
 
 const MILLION: u32 = 1_000_000;
 

@@ -4,7 +4,7 @@ use ordu_core::Blob;
 
 use super::*;
 use crate::channel::Key;
-use crate::fuzz::Bytes;
+use crate::fuzz_input::Bytes;
 use crate::records::{Packer, Unpacker};
 
 /// The result of a handshake.

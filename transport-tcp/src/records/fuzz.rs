@@ -6,7 +6,7 @@ use ordu_core::hash64;
 
 use super::*;
 use crate::channel::Plain;
-use crate::fuzz::Bytes;
+use crate::fuzz_input::Bytes;
 
 /// The result of unpacking a stream of records.
 #[derive(Debug, Default, Eq, PartialEq)]

@@ -8,7 +8,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::RequestError;
-use crate::api::output::ExitReason;
+use crate::api::exit::ExitReason;
 use crate::api::progress::BootstrapProgress;
 use crate::crdt::Version;
 use crate::types::{MemberId, NodeId};

@@ -1,0 +1,246 @@
+//! The tasks that write to one connection of a session, and read from it.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use std::{io, mem};
+
+use ordu_core::Blob;
+use ordu_core::transport::{BoxFuture, Lane};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::Semaphore;
+
+use crate::channel::Channel;
+use crate::handshake::Handshake;
+use crate::net::{Net, within};
+use crate::outbox::{FRAME_COST_BYTES, Outbox};
+use crate::records::{Notice, Packer, Unpacker};
+use crate::session::{MessageDuty, Session};
+use crate::shared::{Delivery, Shared};
+
+/// The minimum space in the buffer for one read.
+const READ_BYTES: usize = 16 << 10;
+/// The size of each buffer of an idle session.
+const IDLE_BUFFER_BYTES: usize = 16 << 10;
+/// If the last write was this recent, other tasks run before the next one, because they probably
+/// have more frames to send. One caller that waits for each reply writes less often.
+const BUSY_PERIOD: Duration = Duration::from_micros(20);
+/// How long the reader of a peer waits for a process that is falling behind, in which a fast
+/// process handles dozens of messages. The messages to other processes wait too, so this is short.
+const CATCH_UP_PERIOD: Duration = Duration::from_micros(20);
+/// Maximum size of the frames from each peer that [`next`](ordu_core::transport::Transport::next)
+/// has not returned yet, in bytes. At this limit, the transport stops reading from the peer.
+const INBOUND_BYTES_MAX: usize = 4 << 20;
+
+/// Starts to write to one of the two connections, and returns the future that reads from it.
+/// The session ends with either of its connections.
+pub(crate) fn carry<N: Net>(
+    session: &Arc<Session>,
+    shared: &Arc<Shared<N>>,
+    stream: N::Stream,
+    mut handshake: Handshake,
+    is_second: bool,
+) -> BoxFuture<()> {
+    let unsent = handshake.take_output();
+    let (channel, arrived) = handshake.into_channel();
+    let shared = Arc::clone(shared);
+    let session = Arc::clone(session);
+    let connection = Arc::new(Connection { shared, session, channel, is_second });
+    let (reader, writer) = N::split(stream);
+    let own = Arc::clone(&connection);
+    connection.net().spawn(Box::pin(async move {
+        if let Some(Err(error)) = own.session.end.cancels(own.write(writer, unsent)).await {
+            tracing::debug!(peer = %own.session.peer, is_second, %error, "cannot write");
+            own.session.end.raise();
+        }
+    }));
+    Box::pin(async move {
+        let Session { peer, end, .. } = &*connection.session;
+        let ended = end.cancels(connection.read(reader, arrived)).await;
+        tracing::debug!(%peer, is_second, ?ended, "session ended");
+        end.raise();
+    })
+}
+
+/// What the two tasks of a connection share.
+struct Connection<N: Net> {
+    shared: Arc<Shared<N>>,
+    session: Arc<Session>,
+    channel: Box<dyn Channel>,
+    is_second: bool,
+}
+
+impl<N: Net> Connection<N> {
+    fn net(&self) -> &N {
+        if self.is_second { self.shared.second_net() } else { &self.shared.net }
+    }
+
+    /// Sends `out`, and then the frames of the outbox. Sends one record at a time, so that a
+    /// control frame waits for at most one record of bulk frames. Returns when the outbox is
+    /// finished and empty.
+    async fn write(&self, mut stream: impl AsyncWrite + Unpin, mut out: Vec<u8>) -> io::Result<()> {
+        let session = &self.session;
+        let channel = &*self.channel;
+        let outbox = if self.is_second { &session.second.outbox } else { &session.outbox };
+        let mut packer = Packer::new();
+        let mut written_at = None;
+        let messages = &session.second.outbox;
+        let mut turns = [outbox, messages];
+        self.send(&mut stream, &out).await?;
+        loop {
+            out.clear();
+            // Take the notice before the frames, so that all frames that were pushed before
+            // `Notice::Finished` are sent.
+            let notice = outbox.take_notice();
+            if notice == Some(Notice::NeedsSecond) {
+                packer.pack_notice(Notice::NeedsSecond, channel, &mut out);
+            }
+            let duty =
+                if self.is_second { MessageDuty::Leave } else { session.second.duty_of_first() };
+            let next = |lane| match duty {
+                MessageDuty::Carry => pop_in_turns(&mut turns, lane),
+                MessageDuty::Switch if lane == Lane::Bulk => None,
+                MessageDuty::Switch | MessageDuty::Leave => outbox.pop(lane),
+            };
+            if packer.pack(next, channel, &mut out) || !out.is_empty() {
+                self.send(&mut stream, &out).await?;
+                written_at = Some(self.net().now());
+            } else if duty == MessageDuty::Switch {
+                packer.pack_notice(Notice::Switched, channel, &mut out);
+                self.send(&mut stream, &out).await?;
+                session.second.has_switched.raise();
+            } else if notice == Some(Notice::Finished) {
+                packer.pack_notice(Notice::Finished, channel, &mut out);
+                self.send(&mut stream, &out).await?;
+                return stream.shutdown().await;
+            } else {
+                packer.shrink(IDLE_BUFFER_BYTES);
+                out.shrink_to(IDLE_BUFFER_BYTES);
+                tokio::select! {
+                    biased;
+                    () = outbox.wait_for_change() => (),
+                    () = messages.wait_for_change(), if duty == MessageDuty::Carry => (),
+                }
+                let now = self.net().now();
+                if written_at.is_some_and(|at| now.since(at) < BUSY_PERIOD) {
+                    give_way().await;
+                }
+            }
+        }
+    }
+
+    async fn send(&self, stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+        let net = self.net();
+        let limit = self.shared.limits.write_stall;
+        let stalled = io::ErrorKind::TimedOut;
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            let written = within(net, limit, stream.write(rest)).await.ok_or(stalled)??;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            rest = &rest[written..];
+        }
+        within(net, limit, stream.flush()).await.ok_or(stalled)?
+    }
+
+    /// Delivers received frames until the session ends. `input` has arrived with the handshake.
+    /// Fails if the connection breaks, or if the peer sends an invalid record.
+    async fn read(&self, mut stream: impl AsyncRead + Unpin, mut input: Vec<u8>) -> io::Result<()> {
+        let mut unpacker = Unpacker::new();
+        let budget = Arc::new(Semaphore::new(INBOUND_BYTES_MAX));
+        loop {
+            let mut used = 0;
+            let missing = loop {
+                let rest = &input[used..];
+                let record = match Unpacker::record_bytes(rest) {
+                    Ok(bytes) => &rest[..bytes],
+                    Err(bytes) => break bytes - rest.len(),
+                };
+                let unpacked = unpacker.unpack(record, &*self.channel).map_err(io::Error::other)?;
+                used += record.len();
+                for frame in unpacked.frames {
+                    if !self.deliver(&budget, frame).await {
+                        return Ok(());
+                    }
+                }
+                match unpacked.notice {
+                    Some(Notice::Finished) => return Ok(()),
+                    Some(Notice::NeedsSecond) => self.session.second.request(),
+                    Some(Notice::Switched) => self.handle_switch().await?,
+                    None => (),
+                }
+            };
+            input.drain(..used);
+            input.reserve(missing.max(READ_BYTES));
+            let start = input.len();
+            if stream.read_buf(&mut input).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            self.channel.decrypt_stream(&mut input, start).map_err(io::Error::other)?;
+            if missing < READ_BYTES && input.len() < READ_BYTES {
+                input.shrink_to(2 * IDLE_BUFFER_BYTES);
+                unpacker.shrink(IDLE_BUFFER_BYTES);
+            }
+        }
+    }
+
+    async fn handle_switch(&self) -> io::Result<()> {
+        if !self.session.second.proof.initialized() {
+            return Err(io::Error::other("the peer has switched without a second connection"));
+        }
+        self.session.switch();
+        self.shared.report(Delivery::Switched(Arc::clone(&self.session))).await;
+        Ok(())
+    }
+
+    /// Delivers `frame`. Returns `false` if the session must end.
+    ///
+    /// If the frame goes to the event queue, waits until the connection's budget of undelivered
+    /// bytes has room. During this wait, the transport reads nothing from the connection.
+    async fn deliver(&self, budget: &Arc<Semaphore>, frame: Blob) -> bool {
+        let Self { shared, session, .. } = self;
+        // The lock also lets other tasks run between many small frames.
+        let turn = if self.is_second { Some(session.second.turn().await) } else { None };
+        if session.end.is_raised() {
+            return false;
+        }
+        if let Some(messages) = shared.messages.get().filter(|_| self.is_second) {
+            if (messages.receive)(&session.peer, &frame) {
+                drop(turn);
+                let began = self.net().now();
+                while self.net().now().since(began) < CATCH_UP_PERIOD {
+                    give_way().await;
+                }
+            }
+            return true;
+        }
+        let cost = u32::try_from(frame.len() + FRAME_COST_BYTES)
+            .expect("the length of a frame fits into 32 bits");
+        let room = Arc::clone(budget).acquire_many_owned(cost).await;
+        let room = room.expect("the semaphore is never closed");
+        shared.report(Delivery::Frame { peer: session.peer.clone(), frame, room }).await
+    }
+}
+
+/// Takes the next frame of `lane`. The outbox that has given the last frame comes second.
+fn pop_in_turns(turns: &mut [&Outbox; 2], lane: Lane) -> Option<Blob> {
+    let Some(frame) = turns[0].pop(lane) else { return turns[1].pop(lane) };
+    turns.reverse();
+    Some(frame)
+}
+
+/// Lets the tasks run that are already scheduled. Unlike after `yield_now`, any thread of the
+/// runtime can continue the caller, so the caller does not wait for a task that blocks this thread.
+async fn give_way() {
+    let mut gave_way = false;
+    poll_fn(|context| {
+        if mem::replace(&mut gave_way, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
