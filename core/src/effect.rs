@@ -44,7 +44,8 @@ pub(crate) enum Effect {
     /// process lost a conflict over a child or name. The winner or the loser then dropped its
     /// claim, so the winner did not merge that state.
     Resume { number: u64 },
-    /// The child has no active generation any more. A start request that waits for it creates it again.
+    /// The child has no active generation any more. A start request that waits for it creates it
+    /// again.
     Ended { key: ChildKey },
     /// The process `number` has won a conflict and merged the loser's state. The winner gets a
     /// higher epoch (run number) than all other processes that run the same child.

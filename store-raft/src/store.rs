@@ -6,9 +6,10 @@ use async_trait::async_trait;
 use ordu::store::{Commit, DueQuery, Embedded, Key, Manifest, Record, Shard, Store, StoreError};
 use ordu::{Blob, WallTime};
 
+use crate::backup::Backup;
 use crate::protocol::Operation::{Read, Write};
 use crate::protocol::{Answer, Command, Query};
-use crate::{Backup, Raft, confusion};
+use crate::{Raft, confusion};
 
 macro_rules! ask {
     ($store:expr, $operation:expr, $answer:ident) => {

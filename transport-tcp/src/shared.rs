@@ -157,7 +157,10 @@ impl<N: Net> Shared<N> {
             Delivery::Disconnected(session) => {
                 let peer = session.peer.clone();
                 let before = self.routes().remove(&peer);
-                assert!(before.is_some_and(|of| of.id == session.id), "the session was reported");
+                assert!(
+                    before.is_some_and(|route| route.id == session.id),
+                    "the session was reported"
+                );
                 Some(TransportEvent::Disconnected { peer })
             }
             Delivery::Frame { peer, frame, room } => {

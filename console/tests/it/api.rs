@@ -127,7 +127,7 @@ async fn history_of_a_child_covers_other_nodes() {
     let failovers: Vec<_> =
         events.iter().filter(|event| event.kind == "child_failed_over").collect();
     assert_eq!(failovers.iter().map(|entry| entry.count).sum::<u64>(), 20);
-    assert!(failovers.len() < 20 && events.iter().any(|of| of.kind == "member_down"));
+    assert!(failovers.len() < 20 && events.iter().any(|event| event.kind == "member_down"));
 }
 
 #[tokio::test]

@@ -64,7 +64,10 @@ async fn updates_lead_to_the_same_cluster_as_a_snapshot() {
         is_idle = !data.contains(',');
         match serde_json::from_str::<Update>(&data) {
             Ok(update) => {
-                assert!(update.children.as_ref().is_none_or(|of| of.set.len() <= 1), "{data}");
+                assert!(
+                    update.children.as_ref().is_none_or(|changes| changes.set.len() <= 1),
+                    "{data}"
+                );
                 apply(update.children, &mut seen.children, |child| &child.id);
                 apply(update.events, &mut seen.events, |event| &event.id);
             }

@@ -534,17 +534,28 @@ mod tests {
     fn empty_settings_are_rejected() {
         let text = |change: fn(&mut Config)| check(change).unwrap_err().to_string();
         assert_eq!(
-            text(|of| of.tuning.delta_entries_max = 0),
+            text(|config| config.tuning.delta_entries_max = 0),
             "delta_entries_max must not be zero"
         );
-        assert_eq!(text(|of| of.delta_bytes_max = 0), "delta_bytes_max must not be zero");
-        assert_eq!(text(|of| of.moves_at_once = 0), "moves_at_once must not be zero");
-        assert_eq!(text(|of| of.journal_bytes_max = 0), "journal_bytes_max must not be zero");
+        assert_eq!(text(|config| config.delta_bytes_max = 0), "delta_bytes_max must not be zero");
+        assert_eq!(text(|config| config.moves_at_once = 0), "moves_at_once must not be zero");
+        assert_eq!(
+            text(|config| config.journal_bytes_max = 0),
+            "journal_bytes_max must not be zero"
+        );
         let zero = |what| Err(ConfigError::Zero { what });
-        assert_eq!(check(|of| of.heartbeat_interval = Duration::ZERO), zero("heartbeat_interval"));
-        assert_eq!(check(|of| of.tuning.digest_interval = Duration::ZERO), zero("digest_interval"));
-        assert_eq!(check(|of| of.backoff_min = Duration::ZERO), zero("backoff_min"));
-        assert!(text(|of| of.voters = Some(Voters::new([]))).contains("0 voters configured"));
+        assert_eq!(
+            check(|config| config.heartbeat_interval = Duration::ZERO),
+            zero("heartbeat_interval")
+        );
+        assert_eq!(
+            check(|config| config.tuning.digest_interval = Duration::ZERO),
+            zero("digest_interval")
+        );
+        assert_eq!(check(|config| config.backoff_min = Duration::ZERO), zero("backoff_min"));
+        assert!(
+            text(|config| config.voters = Some(Voters::new([]))).contains("0 voters configured")
+        );
         let unlisted = check(|config| config.members = Some(BTreeSet::new()));
         assert_eq!(unlisted, Err(ConfigError::NotListed { node: id(0) }));
     }

@@ -39,8 +39,8 @@ impl Answers<'_> {
         is_done.then(|| Reply::Write(Ok(CausalToken::of(journal.clone(), version))))
     }
 
-    /// Returns the reply to the request that has created `generation`, or `None` if the request must
-    /// wait. A start is complete when a process has started and at least two members store the
+    /// Returns the reply to the request that has created `generation`, or `None` if the request
+    /// must wait. A start is complete when a process has started and at least two members store the
     /// child's specification. One copy suffices if no other member is up, or the child has ended.
     pub(super) fn creation_reply(
         &self,
@@ -90,9 +90,10 @@ impl Answers<'_> {
         is_unknown.then(|| self.0.reports().not_started_error(key))
     }
 
-    /// Returns the reply to a start request, or `None` until the child runs. `own` is the generation that
-    /// the request has created, if any, and `has_spread` tells whether two members hold its entry.
-    /// The request fails if no node can start the child, or if its kind is not the `expected` one.
+    /// Returns the reply to a start request, or `None` until the child runs. `own` is the
+    /// generation that the request has created, if any, and `has_spread` tells whether two members
+    /// hold its entry. The request fails if no node can start the child, or if its kind is not the
+    /// `expected` one.
     pub(super) fn start_reply(
         &self,
         key: ChildKey,
@@ -182,8 +183,8 @@ impl Answers<'_> {
     }
 
     /// Returns whether the end of the child `key` survives the failure of one node. It does if two
-    /// members store the record of that end, and no node is running or starting an ended generation. If
-    /// no other member is up, one copy of the record is sufficient.
+    /// members store the record of that end, and no node is running or starting an ended
+    /// generation. If no other member is up, one copy of the record is sufficient.
     pub(super) fn is_permanently_ended(
         &self,
         key: ChildKey,

@@ -165,9 +165,9 @@ impl Cleanup {
     }
 }
 
-/// Returns each `Ended` record in this node's journal for which no other entry mentions a generation
-/// that it covers. Records up to version `seen` are safe to delete (see `Round`). A newer
-/// record must stay. Without it, an outdated entry that is still in transit could start the
+/// Returns each `Ended` record in this node's journal for which no other entry mentions a
+/// generation that it covers. Records up to version `seen` are safe to delete (see `Round`). A
+/// newer record must stay. Without it, an outdated entry that is still in transit could start the
 /// child again.
 fn unused_ends(cluster: &Cluster<'_>, seen: Version) -> Vec<Key> {
     let Some(me) = cluster.me else { return Vec::new() };

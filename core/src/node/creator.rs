@@ -17,7 +17,8 @@ pub(super) struct Creator {
     created: u64,
 }
 
-/// A generation that this node must write into its journal. From then on, the cluster keeps it running.
+/// A generation that this node must write into its journal. From then on, the cluster keeps it
+/// running.
 pub(super) struct NewGeneration {
     pub(super) key: ChildKey,
     pub(super) generation: Generation,
@@ -57,8 +58,8 @@ impl Creator {
 }
 
 /// Returns the ends of a child that some member may lack. With them in this node's journal, a
-/// member that receives the next generation knows that the earlier ones have ended. Otherwise it could
-/// merge their states.
+/// member that receives the next generation knows that the earlier ones have ended. Otherwise it
+/// could merge their states.
 fn ends_to_repeat(cluster: &Cluster<'_>, me: &MemberId, key: ChildKey) -> Vec<(Key, EndedEntry)> {
     let mut ends = Vec::new();
     let Some(child) = cluster.children.child(&key) else { return ends };
@@ -75,8 +76,8 @@ fn ends_to_repeat(cluster: &Cluster<'_>, me: &MemberId, key: ChildKey) -> Vec<(K
     ends
 }
 
-/// Returns the generation of `parent` that a new nested child belongs to: that of its process on this
-/// node, of its running process, or of its next one.
+/// Returns the generation of `parent` that a new nested child belongs to: that of its process on
+/// this node, of its running process, or of its next one.
 fn parent_generation(cluster: &Cluster<'_>, parent: ChildKey) -> Option<Generation> {
     let child = cluster.children.child(&parent)?;
     let here = cluster.me.and_then(|me| child.generations.get(child.claim_of(me)?.generation()));

@@ -629,8 +629,8 @@ impl Node {
                 .is_some_and(|child| child.generations.is_full_for(generation))
     }
 
-    /// Handles a change of the end of a generation in the journal of `member_id`. `entry` is `None` if
-    /// the record was deleted.
+    /// Handles a change of the end of a generation in the journal of `member_id`. `entry` is `None`
+    /// if the record was deleted.
     fn handle_end(
         &mut self,
         member_id: &MemberId,

@@ -643,8 +643,8 @@ impl Node {
         Some(self.children.child(&(scope, child))?.generations.current()?.spec())
     }
 
-    /// Returns the generations of a child that have not ended, each with its specification. A named child
-    /// has several if several nodes have created it at the same time.
+    /// Returns the generations of a child that have not ended, each with its specification. A named
+    /// child has several if several nodes have created it at the same time.
     pub fn generations(&self, scope: Scope, child: ChildId) -> Vec<(Generation, ChildSpec)> {
         let child = self.children.child(&(scope, child));
         let active = child.into_iter().flat_map(|child| child.generations.active());

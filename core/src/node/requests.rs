@@ -199,7 +199,8 @@ impl Requests {
         cluster.children.child(&pending.wait.child()?)
     }
 
-    /// Returns the generation that a request has created and the reason, if its first start has failed.
+    /// Returns the generation that a request has created and the reason, if its first start has
+    /// failed.
     ///
     /// Only the node that received the start request may end the child for this reason. During a
     /// network partition, the start can succeed on that node's side and fail on the other. Ending

@@ -18,7 +18,8 @@ pub(crate) enum Wait {
     /// Waits until a child runs and two members hold its specification.
     ///
     /// `entry` identifies the journal entry that contains the specification. `entry` becomes `None`
-    /// once two members hold the specification. The request has created `generation`, with this `kind`.
+    /// once two members hold the specification. The request has created `generation`, with this
+    /// `kind`.
     Start {
         key: ChildKey,
         generation: Generation,

@@ -15,8 +15,8 @@ use crate::types::{Blob, IdError, check_text};
 /// Bytes that a [`ConflictRule`] can compare to choose between two processes. Default: empty.
 ///
 /// The maximum length is 64 bytes. The bytes are set when a child is started or an unsupervised
-/// process is spawned, and never change. All processes of one [generation](crate::Generation) of a child have
-/// the same bytes.
+/// process is spawned, and never change. All processes of one [generation](crate::Generation) of a
+/// child have the same bytes.
 #[derive(Clone, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Precedence(
     /// `None` if empty, as in most claims. The field then takes one word.

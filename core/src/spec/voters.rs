@@ -232,7 +232,10 @@ mod tests {
 
     #[test]
     fn majority_is_more_than_half_the_voters() {
-        assert_eq!([1, 2, 3, 4, 5, 6, 7].map(|of| voters(of).majority()), [1, 2, 2, 3, 3, 4, 4]);
+        assert_eq!(
+            [1, 2, 3, 4, 5, 6, 7].map(|count| voters(count).majority()),
+            [1, 2, 2, 3, 3, 4, 4]
+        );
     }
 
     #[test]

@@ -126,7 +126,8 @@ pub(crate) struct ParentTie {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Child {
     pub(crate) generations: Generations,
-    /// The ties of the active generations. Those of an ended generation stay until its process has stopped.
+    /// The ties of the active generations. Those of an ended generation stay until its process has
+    /// stopped.
     parents: ThinList<ParentTie>,
     pub(crate) claims: ShortList<ChildClaim>,
     /// The members that the child's placement strategy has chosen.
@@ -272,8 +273,8 @@ impl Child {
             || self.claims.iter().any(is_source)
     }
 
-    /// Returns the specification of the child without its name and arguments, or `None` if no generation
-    /// is active.
+    /// Returns the specification of the child without its name and arguments, or `None` if no
+    /// generation is active.
     pub(crate) fn settings(&self) -> Option<&ChildSpec> {
         self.generations.current().map(Creation::settings)
     }
@@ -365,8 +366,8 @@ impl Child {
         }
     }
 
-    /// Returns why the last start of `generation` failed. Returns `None` once that generation has run or has
-    /// ended.
+    /// Returns why the last start of `generation` failed. Returns `None` once that generation has
+    /// run or has ended.
     pub(crate) fn start_failure(&self, generation: Generation) -> Option<&str> {
         let mut claims =
             self.active_claims().filter(|claim| claim.entry.generation() == generation);

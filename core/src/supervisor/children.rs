@@ -121,7 +121,8 @@ impl Children {
         nested.map(|(_, key)| *key)
     }
 
-    /// Iterates over the nested children of `parent`. `is_wanted` selects by the parent's [`Generation`].
+    /// Iterates over the nested children of `parent`. `is_wanted` selects by the parent's
+    /// [`Generation`].
     pub(crate) fn nested_in(
         &self,
         parent: &ChildKey,
@@ -156,7 +157,8 @@ impl Children {
         })
     }
 
-    /// Returns why no process receives a state of `generation`, or `None` if that generation is active.
+    /// Returns why no process receives a state of `generation`, or `None` if that generation is
+    /// active.
     pub(super) fn loss_by_end(&self, key: &ChildKey, generation: Generation) -> Option<StateLoss> {
         let Some(Child { generations, .. }) = self.child(key) else {
             return Some(StateLoss::ChildEnded);
@@ -170,7 +172,8 @@ impl Children {
         (!generations.is_active(generation)).then_some(StateLoss::ChildEnded)
     }
 
-    /// Returns the outcome of a generation that must end because the generation of its parent has ended.
+    /// Returns the outcome of a generation that must end because the generation of its parent has
+    /// ended.
     pub(super) fn end_by_parent(&self, scope: Scope, creation: &Creation) -> Option<Outcome> {
         let (parent, generation) = creation.parent()?;
         self.child(&(scope, parent))?
@@ -204,8 +207,8 @@ impl Children {
         self.nested(parent).filter(escalates).collect()
     }
 
-    /// Replaces the specification of a generation in the journal of `writer`. `entry` is `None` if the
-    /// specification was deleted.
+    /// Replaces the specification of a generation in the journal of `writer`. `entry` is `None` if
+    /// the specification was deleted.
     pub(crate) fn set_spec(
         &mut self,
         rule: &Rule,

@@ -65,8 +65,8 @@ impl Context<'_> {
         }
     }
 
-    /// Ends the generations of the child `key` that have lost their parent. Returns whether there are
-    /// any.
+    /// Ends the generations of the child `key` that have lost their parent. Returns whether there
+    /// are any.
     pub(crate) fn end_orphans(&mut self, key: ChildKey) -> bool {
         let children = self.children;
         let active = children.child(&key).into_iter().flat_map(|child| child.generations.active());

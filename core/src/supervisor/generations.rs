@@ -2,16 +2,17 @@
 //!
 //! A named child keeps its id when it is created again. Each creation is a [`Generation`], and each
 //! specification, claim, state and record of failures names one. Only the entries of *active*
-//! generations count. A generation is active if a journal has its specification, and no end covers it.
+//! generations count. A generation is active if a journal has its specification, and no end covers
+//! it.
 //!
 //! Nodes that have not heard from each other can create one child at the same time. The child then
-//! has several active generations, but it is still one child: it has one claim key and one lease, and its
-//! processes merge. An end names the generations that its node knows. It therefore never ends a generation on
-//! the other side of a split, whatever the clocks show.
+//! has several active generations, but it is still one child: it has one claim key and one lease,
+//! and its processes merge. An end names the generations that its node knows. It therefore never
+//! ends a generation on the other side of a split, whatever the clocks show.
 //!
-//! A member creates a child again only after its own earlier generations of that child have ended. An end
-//! therefore also covers the earlier generations of the same creator, and a journal needs one end for
-//! each creator.
+//! A member creates a child again only after its own earlier generations of that child have ended.
+//! An end therefore also covers the earlier generations of the same creator, and a journal needs
+//! one end for each creator.
 //!
 //! Source: Bieniusa et al., "An Optimized Conflict-free Replicated Set", arXiv:1210.3368.
 
@@ -130,7 +131,8 @@ impl End {
 
 /// The specifications and the ends of one child, from all journals that this node holds.
 ///
-/// Invariants: `ends` is sorted by generation. If a generation is active, the first of `creations` is active.
+/// Invariants: `ends` is sorted by generation. If a generation is active, the first of `creations`
+/// is active.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Generations {
     creations: ShortList<Creation>,
@@ -147,8 +149,8 @@ impl Generations {
         &self.ends
     }
 
-    /// Iterates over the specifications of the active generations. A generation occurs once for each journal
-    /// that has it.
+    /// Iterates over the specifications of the active generations. A generation occurs once for
+    /// each journal that has it.
     pub(crate) fn active(&self) -> impl Iterator<Item = &Creation> {
         self.creations.iter().filter(|creation| self.end_of(creation.generation).is_none())
     }
@@ -189,8 +191,8 @@ impl Generations {
         self.ends.chunk_by(|end, next| next.covers(end.generation)).filter_map(<[End]>::last)
     }
 
-    /// Iterates over the generations of the creator of `generation` that `journal` need not record as ended,
-    /// because its latest end of that creator covers them.
+    /// Iterates over the generations of the creator of `generation` that `journal` need not record
+    /// as ended, because its latest end of that creator covers them.
     pub(crate) fn covered_ends(
         &self,
         journal: &MemberId,
@@ -220,8 +222,8 @@ impl Generations {
         }
     }
 
-    /// Replaces the end of `generation` in `journal`. Call [`Self::choose`] afterwards. A deleted end
-    /// still counts until [`Self::forget_ends`] removes it.
+    /// Replaces the end of `generation` in `journal`. Call [`Self::choose`] afterwards. A deleted
+    /// end still counts until [`Self::forget_ends`] removes it.
     pub(crate) fn set_end(
         &mut self,
         generation: Generation,
@@ -250,8 +252,8 @@ impl Generations {
         });
     }
 
-    /// Makes the least active generation by `compare` the current one. The result does not depend on the
-    /// order in which the entries arrived, even if `compare` is cyclic.
+    /// Makes the least active generation by `compare` the current one. The result does not depend
+    /// on the order in which the entries arrived, even if `compare` is cyclic.
     pub(super) fn choose(&mut self, compare: impl Fn(&Creation, &Creation) -> Ordering) {
         self.creations.sort_by(|a, b| (a.generation, &a.journal).cmp(&(b.generation, &b.journal)));
         let places = self.creations.iter().enumerate();

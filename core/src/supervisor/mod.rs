@@ -183,8 +183,8 @@ impl Supervisor {
         is_new.then_some(shown)
     }
 
-    /// Ends the generations of the child `key` that cannot continue, if this node has their specification
-    /// in its journal or runs them. Deletes the specifications of ended generations.
+    /// Ends the generations of the child `key` that cannot continue, if this node has their
+    /// specification in its journal or runs them. Deletes the specifications of ended generations.
     fn reconcile_generations(&self, context: &mut Context<'_>, key: ChildKey) {
         let Some(child) = context.children.child(&key) else { return };
         let mut ends = Vec::new();
@@ -194,7 +194,8 @@ impl Supervisor {
             match child.generations.end_of(generation) {
                 Some(end) if is_own => {
                     // Each member that deletes a specification also records the end. If the only
-                    // record were lost, another copy of the specification would revive the generation.
+                    // record were lost, another copy of the specification would revive the
+                    // generation.
                     let record = Key::Ended(key.0, key.1, end.generation());
                     context.effects.push_back(Effect::put(&record, end.entry()));
                     let spec = Key::Spec(key.0, key.1, generation);
@@ -377,8 +378,8 @@ impl Supervisor {
     }
 }
 
-/// Returns whether the current generation has another kind than `creation`, so that their states cannot
-/// merge.
+/// Returns whether the current generation has another kind than `creation`, so that their states
+/// cannot merge.
 fn is_superseded(generations: &Generations, creation: &Creation) -> bool {
     generations.current().is_some_and(|current| current.settings().kind != creation.settings().kind)
 }

@@ -69,8 +69,8 @@ pub enum Action<M: Machine> {
     /// Stop dialling this address.
     HangUp(Address),
     /// Close a session after the frames that this machine has sent on it.
-    /// End the session with this peer.
     Disconnect(NodeId),
+    /// Stop this machine.
     Exit,
     /// Append an entry to [`Network::log`].
     Report(M::Report),

@@ -329,8 +329,8 @@ impl fmt::Debug for ChildId {
 
 /// One creation of a child, which lasts through all restarts, moves and failovers.
 ///
-/// A named child that is created again keeps its [`ChildId`], and begins another generation. Generations are
-/// ordered by their creator, and then by their time.
+/// A named child that is created again keeps its [`ChildId`], and begins another generation.
+/// Generations are ordered by their creator, and then by their time.
 #[derive(
     Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize,
 )]

@@ -109,8 +109,8 @@ impl<K, V> Map<K, V> {
             let second = self.chunks[chunk].split_off(middle);
             self.chunks.insert(chunk + 1, second);
             if middle <= index {
-                chunk = chunk + 1;
-                index = index - middle;
+                chunk += 1;
+                index -= middle;
             }
         }
         self.len += 1;
@@ -164,7 +164,7 @@ impl<K: Ord, V> Map<K, V> {
             if key < upper[0].0.borrow() {
                 entries = lower;
             } else {
-                index = index + lower.len();
+                index += lower.len();
                 entries = upper;
             }
         }

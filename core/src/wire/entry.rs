@@ -44,7 +44,8 @@ pub(crate) enum Key {
     Claim(Scope, ChildId),
     /// The specification of one generation of a child.
     Spec(Scope, ChildId, Generation),
-    /// The end of one generation of a child, and of the earlier generations that the same member created.
+    /// The end of one generation of a child, and of the earlier generations that the same member
+    /// created.
     Ended(Scope, ChildId, Generation),
     /// Records that a process of this node has won a conflict and merged the loser's state. The
     /// fields are the incarnation and the local id of the losing process.
@@ -304,7 +305,8 @@ pub(crate) struct ClaimEntry {
     pub(crate) running: bool,
     /// Whether the process has started and then ended by itself. The child waits for its restart.
     pub(crate) has_exited: bool,
-    /// The member that created the generation that the process runs. `rank_inputs.origin` has the time.
+    /// The member that created the generation that the process runs. `rank_inputs.origin` has the
+    /// time.
     pub(crate) creator: MemberKey,
     /// Why the last start of the child failed. A successful start resets the field to `None`.
     pub(crate) failure: Option<Box<str>>,
@@ -375,8 +377,8 @@ impl SpecEntry {
 pub(crate) struct EndedEntry {
     pub(crate) stamp: Stamp,
     pub(crate) outcome: Outcome,
-    /// The process that had started when the generation ended, as far as the writer knew. Deltas omit
-    /// overwritten entries, so a peer may never see the claim of a short process.
+    /// The process that had started when the generation ended, as far as the writer knew. Deltas
+    /// omit overwritten entries, so a peer may never see the claim of a short process.
     pub(crate) process: Option<ProcessId>,
 }
 

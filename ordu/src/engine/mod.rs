@@ -2,11 +2,11 @@
 //! switch. The submodules contain the way to the state machine, and what it shows to all threads.
 //!
 //! A caller adds a mail to the queue, and handles the queue itself unless another thread does so.
-//! Only one task, the *driver task*, waits for the state machine. The driver task does the work for which no
-//! caller should wait: it fires timers, sends changes to peers, and stops the node.
+//! Only one task, the *driver task*, waits for the state machine. The driver task does the work for
+//! which no caller should wait: it fires timers, sends changes to peers, and stops the node.
 //!
-//! The driver task shares its thread with the transport, so it works in short turns. Urgent mails, such
-//! as heartbeats, overtake the others.
+//! The driver task shares its thread with the transport, so it works in short turns. Urgent mails,
+//! such as heartbeats, overtake the others.
 
 pub(crate) mod lifecycle;
 pub(crate) mod mail;
@@ -45,7 +45,8 @@ pub(crate) trait MailHandler<M>: Send {
     /// Returns whether the state machine has ended, and handles no more mails.
     fn has_ended(&self) -> bool;
 
-    /// Stops everything that belongs to the state machine. The driver task calls this method at the end.
+    /// Stops everything that belongs to the state machine. The driver task calls this method at the
+    /// end.
     fn finish(self: Box<Self>) -> BoxFuture<()>;
 }
 
@@ -65,8 +66,8 @@ pub(crate) struct Engine<M> {
     /// `None` before the start, and after the end.
     running: Mutex<Option<Running<M>>>,
     driver_task: Notify,
-    /// Whether the driver task waits for the lock of `running`. Callers then leave their mails to the
-    /// driver task, so that it need not wait for long.
+    /// Whether the driver task waits for the lock of `running`. Callers then leave their mails to
+    /// the driver task, so that it need not wait for long.
     driver_task_waits: AtomicBool,
 }
 
@@ -97,8 +98,8 @@ impl<M> Running<M> {
         self.has_ended() || self.handler.wants_flush() || self.unarmed_timeout().is_some()
     }
 
-    /// Returns when the next timer expires if the driver task would wake too late. Waking too early does
-    /// no harm, and costs less than a new timer.
+    /// Returns when the next timer expires if the driver task would wake too late. Waking too early
+    /// does no harm, and costs less than a new timer.
     fn unarmed_timeout(&self) -> Option<Time> {
         let next = self.handler.poll_timeout()?;
         self.armed.is_none_or(|armed| next < armed).then_some(next)
@@ -120,8 +121,8 @@ impl<M> Engine<M> {
     /// The time after which the driver task takes no further mail before it flushes and yields.
     const DRIVER_TASK_TURN: Duration = Duration::from_millis(2);
 
-    /// Maximum number of urgent mails in the queue. The driver task handles more in one turn, so a flood
-    /// of them does not starve the other mails.
+    /// Maximum number of urgent mails in the queue. The driver task handles more in one turn, so a
+    /// flood of them does not starve the other mails.
     const URGENT_MAX: usize = 64;
 
     /// Creates an engine without a state machine. Mails wait until the [start](Self::start).
@@ -275,9 +276,9 @@ impl<M> Engine<M> {
         wait_for(&self.queue, &self.queue_changed, is_closed).await;
     }
 
-    /// Does the work of the driver task once, and sets `timer` if the driver task must wake earlier than
-    /// before. `timer` is `None` if it has expired. Returns whether the driver task must continue at
-    /// once, or the state machine if it has ended.
+    /// Does the work of the driver task once, and sets `timer` if the driver task must wake earlier
+    /// than before. `timer` is `None` if it has expired. Returns whether the driver task must
+    /// continue at once, or the state machine if it has ended.
     fn keep(&self, timer: &mut Option<BoxFuture<()>>) -> ControlFlow<Running<M>, bool> {
         self.driver_task_waits.store(true, Ordering::Relaxed);
         let mut guard = lock(&self.running);

@@ -33,8 +33,8 @@ impl HandoverPayload {
         unread.message.bytes().len() + OVERHEAD_BYTES
     }
 
-    /// Drops the last messages until the handover payload is within the limit of a state, so that they do
-    /// not cost the state. Returns their number.
+    /// Drops the last messages until the handover payload is within the limit of a state, so that
+    /// they do not cost the state. Returns their number.
     pub(super) fn drop_excess(&mut self) -> usize {
         let mut bytes = self.state.as_ref().map_or(0, |state| state.len());
         let fitting = self.messages.iter().take_while(|message| {
@@ -83,7 +83,8 @@ impl HandoverPayload {
     }
 }
 
-/// Returns the number of messages and the remaining bytes, if `bytes` are a handover payload with messages.
+/// Returns the number of messages and the remaining bytes, if `bytes` are a handover payload with
+/// messages.
 fn split(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (count, rest) = bytes.strip_prefix(&[WITH_MESSAGES])?.split_first_chunk()?;
     Some((u64::from_le_bytes(*count), rest))

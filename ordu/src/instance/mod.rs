@@ -138,7 +138,8 @@ struct Departure {
     /// Whether the node leaves, so that it cannot undo the move.
     is_final: bool,
     grace: Duration,
-    /// How many more bytes of messages fit into the handover payload, once the size of the state is known.
+    /// How many more bytes of messages fit into the handover payload, once the size of the state is
+    /// known.
     room: Option<usize>,
     /// Whether the process is handling a one-way message that did not fit.
     handles_excess: bool,
@@ -617,7 +618,8 @@ impl Instance {
     }
 
     /// Takes the next message of a moving process if the unread messages do not fit into its
-    /// handover payload, beside the saved state. From now on, the inbox accepts only messages that fit.
+    /// handover payload, beside the saved state. From now on, the inbox accepts only messages that
+    /// fit.
     ///
     /// Each such message restarts the grace period.
     pub(crate) fn take_excess_message(&self) -> Option<Delivery> {

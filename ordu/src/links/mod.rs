@@ -387,7 +387,7 @@ impl Link {
         }
         while let Some(frame) = state.held.front() {
             let Some(()) = self.send(frame.clone())? else { return Ok(None) };
-            state.held_bytes = state.held_bytes - frame.len();
+            state.held_bytes -= frame.len();
             state.unsent = 0;
             state.held.pop_front();
         }
@@ -499,7 +499,9 @@ impl Link {
         let calls = state.peer.handle_disconnected();
         let unsent = mem::take(&mut state.unsent);
         state.dropped += unsent;
-        (state.bundle, state.held, state.held_bytes) = Default::default();
+        state.bundle = Bundle::default();
+        state.held = VecDeque::new();
+        state.held_bytes = 0;
         state.calls = 0;
         state.is_closing = false;
         state.go_away = None;

@@ -90,8 +90,8 @@ pub(super) fn equal_journals_show_equal_names(world: &WorldState) -> CheckResult
     Ok(())
 }
 
-/// Compares the processes of the children that have the same generations on both nodes. The journal of a
-/// member that is down can add or end a generation.
+/// Compares the processes of the children that have the same generations on both nodes. The journal
+/// of a member that is down can add or end a generation.
 fn compare_children(world: &WorldState, twin: Host, host: Host) -> CheckResult {
     for (&(scope, child), ours) in &world.view(twin).children {
         let generations = |host| world.node(host).map(|node| node.generations(scope, child));

@@ -82,8 +82,8 @@ fn child_on_an_unknown_node_is_merged_despite_wrong_clocks() {
     }
 }
 
-/// A child runs on two nodes, and one of its processes loses against an older generation. The state of
-/// its second process must reach the winner, too.
+/// A child runs on two nodes, and one of its processes loses against an older generation. The state
+/// of its second process must reach the winner, too.
 #[test]
 fn second_process_of_a_merged_child_is_merged_too() {
     for mut world in clusters(10, 3) {

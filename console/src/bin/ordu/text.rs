@@ -149,7 +149,7 @@ pub(crate) fn top(snapshot: &Snapshot, size: Option<(usize, usize)>) -> String {
             "{} ({} of {})",
             if supervisor.has_quorum { "yes" } else { "no" },
             supervisor.up,
-            supervisor.supervisor
+            supervisor.of
         );
         let moves = if supervisor.moves_paused { "paused" } else { "" };
         [

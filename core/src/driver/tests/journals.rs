@@ -142,7 +142,7 @@ const SIZES: &[Row] = &[
         c.journal.put(Blob::from([128]), bytes(PAYLOAD_BYTES_MAX - 9));
         c.write_member("x", Presence::Left);
         c.run_for(4 * SECOND);
-        assert!([&c.a, &c.b].iter().any(|of| c.copy(of).get(&[128]).is_some()));
+        assert!([&c.a, &c.b].iter().any(|writer| c.copy(writer).get(&[128]).is_some()));
     }),
     ("C-20", "overwrites and deletions in a journal at its limit", Bounded, |c| {
         for number in 0..8 {

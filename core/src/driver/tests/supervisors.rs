@@ -160,7 +160,8 @@ const LEASES: &[Row] = &[
         c.push();
         c.write(&key, claim.encode());
         c.send(Message::LeaseRequest(LeaseRequest { epoch: 2, attempt: 1 }));
-        let refuses = |message: &Message| matches!(message, Message::LeaseReply(reply) if reply.refused.len() == 1);
+        let refuses =
+            |sent: &Message| matches!(sent, Message::LeaseReply(reply) if reply.refused.len() == 1);
         assert_eq!(c.received(refuses), 1);
         assert_eq!(c.node("a").children().next(), Some((locks, child, before)));
     }),

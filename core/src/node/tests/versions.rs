@@ -174,7 +174,11 @@ fn node_without_a_common_version_is_refused() {
     let cluster = Cluster::start(&[DISTANT, OURS], None);
     let event = Event::Incompatible { peer: id(0), reason: expected(0) };
     let mut reports = cluster.log.iter().filter(|(_, node, _)| *node == 1);
-    assert!(reports.any(|(.., of)| *of == Output::Event(event.clone())), "{:?}", cluster.log);
+    assert!(
+        reports.any(|(.., output)| *output == Output::Event(event.clone())),
+        "{:?}",
+        cluster.log
+    );
     assert_eq!(cluster[1].node.members().count(), 1);
 
     // If a node has no protocol version in common with its only seed, the node stops and reports

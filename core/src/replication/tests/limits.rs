@@ -111,7 +111,7 @@ fn invented_journals_do_not_keep_a_member_out() {
     let now = world.now;
     let node = &mut world[0];
     let real = member_id(2);
-    assert!((10..).any(|of| !node.admit(now, &member_id(of), Duration::ZERO)));
+    assert!((10..).any(|number| !node.admit(now, &member_id(number), Duration::ZERO)));
 
     node.handle_peer(now, &real);
     node.handle_digest(now, &real, &Digest { rows: vec![], answer: false });

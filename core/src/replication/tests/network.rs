@@ -42,7 +42,7 @@ fn steps() -> impl Strategy<Value = Step> {
         3 => any_flight().prop_map(Step::Repeat),
         3 => (node(), node()).prop_map(|(a, b)| Step::Connect(a, b)),
         2 => (node(), node()).prop_map(|(a, b)| Step::Disconnect(a, b)),
-        1 => (node(), node()).prop_map(|(node, of)| Step::DropStaged(node, of)),
+        1 => (node(), node()).prop_map(|(node, writer)| Step::DropStaged(node, writer)),
         1 => node().prop_map(Step::Snapshot),
     ]
 }

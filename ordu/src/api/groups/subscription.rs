@@ -37,8 +37,8 @@ pub struct Subscription<T>(BoxStream<'static, Result<T, Gap>>);
 
 /// A subscriber may have missed values, and should read the current state from its source.
 ///
-/// The reader was slower than its [mailbox](crate::NodeBuilder::mailbox_capacity) allows, a value had
-/// another type or was overtaken, or a member was out of reach.
+/// The reader was slower than its [mailbox](crate::NodeBuilder::mailbox_capacity) allows, a value
+/// had another type or was overtaken, or a member was out of reach.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the subscription may have missed values; read the current state again")]
 pub struct Gap;

@@ -1,5 +1,5 @@
-//! S51. A child that is created again inherits nothing, and an end reaches only the generations that its
-//! node knew.
+//! S51. A child that is created again inherits nothing, and an end reaches only the generations
+//! that its node knew.
 
 use std::collections::{BTreeMap, BTreeSet};
 

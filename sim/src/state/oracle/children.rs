@@ -18,8 +18,8 @@ use crate::state::requests::Answered;
 #[derive(Debug, Default)]
 pub(crate) struct ChildOracle {
     accepted: BTreeMap<ChildId, Accepted>,
-    /// Counts the requests to start a child. An event can end only a generation that was requested before
-    /// it, so the following fields contain the count at the last such event.
+    /// Counts the requests to start a child. An event can end only a generation that was requested
+    /// before it, so the following fields contain the count at the last such event.
     starts: u64,
     terminated: BTreeMap<ChildId, u64>,
     /// Children with a run that ended without a failure.
