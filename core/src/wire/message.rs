@@ -414,9 +414,9 @@ pub enum CallFailure {
     /// The process does not run on the node. The message was not delivered.
     #[error("has stopped")]
     NoProcess,
-    /// The mailbox is full, or the queue to its node. The message was not delivered. Send fewer
-    /// messages, or try again later.
-    #[error("has a full mailbox")]
+    /// The mailbox or the queue to its node is full, or the call has waited too long to be answered
+    /// in time. The message was not handled. Send fewer messages, or try again later.
+    #[error("is overloaded")]
     Overloaded,
     /// Before the reply arrived, the process ended, its node stopped, or the session with that node
     /// closed. The message may have been handled.

@@ -54,7 +54,7 @@ async fn watch(
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }
 
-/// After 503, the request has had no effect. After 504, repeat it only with an idempotency key.
+/// After 503, the request has changed no state. After 504, repeat it only with an idempotency key.
 fn failure(error: CallError) -> Failure {
     let status = if matches!(error, CallError::Request(RequestError::BadName(_))) {
         StatusCode::BAD_REQUEST

@@ -22,6 +22,7 @@ use crate::call::monitor::ProcessEnd;
 use crate::call::recipient::Recipient;
 use crate::encoding::encode;
 use crate::engine::lifecycle::Phase;
+use crate::entity::placement::wait_for_first_round;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
@@ -167,6 +168,8 @@ impl Node {
     /// after its start. So a rolling restart that waits here keeps the majority. Operations do not
     /// wait for that time.
     ///
+    /// A node with entities also waits for up to 2 s until the shards that it creates have started.
+    ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.
     pub fn wait_ready(&self) -> Operation<Result<(), WaitError>> {
@@ -182,6 +185,7 @@ impl Node {
                 }
                 runtime.sleep_until(runtime.now() + Duration::from_millis(10)).await;
             }
+            wait_for_first_round(&node, deadline).await;
             match node.lifecycle().joined_by(deadline).await {
                 Phase::Ready { .. } => Ok(()),
                 Phase::Stopped(reason) => Err(WaitError::Stopped { reason }),

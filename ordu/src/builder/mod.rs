@@ -32,6 +32,7 @@ use crate::driver::voter_store::{self, RecordSaver, VoterStorage};
 use crate::driver::watchdog::Watchdog;
 use crate::engine::scopes::Domains;
 use crate::entity::EntitySetup;
+use crate::entity::placement::start_retirement;
 use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::node::{Node, NodeSetup};
@@ -376,6 +377,8 @@ impl NodeBuilder {
     /// At a full mailbox, a call fails with [`Overloaded`](crate::CallFailure::Overloaded), and a
     /// [send](crate::Call::send) waits. The mailbox still accepts the one-way messages that are on
     /// their way, up to 768 for each peer.
+    ///
+    /// A call also fails as overloaded if it waits so long that its reply would come too late.
     pub fn mailbox_capacity(mut self, messages: usize) -> Self {
         self.mailbox_capacity = messages;
         self
@@ -501,6 +504,7 @@ impl NodeBuilder {
         let machine = Machine::new(node.clone(), core, flight, effects);
         node.engine().start(Box::new(machine));
         self.parts.start(&node);
+        start_retirement(&node);
         DiscoveryTask::start_all(&node, seeds, self.discoveries);
         let own = node.clone();
         own_runtime.spawn(Box::pin(async move { own.until_stopped(own.scheduler().run()).await }));

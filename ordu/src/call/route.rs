@@ -164,8 +164,9 @@ impl Route {
         {
             return Err(Box::new(RequestError::NotReady.into()));
         }
+        let mut attempted_at = options.began;
         loop {
-            let error = match self.begin(unread, options) {
+            let error = match self.begin(unread, options, attempted_at) {
                 Ok(Attempt::Sent) => return Ok(Value::nothing()),
                 Ok(Attempt::Called(answered, instance)) => {
                     let answer = node.scheduler().limit(options.deadline, answered).await;
@@ -193,6 +194,8 @@ impl Route {
                 return Err(error);
             }
             self.pause_before_retry(*error, options).await?;
+            // The wait for a process must not count as a wait in its mailbox.
+            attempted_at = node.runtime().now();
         }
     }
 
@@ -201,6 +204,7 @@ impl Route {
         &self,
         unread: &mut Option<Message>,
         options: &CallOptions,
+        now: Time,
     ) -> Result<Attempt<'_>, Box<CallError>> {
         if self.node.always_encodes() {
             encode(unread)?;
@@ -220,7 +224,7 @@ impl Route {
             (None, None)
         };
         let delivery = Delivery::new(unread.take().expect("the message is unread"), reply);
-        if let Err(rejected) = instance.deliver(delivery.since(options.began)) {
+        if let Err(rejected) = instance.deliver(delivery.since(now)) {
             *unread = Some(rejected.1.message);
             return Err(Box::new(rejected.0.at(instance.id().clone())));
         }

@@ -7,7 +7,7 @@ pub(crate) mod copy;
 mod lanes;
 mod ledger;
 mod peers;
-mod placement;
+pub(crate) mod placement;
 mod record;
 mod roster;
 mod shard;

@@ -1,9 +1,10 @@
-//! Keeps a child for each shard of each kind of entity.
+//! Keeps a child for each shard of each kind of entity, while a member has that kind.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu_core::placement::Placement;
+use ordu_core::{Map, MemberStatus, Scope, Set, Time};
 
 use crate::call::entity::SHARDS;
 use crate::node::Node;
@@ -13,12 +14,41 @@ use crate::store::Shard;
 /// How often a node creates the shards that are missing.
 const ENSURE_PERIOD: Duration = Duration::from_secs(2);
 
+/// The limit of the wait for new shards. They cannot start while too few members are up.
+const FIRST_ROUND_WAIT: Duration = Duration::from_secs(2);
+
+/// How often a node looks for shards whose kind no member has.
+const RETIRE_PERIOD: Duration = Duration::from_secs(10);
+
+/// How long no member must have had a kind, so that a restart of its only node keeps the shards.
+const RETIRE_AFTER: Duration = Duration::from_secs(60);
+
+const KIND_SUFFIX: &str = "/shard";
+
 /// A shard sets the deadlines of its stop itself, so its supervisor must not cut it off.
 const GRACE: Duration = Duration::from_secs(24 * 3_600);
 
 /// Returns the kind of the children that run the entities of `kind`.
 pub(crate) fn shard_kind(kind: &str) -> String {
-    format!("{kind}/shard")
+    format!("{kind}{KIND_SUFFIX}")
+}
+
+/// Starts the task that retires shards. Each node runs it, because the last node with an entity or
+/// a store can leave.
+pub(crate) fn start_retirement(node: &Node) {
+    let own = node.clone();
+    node.runtime().spawn(Box::pin(async move { own.until_stopped(retire_shards(&own)).await }));
+}
+
+/// Waits until this node has created its missing shards for the first time, so that the first call
+/// does not wait behind thousands of starts. Ends by `deadline`, and after [`FIRST_ROUND_WAIT`].
+pub(crate) async fn wait_for_first_round(node: &Node, deadline: Time) {
+    let own = node.view().read().members.get(node.id()).cloned();
+    if own.is_some_and(|own| own.kinds.iter().any(|kind| kind.ends_with(KIND_SUFFIX))) {
+        let deadline = deadline.min(node.runtime().now() + FIRST_ROUND_WAIT);
+        let created = node.until_stopped(node.lifecycle().shards_created());
+        node.scheduler().until(deadline, created).await;
+    }
 }
 
 /// Keeps `count` shards of each of `kinds` running, because a shard without callers must still fire
@@ -44,6 +74,61 @@ pub(super) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
         if let Some(error) = join_all(starts).await.into_iter().find_map(Result::err) {
             tracing::warn!(%error, "a shard has not started");
         }
+        node.lifecycle().set_shards_created();
         runtime.sleep_until(runtime.now() + ENSURE_PERIOD).await;
+    }
+}
+
+/// Terminates the shards of each kind that no member has had for [`RETIRE_AFTER`]. Never completes.
+///
+/// A mistake loses nothing: the records stay in the store, and a node with the kind creates the
+/// shards again within [`ENSURE_PERIOD`].
+async fn retire_shards(node: &Node) {
+    let runtime = node.runtime();
+    let mut abandoned_since = Map::<String, Time>::new();
+    loop {
+        runtime.sleep_until(runtime.now() + RETIRE_PERIOD).await;
+        let now = runtime.now();
+        let abandoned = abandoned_kinds(node);
+        abandoned_since.retain(|kind, _| abandoned.contains(kind));
+        for kind in abandoned {
+            let since = *abandoned_since.get_or_insert_with(kind.clone(), || now);
+            if since + RETIRE_AFTER <= now && is_first_member(node) {
+                terminate_shards(node, &kind).await;
+            }
+        }
+    }
+}
+
+/// Returns the kinds of shards that no member has. A member that is down keeps its kinds, because
+/// it may run behind a split.
+fn abandoned_kinds(node: &Node) -> Set<String> {
+    let tables = node.view().read();
+    let mut waiting = Set::new();
+    for (kind, runs) in tables.scope(Scope::named(SHARDS)).children.kinds() {
+        if !runs && kind.ends_with(KIND_SUFFIX) {
+            waiting.insert(kind);
+        }
+    }
+    let is_known =
+        |kind: &String| tables.members.values().any(|member| member.kinds.contains(kind));
+    waiting.into_iter().map(str::to_owned).filter(|kind| !is_known(kind)).collect()
+}
+
+/// One member is enough to terminate the shards.
+fn is_first_member(node: &Node) -> bool {
+    let tables = node.view().read();
+    let first = tables.members.values().find(|member| member.status == MemberStatus::Alive);
+    first.is_some_and(|first| first.node == *node.id())
+}
+
+async fn terminate_shards(node: &Node, kind: &str) {
+    let supervisor = Supervisor::new(node, SHARDS);
+    let mut shards = supervisor.children();
+    shards.retain(|shard| shard.kind == kind && shard.process.is_none());
+    let ends = shards.iter().map(|shard| supervisor.child(shard.id).terminate().into_future());
+    match join_all(ends).await.into_iter().find_map(Result::err) {
+        Some(error) => tracing::warn!(kind, %error, "cannot terminate a shard of a former kind"),
+        None => tracing::info!(kind, "terminated the shards of a kind that no member has"),
     }
 }

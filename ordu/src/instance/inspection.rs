@@ -56,31 +56,40 @@ impl Delivery {
     }
 }
 
-/// The questions of peers for room, each with the number of messages to take before the answer.
+/// The questions of peers for room.
 #[derive(Default)]
-pub(super) struct WaitingSenders(Vec<(usize, ReplyCell)>);
+pub(super) struct WaitingSenders(Vec<WaitingSender>);
+
+struct WaitingSender {
+    /// How many messages in the mailbox have arrived before the question.
+    ahead: usize,
+    cell: ReplyCell,
+}
 
 impl WaitingSenders {
-    /// Answers `cell` once the process has taken `excess` messages.
-    pub(super) fn push(&mut self, excess: usize, cell: ReplyCell) {
-        if excess == 0 {
+    /// Answers `cell` once at most `low_mark` of the `ahead` messages remain.
+    pub(super) fn push(&mut self, ahead: usize, low_mark: usize, cell: ReplyCell) {
+        if ahead <= low_mark {
             return cell.reply(Box::new(()));
         }
         if self.0.len() == self.0.capacity() {
-            self.0.retain(|(_, earlier)| earlier.is_awaited());
+            self.0.retain(|sender| sender.cell.is_awaited());
         }
-        self.0.push((excess, cell));
+        self.0.push(WaitingSender { ahead, cell });
     }
 
-    /// Answers the questions that are due, after the process has taken a message.
+    /// Answers the questions that are due, after the message at `position` has left the mailbox.
     #[inline]
-    pub(super) fn count_message(&mut self) {
+    pub(super) fn count_removal(&mut self, position: usize, low_mark: usize) {
         if self.0.is_empty() {
             return;
         }
-        self.0.iter_mut().for_each(|(excess, _)| *excess -= 1);
-        let due = self.0.extract_if(.., |(excess, _)| *excess == 0);
-        due.for_each(|(_, cell)| cell.reply(Box::new(())));
+        for sender in self.0.iter_mut().filter(|sender| position < sender.ahead) {
+            sender.ahead -= 1;
+        }
+        for sender in self.0.extract_if(.., |sender| sender.ahead <= low_mark) {
+            sender.cell.reply(Box::new(()));
+        }
     }
 
     /// Refuses all questions.

@@ -57,7 +57,8 @@ impl Kind {
         let malformed = || CallFailure::Malformed { reason: "it names no method".to_owned() };
         let ((expected, method), offset) = message.header().ok_or_else(malformed)?;
         if expected != self.name && !expected.is_empty() {
-            let (kind, expected) = (self.name.clone(), expected.to_owned());
+            let kind = self.name.clone();
+            let expected = expected.to_owned();
             return Err(CallFailure::OtherKind { kind, expected });
         }
         let index = self.methods.iter().position(|known| *known == method);

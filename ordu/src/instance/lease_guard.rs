@@ -204,8 +204,8 @@ mod tests {
         for (has_lease, polls_before) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
             let (lease, timeout) = if has_lease { (lease(at(5)), 60) } else { (None, 5) };
             let start = Start { lease, timeout: timeout * SECOND, ..start() };
-            let (instance, polls) =
-                (instance(&test_runtime(), 1, start), Arc::<AtomicU64>::default());
+            let instance = instance(&test_runtime(), 1, start);
+            let polls = Arc::<AtomicU64>::default();
             let seen = Arc::clone(&polls);
             let mut guarded = pin!(instance.guarded(Box::pin(poll_fn(move |_| {
                 seen.fetch_add(1, Ordering::SeqCst);

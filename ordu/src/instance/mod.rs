@@ -8,6 +8,7 @@ pub(crate) mod inspection;
 pub(crate) mod kind;
 mod lease_guard;
 pub(crate) mod processes;
+mod shedding;
 pub(crate) mod watchers;
 
 use std::collections::VecDeque;
@@ -15,7 +16,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ordu_core::limits::STATE_BYTES_MAX;
@@ -31,6 +32,7 @@ use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, NoState, WaitingSenders};
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
+use crate::instance::shedding::Load;
 use crate::instance::watchers::{Watcher, Watchers};
 use crate::links::Link;
 use crate::telemetry::counters::Counters;
@@ -80,7 +82,8 @@ pub(crate) struct Instance {
     /// Read-locked during each poll while `is_limited` is set, so that another thread can detect a
     /// poll in progress.
     polls: RwLock<()>,
-    /// Notified when the process receives an instruction, and when it has ended.
+    /// Notified when the process receives an instruction, when it has ended, and when the next
+    /// sweep must come earlier.
     instructed: Notify,
     /// Notified when a deadline or a lease of the process may end earlier than before.
     deadline_changed: Notify,
@@ -98,6 +101,7 @@ struct InstanceState {
     streak: u32,
     phase: ProcessPhase,
     code: UserCode,
+    load: Load,
     start_by: Option<Time>,
     lease: Expiry,
     /// The reason to stop, if the process has not taken it from the inbox yet.
@@ -266,8 +270,13 @@ impl Instance {
     }
 
     /// Records the code that the process runs from now on. The inbox records the methods itself.
-    pub(crate) fn set_code(&self, code: UserCode) {
-        lock(&self.state).code = code;
+    pub(crate) fn set_code(self: &Arc<Self>, code: UserCode) {
+        let mut state = lock(&self.state);
+        state.code = code;
+        // Calls can arrive before the first poll.
+        if code == UserCode::Start && !state.messages.is_empty() {
+            self.sweep_by(state, Time::ZERO);
+        }
     }
 
     pub(crate) fn parent(&self) -> Option<(Scope, ChildId)> {
@@ -277,6 +286,11 @@ impl Instance {
     /// Returns the arguments, which are empty for an unsupervised process.
     pub(crate) fn args(&self) -> Blob {
         self.start.as_ref().map_or_else(Blob::default, |start| start.args.clone())
+    }
+
+    /// Returns the number of messages at which the mailbox has room for the senders on peers.
+    fn low_mark(&self) -> usize {
+        self.mailbox_capacity / 8
     }
 
     fn runtime(&self) -> &dyn Runtime {
@@ -296,7 +310,9 @@ impl Instance {
         let (mut unread, calls): (Vec<_>, Vec<_>) =
             std::mem::take(&mut last.messages).into_iter().partition(Delivery::outlives_process);
         // A refused call drops its arguments if its caller is gone, and that can panic.
-        calls.into_iter().for_each(|call| drop(catch(|| call.refuse(CallFailure::NoProcess))));
+        for call in calls {
+            drop(catch(|| call.refuse(CallFailure::NoProcess)));
+        }
         // A subscriber that goes away misses nothing.
         unread.retain(|_| !self.kind.is_subscriber());
         let watchers = std::mem::take(&mut last.watchers);
@@ -352,7 +368,8 @@ impl Instance {
         outcome: Option<Result<ProcessEvent, String>>,
         repeats: &Repeats,
     ) -> ProcessEvent {
-        let (process, has_started) = (&self.process, last.phase == ProcessPhase::Running);
+        let process = &self.process;
+        let has_started = last.phase == ProcessPhase::Running;
         let failed = |reason| {
             if has_started {
                 ProcessEvent::Exited { failure: Some(reason) }
@@ -384,7 +401,8 @@ impl Instance {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
-        let (state, mut is_state_lost) = (last.saved_state.or(last.handover.take_state()), false);
+        let state = last.saved_state.or(last.handover.take_state());
+        let mut is_state_lost = false;
         if let ProcessEvent::Exited { failure: Some(reason) } = event {
             counted!(repeats, warn, "a process failed while it stopped", %process, reason);
             is_state_lost = last.has_state && state.is_none();
@@ -397,10 +415,12 @@ impl Instance {
     ///
     /// Returns why the process refuses some of the messages that have moved with its child.
     pub(crate) fn set_running(&self) -> Vec<CallFailure> {
-        let (mut state, mut refused) = (lock(&self.state), Vec::new());
+        let mut state = lock(&self.state);
+        let mut refused = Vec::new();
         let is_first = state.phase == ProcessPhase::Starting;
         assert!(is_first, "a process starts once, and before it ends");
-        (state.phase, state.saved_state) = (ProcessPhase::Running, None);
+        state.phase = ProcessPhase::Running;
+        state.saved_state = None;
         let has_limit = state.stop_by.is_some() || state.lease.0.is_some();
         self.is_limited.store(has_limit, Ordering::Release);
         let moved = state.handover.take_messages(&self.kind).into_iter();
@@ -420,13 +440,13 @@ impl Instance {
     /// Returns the message if it is malformed or for another kind of process, if the inbox is full,
     /// or if the process has ended or no longer receives messages.
     #[inline]
-    pub(crate) fn deliver(&self, delivery: Delivery) -> Result<bool, Rejected> {
+    pub(crate) fn deliver(self: &Arc<Self>, delivery: Delivery) -> Result<bool, Rejected> {
         self.deliver_beyond(delivery, || 0)
     }
 
     /// Like [`Instance::deliver`], but a full inbox accepts `excess_max` more messages.
     pub(crate) fn deliver_beyond(
-        &self,
+        self: &Arc<Self>,
         mut delivery: Delivery,
         excess_max: impl FnOnce() -> usize,
     ) -> Result<bool, Rejected> {
@@ -459,11 +479,16 @@ impl Instance {
                 } else if excess.is_some_and(|excess| excess_max() <= excess) {
                     CallFailure::Overloaded
                 } else {
-                    state.messages.push_back(delivery);
+                    let sweep_at = state.enqueue(delivery);
                     let is_filling = self.mailbox_capacity / 2 < state.messages.len();
                     let reader = state.reader.take();
-                    drop(state);
-                    reader.into_iter().for_each(Waker::wake);
+                    match sweep_at {
+                        Some(at) => self.sweep_by(state, at),
+                        None => drop(state),
+                    }
+                    if let Some(reader) = reader {
+                        reader.wake();
+                    }
                     return Ok(is_filling);
                 }
             }
@@ -498,8 +523,8 @@ impl Instance {
         }
         if question.message.bytes() == ASK_ROOM {
             let Some(cell) = question.reply.filter(|_| !self.is_stopping()) else { return };
-            let excess = state.messages.len().saturating_sub(self.mailbox_capacity / 8);
-            return state.senders.push(excess, cell);
+            let ahead = state.messages.len();
+            return state.senders.push(ahead, self.low_mark(), cell);
         }
         let Some(questions) = &mut state.questions else {
             drop(state);
@@ -596,7 +621,9 @@ impl Instance {
     fn notify(&self, mut state: MutexGuard<'_, InstanceState>) {
         let reader = state.reader.take();
         drop(state);
-        reader.into_iter().for_each(Waker::wake);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
         self.instructed.notify_waiters();
     }
 
@@ -653,35 +680,43 @@ impl Instance {
     /// the current poll.
     ///
     /// Returns the states of losers first, so that the final state of the process includes them.
-    /// Returns a request to stop before all messages.
+    /// Returns a request to stop before all messages. Refuses the calls that have waited too long.
     ///
     /// # Errors
     ///
     /// After [`Instance::end`], returns the event that reports the end.
     pub(crate) fn next(&self) -> impl Future<Output = Result<Incoming, ProcessEvent>> {
-        poll_fn(|context| {
-            let mut state = lock(&self.state);
-            if let UserCode::Method(_) = state.code {
-                state.code = UserCode::Idle;
-            }
-            if state.streak == Self::STREAK_MAX {
-                state.streak = 0;
-                drop(state);
-                // Unlike a wake, the yield lets the runtime poll its sockets and timers first.
-                if pin!(tokio::task::yield_now()).poll(context).is_ready() {
-                    context.waker().wake_by_ref();
+        poll_fn(|context| self.poll_next(context))
+    }
+
+    #[inline]
+    fn poll_next(&self, context: &mut Context<'_>) -> Poll<Result<Incoming, ProcessEvent>> {
+        let mut state = lock(&self.state);
+        let now = self.end_method(&mut state);
+        while state.streak < Self::STREAK_MAX {
+            match self.take_next(&mut state) {
+                Some(Ok(Incoming::Message(call))) if !self.begin_method(&mut state, &call, now) => {
+                    drop(state);
+                    self.shed(call);
+                    state = lock(&self.state);
                 }
-                return Poll::Pending;
+                Some(next) => return Poll::Ready(next),
+                None => {
+                    // The destructor of the earlier waker can drop a task, so it follows the lock.
+                    let earlier = state.reader.replace(context.waker().clone());
+                    drop(state);
+                    drop(earlier);
+                    return Poll::Pending;
+                }
             }
-            if let Some(next) = self.take_next(&mut state) {
-                return Poll::Ready(next);
-            }
-            // Drop the earlier waker after the lock, because its destructor can drop a task.
-            let earlier = state.reader.replace(context.waker().clone());
-            drop(state);
-            drop(earlier);
-            Poll::Pending
-        })
+        }
+        state.streak = 0;
+        drop(state);
+        // Unlike a wake, the yield lets the runtime poll its sockets and timers first.
+        if pin!(tokio::task::yield_now()).poll(context).is_ready() {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
     }
 
     /// Takes what [`Instance::next`] returns. Returns `None` if the process has to wait.
@@ -700,10 +735,7 @@ impl Instance {
         } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
             Incoming::Question(question)
         } else if let Some(delivery) = state.messages.pop_front() {
-            state.senders.count_message();
-            if state.code == UserCode::Idle {
-                state.code = UserCode::Method(delivery.method.0);
-            }
+            state.senders.count_removal(0, self.low_mark());
             Incoming::Message(delivery)
         } else {
             state.streak = 0;
@@ -739,7 +771,8 @@ impl Instance {
         assert!(state.phase != ProcessPhase::Ended, "a process ends once");
         // Keep the lease for the watchdog, because a task of the process can still block within a
         // poll.
-        let (phase, lease) = (ProcessPhase::Ended, state.lease);
+        let phase = ProcessPhase::Ended;
+        let lease = state.lease;
         let ended = InstanceState { phase, lease, ..InstanceState::default() };
         let last = std::mem::replace(&mut *state, ended);
         self.notify_of_stop(state);

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn processes_are_listed_in_order_and_freed_at_once() {
-        let (processes, runtime) = (Processes::default(), test_runtime());
+        let processes = Processes::default();
+        let runtime = test_runtime();
         let instances = [9, 3, 5].map(|number| instance(&runtime, 1, Start { number, ..start() }));
         instances.iter().for_each(|instance| processes.insert(instance));
         assert!(processes.all().iter().map(|instance| instance.process.number).eq([3, 5, 9]));

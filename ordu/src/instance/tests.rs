@@ -6,6 +6,8 @@ use futures_util::FutureExt as _;
 
 use super::*;
 use crate::encoding::decode;
+use crate::instance::current::Waiting;
+use crate::instance::delivery::ReplyCell;
 use crate::node::testing::{SECOND, assert_at, at, instance, message, start, test_runtime};
 
 /// What [`Instance::next`] returns.
@@ -29,7 +31,7 @@ async fn next(instance: &Instance) -> Next {
     }
 }
 
-fn deliver(instance: &Instance, number: u8) -> Result<(), CallFailure> {
+fn deliver(instance: &Arc<Instance>, number: u8) -> Result<(), CallFailure> {
     let delivery = Delivery::new(message("puppet", "m", &number), None);
     instance.deliver(delivery).map(drop).map_err(|rejected| rejected.0)
 }
@@ -121,4 +123,16 @@ async fn process_that_was_replaced_receives_no_new_messages() {
         assert_eq!(next(&instance).await, Next::Stop(reason));
         assert_eq!(next(&instance).await, Next::Message(1));
     }
+}
+
+/// An early answer would return credits for messages that still fill the mailbox.
+#[test]
+fn refusal_of_a_later_call_makes_no_room_for_a_sender() {
+    let mut senders = WaitingSenders::default();
+    let (cell, mut answer) = ReplyCell::local(Waiting::default());
+    senders.push(3, 2, cell);
+    senders.count_removal(3, 2);
+    assert!((&mut answer).now_or_never().is_none());
+    senders.count_removal(2, 2);
+    assert!(answer.now_or_never().is_some());
 }

@@ -86,12 +86,15 @@ impl<'a, P: Process> Runner<'a, P> {
         let undecodable = |cx: &Context<P>, what, error| {
             StartError::new(format!("cannot decode {}", cx.report_undecodable(what, &error)))
         };
-        let (mut cx, instance) = (Context::new(local.clone()), local.instance());
+        let mut cx = Context::new(local.clone());
+        let instance = local.instance();
         let state = instance.take_initial_state();
         let watch = local.node().watch(|| {
             let child = instance.start().map(|start| (start.scope, start.child))?;
-            let (id, name) = (instance.id().clone(), instance.name().cloned());
-            let (args, state) = (args.clone(), state.clone());
+            let id = instance.id().clone();
+            let name = instance.name().cloned();
+            let args = args.clone();
+            let state = state.clone();
             Some(Activity::Process { id, kind: P::KIND, child, name, args, state })
         });
         let mut process = Contained::new(match state {
@@ -137,7 +140,8 @@ impl<'a, P: Process> Runner<'a, P> {
     }
 
     async fn handle(&mut self, Delivery { message, method, mut reply, .. }: Delivery) {
-        let (instance, handler) = (self.local.instance(), &P::METHODS[method.0]);
+        let instance = self.local.instance();
+        let handler = &P::METHODS[method.0];
         let watch = self.local.node().watch(|| {
             let work = Work::Method { message: message.observed()?, missed: 0 };
             let process = instance.id().clone();

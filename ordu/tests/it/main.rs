@@ -28,10 +28,12 @@ mod metadata;
 mod methods;
 mod names;
 mod not_ready;
+mod overload;
 mod placements;
 mod queries;
 #[path = "../../benches/cluster/rotation.rs"]
 mod rotation;
+mod shards;
 #[cfg(unix)]
 mod signals;
 mod slow_links;

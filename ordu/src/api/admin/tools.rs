@@ -29,8 +29,7 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Inspection {
     /// The number of unread messages. The message that the process is handling does not count.
     pub mailbox_len: usize,
-    /// How long the next unread message has waited; zero if there is none. A message from the same
-    /// node counts from the start of its call or send, any other message from its arrival.
+    /// How long the next unread message has waited in the mailbox; zero if there is none.
     pub mailbox_age: Duration,
     /// The result of [`Process::inspect`](crate::Process::inspect): up to 64 KiB of text that
     /// should be JSON. The node does not check the syntax.

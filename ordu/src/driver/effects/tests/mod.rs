@@ -211,7 +211,7 @@ impl Harness {
 
     /// Calls process 1 at once.
     fn call(&self, command: Do) -> impl Future<Output = Result<u64, CallFailure>> + use<> {
-        let (reply, answered) = ReplyCell::local(Waiting::default());
+        let (reply, answered) = ReplyCell::local(Waiting::new(Vec::new(), at(3_600), None));
         if let Err(rejected) = self.instance(1).deliver(to_puppet(command, Some(reply))) {
             rejected.1.refuse(rejected.0);
         }

@@ -1,0 +1,236 @@
+//! Refuses the calls that have waited too long to be answered in time, by the rule of
+//! [`latest_start`].
+//!
+//! The inbox checks each call when its turn comes. That can be too late for the caller, because a
+//! method can hang, and a call can wait behind others with longer timeouts. So while calls wait, a
+//! task **sweeps** the inbox shortly before the next deadline.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use ordu_core::messages::shedding::{ServiceTime, latest_start};
+use ordu_core::{CallFailure, Time};
+use tokio::select;
+
+use crate::instance::delivery::{Delivery, ReplyCell};
+use crate::instance::{Instance, InstanceState, UserCode};
+use crate::util::locks::lock;
+use crate::util::panics::catch;
+
+/// How long a service time counts after its last run. Without this limit, a method that was slow
+/// once could be refused forever, because only a run corrects its time.
+const SERVICE_TIME_LIFETIME: Duration = Duration::from_secs(30);
+
+/// A sweep comes this part of a call's time after its latest start. So one sweep finds many calls.
+const SWEEPS_PER_TIMEOUT: u32 = 64;
+
+/// The longest pause between two sweeps, so that an idle process soon loses the task.
+const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// What an inbox knows about its load.
+#[derive(Default)]
+pub(super) struct Load {
+    /// Whether the next message has waited behind no other. Such a call always runs.
+    is_next_exempt: bool,
+    /// When the running method began, if it handles a call.
+    call_began: Option<Time>,
+    /// The time of the next sweep; `None` if no task sweeps.
+    sweep_at: Option<Time>,
+    /// By the index of the method. It is empty until a message has waited behind a call.
+    methods: Vec<MethodLoad>,
+}
+
+/// The last runs of one method behind which a message has waited.
+#[derive(Clone, Copy, Default)]
+struct MethodLoad {
+    service_time: ServiceTime,
+    /// From this moment, the service time counts as unknown.
+    expires_at: Time,
+}
+
+impl Load {
+    fn record_run(&mut self, method: usize, began: Time, now: Time) {
+        if self.methods.len() <= method {
+            self.methods.resize(method + 1, MethodLoad::default());
+        }
+        let method = &mut self.methods[method];
+        if method.expires_at <= began {
+            method.service_time = ServiceTime::default();
+        }
+        method.service_time.record(now.since(began));
+        method.expires_at = now + SERVICE_TIME_LIFETIME;
+    }
+
+    fn typical_time(&self, method: usize, now: Time) -> Duration {
+        let known = self.methods.get(method).filter(|method| now < method.expires_at);
+        known.map_or(Duration::ZERO, |method| method.service_time.typical())
+    }
+}
+
+/// The time that a call has for its wait, its method and its reply.
+#[derive(Clone, Copy)]
+struct CallWindow {
+    arrival: Time,
+    deadline: Time,
+}
+
+impl CallWindow {
+    /// Returns `None` for a one-way message.
+    #[inline]
+    fn of(delivery: &Delivery) -> Option<Self> {
+        let deadline = delivery.reply.as_ref().and_then(ReplyCell::deadline)?;
+        Some(Self { arrival: delivery.since?, deadline })
+    }
+
+    fn latest_start(self, typical: Duration) -> Time {
+        latest_start(self.arrival, self.deadline, typical)
+    }
+
+    /// A sweep ignores service times, because they change while the call waits.
+    fn sweep_at(self, now: Time) -> Time {
+        let slack = self.deadline.since(self.arrival) / SWEEPS_PER_TIMEOUT;
+        (self.latest_start(Duration::ZERO) + slack).min(now + SWEEP_PAUSE_MAX)
+    }
+}
+
+impl InstanceState {
+    /// Appends a message. Returns when a sweep must look at it, if it is a call that has to wait.
+    #[inline]
+    pub(super) fn enqueue(&mut self, delivery: Delivery) -> Option<Time> {
+        let is_busy = matches!(self.code, UserCode::Method(_) | UserCode::Stop);
+        let must_wait = is_busy || !self.messages.is_empty();
+        self.load.is_next_exempt |= !must_wait;
+        let can_be_shed = must_wait && self.code != UserCode::Absent;
+        let window = CallWindow::of(&delivery).filter(|_| can_be_shed);
+        self.messages.push_back(delivery);
+        window.map(|window| window.sweep_at(window.arrival))
+    }
+}
+
+impl Instance {
+    /// Records that no method runs any more. Returns the time if it has read the clock.
+    #[inline]
+    pub(super) fn end_method(&self, state: &mut InstanceState) -> Option<Time> {
+        let UserCode::Method(method) = state.code else { return None };
+        state.code = UserCode::Idle;
+        let began = state.load.call_began.take().filter(|_| !state.messages.is_empty())?;
+        let now = self.runtime().now();
+        state.load.record_run(method, began, now);
+        Some(now)
+    }
+
+    /// Records that the method of `next` begins. Returns `false` if it is too late for that.
+    #[inline]
+    pub(super) fn begin_method(
+        &self,
+        state: &mut InstanceState,
+        next: &Delivery,
+        now: Option<Time>,
+    ) -> bool {
+        let is_exempt = std::mem::take(&mut state.load.is_next_exempt);
+        if state.code != UserCode::Idle {
+            return true;
+        }
+        let method = next.method.0;
+        state.load.call_began = match CallWindow::of(next) {
+            None => None,
+            Some(window) if is_exempt => Some(window.arrival),
+            Some(window) => {
+                let now = now.unwrap_or_else(|| self.runtime().now());
+                if window.latest_start(state.load.typical_time(method, now)) <= now {
+                    return false;
+                }
+                Some(now)
+            }
+        };
+        state.code = UserCode::Method(method);
+        true
+    }
+
+    /// Refuses `call` as overloaded. The state must not be locked.
+    pub(super) fn shed(&self, call: Delivery) {
+        self.counters.count_overloaded_call();
+        // A refused call drops its arguments if its caller is gone, and that can panic.
+        drop(catch(|| call.refuse(CallFailure::Overloaded)));
+    }
+
+    /// Unlocks the state, and makes sure that a sweep happens by `at`.
+    pub(super) fn sweep_by(self: &Arc<Self>, mut state: MutexGuard<'_, InstanceState>, at: Time) {
+        let planned = state.load.sweep_at;
+        if planned.is_some_and(|planned| planned <= at) {
+            return;
+        }
+        state.load.sweep_at = Some(at);
+        drop(state);
+        match planned {
+            Some(_) => self.instructed.notify_waiters(),
+            None => self.runtime().spawn(Box::pin(Arc::clone(self).sweep_while_calls_wait())),
+        }
+    }
+
+    async fn sweep_while_calls_wait(self: Arc<Self>) {
+        loop {
+            let changed = self.instructed.notified();
+            // The end of the process resets the time.
+            let Some(at) = lock(&self.state).load.sweep_at else { return };
+            select! {
+                biased;
+                () = changed => continue,
+                () = self.runtime().sleep_until(at) => (),
+            }
+            if !self.sweep() {
+                return;
+            }
+        }
+    }
+
+    /// Refuses the late calls, and returns whether others still wait. Takes time in proportion to
+    /// the messages.
+    fn sweep(&self) -> bool {
+        let now = self.runtime().now();
+        let mut state = lock(&self.state);
+        let mut late = Vec::new();
+        let mut next_sweep: Option<Time> = None;
+        let mut kept = VecDeque::with_capacity(state.messages.len());
+        for delivery in std::mem::take(&mut state.messages) {
+            let is_exempt = kept.is_empty() && state.load.is_next_exempt;
+            if let Some(window) = CallWindow::of(&delivery).filter(|_| !is_exempt) {
+                if window.latest_start(Duration::ZERO) <= now {
+                    state.senders.count_removal(kept.len(), self.low_mark());
+                    late.push(delivery);
+                    continue;
+                }
+                let at = window.sweep_at(now);
+                next_sweep = Some(next_sweep.map_or(at, |earlier| earlier.min(at)));
+            }
+            kept.push_back(delivery);
+        }
+        state.messages = kept;
+        state.load.sweep_at = next_sweep;
+        drop(state);
+        for call in late {
+            self.shed(call);
+        }
+        next_sweep.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::{SECOND, at};
+
+    #[test]
+    fn service_time_belongs_to_one_method_and_expires() {
+        let mut load = Load::default();
+        load.record_run(1, at(0), at(40));
+        load.record_run(1, at(40), at(80));
+        assert_eq!(load.typical_time(0, at(80)), Duration::ZERO);
+        assert_eq!(load.typical_time(1, at(109)), 40 * SECOND);
+        assert_eq!(load.typical_time(1, at(110)), Duration::ZERO);
+
+        load.record_run(1, at(110), at(111));
+        assert_eq!(load.typical_time(1, at(111)), Duration::ZERO);
+    }
+}
