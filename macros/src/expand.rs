@@ -252,7 +252,8 @@ fn call(
     arguments: impl Iterator<Item = TokenStream>,
 ) -> TokenStream {
     let arguments = arguments.chain(function.takes_context.then(|| quote!(cx)));
-    let (name, span) = (&function.name, place(function));
+    let name = &function.name;
+    let span = place(function);
     let wait = function.is_async.then(|| quote_spanned!(span=> .await));
     quote_spanned!(span=> <#ty>::#name(#(#arguments),*) #wait)
 }
@@ -266,7 +267,9 @@ fn reply_type(Function { output, .. }: &Function) -> TokenStream {
 }
 
 fn message(actor: &Actor, method: &Function) -> TokenStream {
-    let (ty, cfgs, message) = (&actor.ty, &method.cfgs, message_name(method));
+    let ty = &actor.ty;
+    let cfgs = &method.cfgs;
+    let message = message_name(method);
     let name = if let Role::Method(name) = &method.role { name.as_str() } else { "" };
     let none = method.parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments));
     let transparent = (method.role == Role::Receive || none.is_some()).then(|| quote!(transparent));
@@ -281,7 +284,8 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
     if later(&method.output).is_none() {
         body = quote!(::ordu::Later::now(#body));
     }
-    let (reply, only_reads) = (reply_type(method), method.only_reads);
+    let reply = reply_type(method);
+    let only_reads = method.only_reads;
     let context = context_type(actor);
     quote_spanned! {place(method)=>
         #(#cfgs)*
@@ -311,7 +315,8 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
     let names = parameters.iter().map(|parameter| &parameter.name);
     let none = parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments {}));
     let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
-    let (message, reply) = (message_name(method), reply_type(method));
+    let message = message_name(method);
+    let reply = reply_type(method);
     let call = match flavor {
         Flavor::Process => quote!(::ordu::Call<#reply>),
         Flavor::Entity => quote!(::ordu::EntityCall<#ty, #reply>),

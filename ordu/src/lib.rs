@@ -102,6 +102,15 @@ pub mod simulation {
     pub use crate::telemetry::observer::{Activity, Cause, Fact, Observer, Reading, Work};
 }
 
+/// Operations with more settings than the timeout of an [`Operation`]. Each starts when it is
+/// awaited. [`StartChild`], [`admin::Evict`] and [`registry::Register`] work in the same way.
+pub mod operations {
+    pub use crate::api::groups::JoinGroup;
+    pub use crate::node::operation::Write;
+    pub use crate::process::spawn::Spawn;
+    pub use crate::process::supervisor::PlanMoves;
+}
+
 /// Where children run: strategies, requirements, weights and moves.
 pub mod placement {
     pub use ordu_core::placement::{

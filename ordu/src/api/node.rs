@@ -68,7 +68,9 @@ impl Node {
             kind: kind_of::<P>(env),
             begin: Box::new(|local| Box::pin(run_process::<P>(local, args))),
         });
-        Spawn::of(self, code.map_err(RequestError::from), |node, process| node.handle::<P>(process))
+        Spawn::with_code(self, code.map_err(RequestError::from), |node, process| {
+            node.handle::<P>(process)
+        })
     }
 
     /// Like [`Node::spawn`], for an `async fn`. A function has no methods.
@@ -83,7 +85,7 @@ impl Node {
             kind: Kind::function("function"),
             begin: Box::new(|local| Box::pin(run_function(local, process.into_inner()))),
         };
-        Spawn::of(self, Ok(code), |_, process| process)
+        Spawn::with_code(self, Ok(code), |_, process| process)
     }
 
     /// Returns a handle to the `P` at `address`, which calls from this node. A process of another

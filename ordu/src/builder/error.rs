@@ -25,12 +25,11 @@ pub enum StartNodeError {
     /// a discovery.
     #[error("no seeds, and the node must not start a cluster; add seeds or a discovery")]
     NoSeeds,
-    /// An exclusive supervisor or registry needs leases, but no voters are configured. Configure 3
-    /// or 5 voters.
-    #[error("exclusive {user} needs voters; configure 3 or 5")]
+    /// A supervisor needs voters for its leases or its quorum, but none are configured.
+    #[error("supervisor {supervisor:?} needs voters; configure 3 or 5")]
     NoVoters {
-        /// The supervisor or registry, in words.
-        user: String,
+        /// The name of the supervisor.
+        supervisor: String,
     },
     /// The stored decisions of this voter cannot be read, or are invalid.
     #[error("cannot load the voter store: {source}")]

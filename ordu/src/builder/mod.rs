@@ -536,9 +536,8 @@ impl NodeBuilder {
             return Err(StartNodeError::Config { source });
         }
         self.config.kinds = self.kinds.keys().cloned().collect();
-        self.check_voters()?;
+        self.check_config()?;
         let config = &self.config;
-        config.check().map_err(|source| StartNodeError::Config { source })?;
         let may_create_cluster = config.may_create_cluster && config.role.counts();
         if !may_create_cluster && config.seeds.is_empty() && !config.tuning.awaits_seeds {
             return Err(StartNodeError::NoSeeds);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ordu_core::quorum::Quorum;
-use ordu_core::{Mode, Name, Scope, Voters, VotersError};
+use ordu_core::{ConfigError, Mode, Name, Scope, Voters, VotersError};
 
 use crate::builder::{NodeBuilder, StartNodeError};
 use crate::driver::voter_store::VoterStorage;
@@ -63,14 +63,16 @@ impl NodeBuilder {
         self
     }
 
-    pub(super) fn check_voters(&self) -> Result<(), StartNodeError> {
-        let is_exclusive = |scope| self.config.modes.get(&scope) == Some(&Mode::Exclusive);
-        match self.domains.supervisors.iter().find(|(_, scope)| is_exclusive(*scope)) {
-            Some((name, _)) if self.config.voters.is_none() => {
-                Err(StartNodeError::NoVoters { user: format!("supervisor {name:?}") })
-            }
-            Some(_) | None => Ok(()),
+    /// Checks the settings of the state machine, which knows a supervisor only by a hash.
+    pub(super) fn check_config(&self) -> Result<(), StartNodeError> {
+        let Err(source) = self.config.check() else { return Ok(()) };
+        let mut declared = self.domains.supervisors.iter();
+        if let ConfigError::NoVoters { supervisor } = &source
+            && let Some((name, _)) = declared.find(|(_, scope)| scope == supervisor)
+        {
+            return Err(StartNodeError::NoVoters { supervisor: name.to_owned() });
         }
+        Err(StartNodeError::Config { source })
     }
 }
 

@@ -158,9 +158,11 @@ impl Call<()> {
         period: Duration,
         owner: LocalProcess,
     ) -> Result<(), CallError> {
-        let (message, route) = (self.message.encode()?, Arc::clone(&self.route));
+        let message = self.message.encode()?;
+        let route = Arc::clone(&self.route);
         let call = Self { message: Message::Encoded(message), ..self };
-        let (mut call, runtime) = (call.timeout(TICK_TIMEOUT), route.node().runtime());
+        let mut call = call.timeout(TICK_TIMEOUT);
+        let runtime = route.node().runtime();
         let mut next = runtime.now();
         loop {
             let skipped = runtime.now().since(next + period).div_duration_f64(period) as u64;
@@ -193,7 +195,8 @@ impl Call<()> {
         if !self.route.node().runtime().is_simulated() {
             return Box::pin(run(self));
         }
-        let (node, watch) = (self.route.node().clone(), self.watch(is_send));
+        let node = self.route.node().clone();
+        let watch = self.watch(is_send);
         Box::pin(simulate(node, watch, Box::pin(run(self))))
     }
 
@@ -244,7 +247,7 @@ impl<R: Data> IntoFuture for Call<R> {
             let node = call.route.node();
             let reply = match reply {
                 Ok(reply) => {
-                    take_on(node, reply).map_err(|of| call.route.report_malformed_reply(&of))
+                    take_on(node, reply).map_err(|error| call.route.report_malformed_reply(&error))
                 }
                 Err(error) => Err(*error),
             };

@@ -22,7 +22,8 @@ pub struct ProcessEnd {
 impl ProcessEnd {
     pub(crate) fn wait<'a>(node: &'a Node, process: &'a ProcessId) -> BoxFuture<'a, Self> {
         Box::pin(async move {
-            let (own, monitored) = (node.clone(), process.clone());
+            let own = node.clone();
+            let monitored = process.clone();
             let reason =
                 node.scheduler().on_machine(async move { end_of(&own, &monitored).await }).await;
             Self { process: process.clone(), reason: reason.unwrap_or(EndReason::NodeDown) }

@@ -28,7 +28,8 @@ impl CallOptions {
     /// Returns the options of a call that fails fast.
     #[inline]
     pub(crate) fn new(began: Time, timeout: Duration) -> Self {
-        let (until, deadline) = (Some(AnswerWhen::Handled), began + timeout);
+        let until = Some(AnswerWhen::Handled);
+        let deadline = began + timeout;
         Self { until, began, timeout, deadline, trace: None, fails_fast: true, is_admitted: false }
     }
 

@@ -77,8 +77,12 @@ impl To {
         let view = node.view();
         Ok(match self {
             Self::Process(process) => Some(process.clone()),
-            Self::Holder(scope, name) => view.holder(*scope, name.as_bytes()).map(|of| of.process),
-            Self::Child(..) | Self::NamedChild(..) => self.child().and_then(|of| view.process(of)),
+            Self::Holder(scope, name) => {
+                view.holder(*scope, name.as_bytes()).map(|holder| holder.process)
+            }
+            Self::Child(..) | Self::NamedChild(..) => {
+                self.child().and_then(|child| view.process(child))
+            }
             Self::Invalid(error) => return Err(RequestError::clone(error)),
         })
     }

@@ -60,7 +60,8 @@ impl Remote {
         when: AnswerWhen,
         options: &CallOptions,
     ) -> Result<Payload, CallError> {
-        let (process, deadline) = (&self.process, options.deadline);
+        let process = &self.process;
+        let deadline = options.deadline;
         let is_call = when == AnswerWhen::Handled;
         let path = if is_call { path_to(process, options.began)? } else { Vec::new() };
         let call = || {
@@ -99,7 +100,8 @@ impl Remote {
             runtime.spawn(Box::pin(Arc::clone(self).end_batch(node.clone())));
         }
         if begins_bundle {
-            let (node, link) = (node.clone(), Arc::clone(&self.link));
+            let node = node.clone();
+            let link = Arc::clone(&self.link);
             // Under load, other senders are about to add their messages.
             let is_busy = self.credit().is_scarce();
             runtime.spawn(Box::pin(async move {
@@ -130,8 +132,10 @@ impl Remote {
 
     /// Returns the credits of a batch once the mailbox has room, or its node is no longer up.
     async fn end_batch(self: Arc<Self>, node: Node) {
-        let (credit, runtime) = (self.credit(), node.runtime());
-        let (filled, stopped) = (pin!(credit.batch_filled()), pin!(node.lifecycle().stopped()));
+        let credit = self.credit();
+        let runtime = node.runtime();
+        let filled = pin!(credit.batch_filled());
+        let stopped = pin!(node.lifecycle().stopped());
         node.scheduler().until(runtime.now() + BATCH_PERIOD, select(filled, stopped)).await;
         let count = credit.end_batch();
         loop {

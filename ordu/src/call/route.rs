@@ -54,8 +54,14 @@ enum Attempt<'a> {
 
 impl Route {
     pub(crate) fn new(node: Node, to: To, spec: Option<Arc<ChildSpec>>) -> Arc<Self> {
-        let (child, first, last) = Default::default();
-        Arc::new(Self { node, to, spec, child, first, last })
+        Arc::new(Self {
+            node,
+            to,
+            spec,
+            child: OnceLock::default(),
+            first: OnceLock::default(),
+            last: Mutex::default(),
+        })
     }
 
     /// Returns a route that reaches `local` already during its start, and later its successors.
@@ -74,7 +80,9 @@ impl Route {
     /// Returns an equal route, so that two tasks do not compete for one lock and one count.
     pub(crate) fn copy(&self) -> Arc<Self> {
         let first = self.first_running().cloned().map(OnceLock::from).unwrap_or_default();
-        let (node, to, spec) = (self.node.clone(), self.to.clone(), self.spec.clone());
+        let node = self.node.clone();
+        let to = self.to.clone();
+        let spec = self.spec.clone();
         Arc::new(Self { node, to, spec, child: self.child.clone(), first, last: Mutex::default() })
     }
 
@@ -172,7 +180,8 @@ impl Route {
                     let answer = node.scheduler().limit(options.deadline, answered).await;
                     match options.in_time(answer)? {
                         Ok(reply) if node.always_encodes() => {
-                            encode_reply(&*reply).map_err(|of| of.at(instance.id().clone()))?;
+                            encode_reply(&*reply)
+                                .map_err(|failure| failure.at(instance.id().clone()))?;
                             return Ok(Value::Moved(reply));
                         }
                         Ok(reply) => return Ok(Value::Moved(reply)),
@@ -243,7 +252,8 @@ impl Route {
         options: &'a CallOptions,
     ) -> BoxFuture<'a, Result<(), CallError>> {
         Box::pin(async move {
-            let (runtime, deadline) = (self.node.runtime(), options.deadline);
+            let runtime = self.node.runtime();
+            let deadline = options.deadline;
             let now = runtime.now();
             let next = Resend::next_attempt(options.began, now);
             let is_call = options.until == Some(AnswerWhen::Handled);

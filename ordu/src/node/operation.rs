@@ -1,6 +1,5 @@
-//! The type of asynchronous operations, which have a timeout and sometimes other settings.
+//! The types of asynchronous operations, which have a timeout and sometimes other settings.
 
-use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -19,35 +18,84 @@ pub(crate) const CHILD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default timeout of operations that wait for other members.
 pub(crate) const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An operation with the result `T`. An operation starts when it is awaited, and ends within its
-/// [`timeout`](Self::timeout).
-///
-/// Some operations have settings of type `S`. Methods of the operation change these settings.
-#[must_use = "nothing happens before it is awaited"]
-pub struct Operation<T, S = ()> {
-    pub(crate) settings: S,
-    timeout: Duration,
-    /// The mutex only makes the operation `Sync`, and is never locked.
-    code: Mutex<Box<Code<T, S>>>,
-}
+/// The work of an operation with the result `T` and the settings `S`, which has not begun. The
+/// mutex only makes the operation `Sync`, and is never locked.
+pub(crate) struct Deferred<T, S>(Mutex<Box<Code<T, S>>>);
 
 type Code<T, S> = dyn FnOnce(S, Duration) -> BoxFuture<T> + Send;
 
-impl<T, S> Operation<T, S> {
+impl<T, S> Deferred<T, S> {
     pub(crate) fn new<F: Future<Output = T> + Send + 'static>(
-        settings: S,
-        timeout: Duration,
         code: impl FnOnce(S, Duration) -> F + Send + 'static,
     ) -> Self {
         let code = |settings, timeout| Box::pin(code(settings, timeout)) as BoxFuture<T>;
-        Self { settings, timeout, code: Mutex::new(Box::new(code)) }
+        Self(Mutex::new(Box::new(code)))
     }
 
-    /// Sets the maximum time to wait for the result.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
+    pub(crate) fn begin(self, settings: S, timeout: Duration) -> BoxFuture<T> {
+        let code = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        code(settings, timeout)
     }
+}
+
+/// Declares a type that has a timeout, and gives the result after the arrow when it is awaited. The
+/// declaring module adds the methods that change the settings.
+macro_rules! operation {
+    (
+        $(#[$attribute:meta])*
+        pub struct $name:ident $(<$generic:ident>)? { settings: $settings:ty } -> $output:ty
+    ) => {
+        $(#[$attribute])*
+        #[must_use = "nothing happens before it is awaited"]
+        pub struct $name $(<$generic>)? {
+            settings: $settings,
+            timeout: ::std::time::Duration,
+            work: $crate::node::operation::Deferred<$output, $settings>,
+        }
+
+        impl $(<$generic>)? $name $(<$generic>)? {
+            pub(crate) fn new<F: Future<Output = $output> + Send + 'static>(
+                settings: $settings,
+                timeout: ::std::time::Duration,
+                code: impl FnOnce($settings, ::std::time::Duration) -> F + Send + 'static,
+            ) -> Self {
+                Self { settings, timeout, work: $crate::node::operation::Deferred::new(code) }
+            }
+
+            /// Sets the maximum time to wait for the result.
+            pub fn timeout(mut self, timeout: ::std::time::Duration) -> Self {
+                self.timeout = timeout;
+                self
+            }
+        }
+
+        impl $(<$generic>)? IntoFuture for $name $(<$generic>)? {
+            type Output = $output;
+            type IntoFuture = ::ordu_core::transport::BoxFuture<$output>;
+
+            fn into_future(self) -> Self::IntoFuture {
+                self.work.begin(self.settings, self.timeout)
+            }
+        }
+
+        impl $(<$generic>)? ::std::fmt::Debug for $name $(<$generic>)? {
+            fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                f.debug_struct(stringify!($name))
+                    .field("settings", &self.settings)
+                    .field("timeout", &self.timeout)
+                    .finish_non_exhaustive()
+            }
+        }
+    };
+}
+
+pub(crate) use operation;
+
+operation! {
+    /// An operation with the result `T`. An operation starts when it is awaited, and ends within
+    /// its [`timeout`](Self::timeout). Those with further settings have
+    /// [types of their own](crate::operations).
+    pub struct Operation<T> { settings: () } -> T
 }
 
 impl<T: Send + 'static> Operation<T> {
@@ -76,30 +124,16 @@ impl<T: Send + 'static> Operation<T> {
     }
 }
 
-/// An operation that writes metadata or the list of members. Its setting is the number of members
-/// that must store the change.
-pub(crate) type Write = Operation<Result<CausalToken, WriteError>, Replicas>;
+operation! {
+    /// Writes metadata or the list of members, for example from
+    /// [`Registry::put_meta`](crate::Registry::put_meta).
+    pub struct Write { settings: Replicas } -> Result<CausalToken, WriteError>
+}
 
-impl<T> Operation<T, Replicas> {
+impl Write {
     /// Sets how many members must store the change before the operation completes. Default: one.
     pub fn replicated(mut self, replicas: Replicas) -> Self {
         self.settings = replicas;
         self
-    }
-}
-
-impl<T, S> IntoFuture for Operation<T, S> {
-    type Output = T;
-    type IntoFuture = BoxFuture<T>;
-
-    fn into_future(self) -> BoxFuture<T> {
-        let code = self.code.into_inner().unwrap_or_else(PoisonError::into_inner);
-        code(self.settings, self.timeout)
-    }
-}
-
-impl<T, S: fmt::Debug> fmt::Debug for Operation<T, S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Operation").field("settings", &self.settings).finish_non_exhaustive()
     }
 }

@@ -53,7 +53,8 @@ type Begin<P> = for<'a> fn(
     &'a mut <P as Actor>::Context,
 ) -> Result<MethodFuture<'a>, EncodingError>;
 
-type TrialDecoder = fn(&Node, &[u8]) -> Result<(), EncodingError>;
+/// Checks that bytes decode as a certain type.
+pub(crate) type TrialDecoder = fn(&Node, &[u8]) -> Result<(), EncodingError>;
 
 pub(crate) fn read<T: Data>(node: &Node, bytes: &[u8]) -> Result<(), EncodingError> {
     decode_on::<T>(node, bytes).map(drop)
@@ -64,8 +65,8 @@ pub struct Handler<P: Actor> {
     pub(crate) name: &'static str,
     pub(crate) only_reads: bool,
     pub(crate) begin: Begin<P>,
-    /// Try to decode the arguments, and the reply.
-    pub(crate) readers: [TrialDecoder; 2],
+    pub(crate) read_arguments: TrialDecoder,
+    pub(crate) read_reply: TrialDecoder,
 }
 
 impl<P: Actor> Handler<P> {
@@ -75,8 +76,13 @@ impl<P: Actor> Handler<P> {
             let arguments: M = take_on(cx.as_ref(), arguments)?;
             Ok(Box::pin(async move { arguments.run(process, cx).await.erase() }))
         };
-        let readers = [read::<M>, read::<M::Reply>];
-        Self { name: M::NAME, only_reads: M::ONLY_READS, begin, readers }
+        Self {
+            name: M::NAME,
+            only_reads: M::ONLY_READS,
+            begin,
+            read_arguments: read::<M>,
+            read_reply: read::<M::Reply>,
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::engine::requests::RequestResult;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
-use crate::node::operation::{Operation, TIMEOUT};
+use crate::node::operation::{TIMEOUT, operation};
 use crate::process::supervisor::checked_precedence;
 
 pub(crate) struct ProcessFnOnce {
@@ -19,11 +19,14 @@ pub(crate) struct ProcessFnOnce {
     pub(crate) begin: Box<dyn FnOnce(LocalProcess) -> BoxFuture<ProcessEvent> + Send>,
 }
 
-/// An operation that starts an unsupervised process. Its setting is the precedence of the process.
-pub(crate) type Spawn<H> = Operation<Result<H, RequestError>, Blob>;
+operation! {
+    /// Starts an unsupervised process with the handle `H`, from [`Node::spawn`] or
+    /// [`Node::spawn_fn`].
+    pub struct Spawn<H> { settings: Blob } -> Result<H, RequestError>
+}
 
 impl<H> Spawn<H> {
-    pub(crate) fn of(
+    pub(crate) fn with_code(
         node: &Node,
         code: Result<ProcessFnOnce, RequestError>,
         handle: fn(&Node, ProcessId) -> H,
@@ -34,7 +37,8 @@ impl<H> Spawn<H> {
         let node = node.clone();
         Self::new(Blob::default(), TIMEOUT, move |precedence, timeout| async move {
             let command = Command::Spawn { precedence: checked_precedence(precedence)? };
-            let (ProcessFnOnce { kind, begin }, own) = (code?, node.clone());
+            let ProcessFnOnce { kind, begin } = code?;
+            let own = node.clone();
             let launch = Box::new(|id| {
                 let local = LocalProcess::new(own, id, kind, None);
                 local.clone().launch(begin(local));

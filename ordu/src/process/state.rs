@@ -133,7 +133,9 @@ impl<P: Actor> State<P> {
         if kind != P::KIND {
             return Err(error(format!("the state is of kind {kind:?}")));
         }
-        let find = |version| versions.iter().find(|(of, _)| *of == version).map(|(_, bytes)| bytes);
+        let find = |version| {
+            versions.iter().find(|(written, _)| *written == version).map(|(_, bytes)| bytes)
+        };
         if let Some(stored) = find(P::VERSION) {
             let state = (self.decode)(node, stored)?;
             let decodes = |bytes: &[u8]| self.check(node, bytes).is_ok();

@@ -14,6 +14,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+pub use ordu_core::messages::Payload;
 use ordu_core::{Blob, WallTime, hash64};
 use serde::{Deserialize, Serialize};
 

@@ -42,10 +42,7 @@ async fn error_names_the_invalid_setting() {
         (node().members(["a", ""]), r#"invalid member name """#),
         (node().voters(["a", "b\n", "c"]), r#"invalid voter name "b\n""#),
         (node().voters(["a"]).supervisor(exclusive("")), r#"invalid supervisor name """#),
-        (
-            node().supervisor(exclusive("pay")),
-            r#"exclusive supervisor "pay" needs voters; configure 3 or 5"#,
-        ),
+        (node().supervisor(exclusive("pay")), r#"supervisor "pay" needs voters; configure 3 or 5"#),
     ] {
         let refusal = refusal(node).await;
         assert!(refusal.contains(&text.to_owned()), "{refusal:?} lacks {text:?}");
@@ -80,8 +77,8 @@ async fn inconsistent_settings_are_refused() {
 #[tokio::test]
 async fn invalid_voters_and_lease_settings_are_refused() {
     let tills = || SupervisorConfig::with_quorum("tills", Quorum::Voters);
-    let error = config_error(isolated_node().supervisor(tills())).await;
-    assert!(matches!(error, ConfigError::NoVoters { .. }), "{error:?}");
+    let error = isolated_node().supervisor(tills()).start().await.unwrap_err();
+    assert!(matches!(error, StartNodeError::NoVoters { supervisor } if supervisor == "tills"));
     let aborting = tills().on_lease_expiry(OnLeaseExpiry::Abort);
     let error = isolated_node().voters(["a"]).supervisor(aborting).start().await.unwrap_err();
     assert!(matches!(error, StartNodeError::NotExclusive { supervisor } if supervisor == "tills"));

@@ -19,7 +19,7 @@ use crate::api::credentials::replace_credentials;
 use crate::engine::mail::Mail;
 pub use crate::entity::copy::{Copied, CopyError, copy_store};
 use crate::node::Node;
-use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT, Write};
+use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT, Write, operation};
 #[cfg(feature = "flight")]
 pub use crate::telemetry::flight::DumpFlightError;
 
@@ -246,9 +246,10 @@ impl Admin {
     }
 }
 
-/// An operation that evicts a member. Its setting is whether the eviction happens [at
-/// once](Evict::at_once).
-type Evict = Operation<Result<(), EvictError>, bool>;
+operation! {
+    /// Removes a member from the cluster, from [`Admin::evict`].
+    pub struct Evict { settings: bool } -> Result<(), EvictError>
+}
 
 impl Evict {
     /// Evicts the member without waiting for it to hand over its children. The cluster ignores all

@@ -26,7 +26,7 @@ use crate::instance::kind::Kind;
 use crate::links::publications::Author;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
-use crate::node::operation::{Operation, TIMEOUT};
+use crate::node::operation::{Operation, TIMEOUT, operation};
 use crate::process::runner::run_function;
 use crate::process::spawn::{ProcessFnOnce, Spawn};
 use crate::util::locks::lock;
@@ -192,7 +192,8 @@ impl Groups {
                 Box::pin(run_function(local, async |cx| drop(cx.stopped().await))) as _
             };
             let code = ProcessFnOnce { kind: Kind::subscriber(), begin: Box::new(begin) };
-            let process = Spawn::of(node, Ok(code), |_, process| process).timeout(timeout).await?;
+            let process =
+                Spawn::with_code(node, Ok(code), |_, process| process).timeout(timeout).await?;
             let reader = reader.await.map_err(|_| RequestError::Interrupted)?;
             let metadata = Blob::default();
             let replicas = Replicas::Up;
@@ -321,9 +322,10 @@ impl Groups {
     }
 }
 
-/// An operation that adds a process to a group. Its setting is the [metadata](JoinGroup::metadata)
-/// of the membership.
-type JoinGroup = Operation<Result<CausalToken, WriteError>, Blob>;
+operation! {
+    /// Adds a process to a group, from [`Groups::join`].
+    pub struct JoinGroup { settings: Blob } -> Result<CausalToken, WriteError>
+}
 
 impl JoinGroup {
     /// Sets the metadata of the membership, which all nodes can read.

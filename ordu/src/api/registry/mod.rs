@@ -11,7 +11,7 @@ use ordu_core::{
 
 use crate::call::recipient::{Recipient, To};
 use crate::node::Node;
-use crate::node::operation::{Operation, TIMEOUT, Write};
+use crate::node::operation::{Operation, TIMEOUT, Write, operation};
 use crate::process::Process;
 use crate::process::handle::Handle;
 
@@ -90,8 +90,9 @@ impl Registry {
         let node = self.node.clone();
         let key = self.key(Name::new(name));
         let process = process.into();
-        let settings = (Blob::default(), Replicas::default());
-        Register::new(settings, TIMEOUT, |(value, replicas), timeout| async move {
+        let settings = RegisterSettings::default();
+        Register::new(settings, TIMEOUT, |settings, timeout| async move {
+            let RegisterSettings { value, replicas } = settings;
             let (scope, name) = key?;
             let process = process.process(&node)?;
             let command = Command::Register { scope, name, process, value, replicas };
@@ -207,20 +208,27 @@ impl Registry {
     }
 }
 
-/// An operation that registers a name. Its settings are the value of the name, and how many members
-/// must store the entry.
-type Register = Operation<Result<CausalToken, WriteError>, (Blob, Replicas)>;
+operation! {
+    /// Gives a process a name, from [`Registry::register`].
+    pub struct Register { settings: RegisterSettings } -> Result<CausalToken, WriteError>
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RegisterSettings {
+    value: Blob,
+    replicas: Replicas,
+}
 
 impl Register {
     /// Stores `value` with the name.
     pub fn value(mut self, value: impl Into<Blob>) -> Self {
-        self.settings.0 = value.into();
+        self.settings.value = value.into();
         self
     }
 
     /// Sets how many members must store the entry before the operation completes. Default: one.
     pub fn replicated(mut self, replicas: Replicas) -> Self {
-        self.settings.1 = replicas;
+        self.settings.replicas = replicas;
         self
     }
 }

@@ -15,7 +15,7 @@ use crate::encoding::parts::digest;
 use crate::encoding::{Data, encode};
 use crate::node::Node;
 use crate::process::entity::Entity;
-use crate::process::method::read;
+use crate::process::method::{TrialDecoder, read};
 use crate::process::state::fields_of;
 use crate::process::{Actor, Process};
 
@@ -181,16 +181,15 @@ impl<P: Actor> Samples<P> {
     }
 
     fn read(&self, Specimen { sort, name, bytes }: &Specimen) -> Result<(), String> {
-        let of_method = |index: usize| {
-            let method = P::METHODS.iter().find(|method| method.name == name);
-            let read = method.ok_or("the method is gone")?.readers[index];
-            read(&self.node, bytes).map_err(|error| error.to_string())
-        };
+        let method = P::METHODS.iter().find(|method| method.name == name);
+        let method = method.ok_or_else(|| "the method is gone".to_owned());
+        let decode =
+            |read: TrialDecoder| read(&self.node, bytes).map_err(|error| error.to_string());
         let result = match sort.as_str() {
             "state" => unpack::<P>(&self.node, bytes).map(drop),
-            "args" => read::<P::Args>(&self.node, bytes).map_err(|error| error.to_string()),
-            "call" => of_method(0),
-            "reply" => of_method(1),
+            "args" => decode(read::<P::Args>),
+            "call" => method.and_then(|method| decode(method.read_arguments)),
+            "reply" => method.and_then(|method| decode(method.read_reply)),
             _ => Err("this sort of sample is unknown".to_owned()),
         };
         result

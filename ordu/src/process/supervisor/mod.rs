@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::call::recipient::To;
 use crate::node::Node;
-use crate::node::operation::{CHILD_TIMEOUT, Operation};
+use crate::node::operation::{CHILD_TIMEOUT, Operation, operation};
 use crate::process::Process;
 use crate::process::handle::Handle;
 
@@ -200,9 +200,10 @@ impl Supervisor {
     }
 }
 
-/// An operation that returns the moves of a rebalance. Its setting is an optional node to
-/// [exclude](PlanMoves::without).
-type PlanMoves = Operation<MovePlan, Option<NodeId>>;
+operation! {
+    /// Computes the moves of a rebalance, from [`Supervisor::plan_moves`].
+    pub struct PlanMoves { settings: Option<NodeId> } -> MovePlan
+}
 
 impl PlanMoves {
     /// Plans the moves as if `node` had left the cluster.

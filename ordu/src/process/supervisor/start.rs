@@ -206,7 +206,8 @@ impl<H> fmt::Debug for StartChild<H> {
 }
 
 pub(crate) fn checked_precedence(blob: Blob) -> Result<Precedence, RequestError> {
-    let (bytes, max) = (blob.len(), PRECEDENCE_BYTES_MAX);
+    let bytes = blob.len();
+    let max = PRECEDENCE_BYTES_MAX;
     let error = |_| RequestError::TooLarge { what: "precedence".into(), bytes, max };
     Precedence::new(blob).map_err(error)
 }
