@@ -1,4 +1,4 @@
-//! Compiles wrong uses of the attribute. The test is in this crate because trybuild checks all
+//! Compiles wrong uses of the attributes. The test is in this crate because trybuild checks all
 //! dependencies of the package again.
 
 #[test]
@@ -10,4 +10,14 @@ fn wrong_uses_of_the_attribute_say_what_to_do() {
 #[test]
 fn missing_method_does_not_become_an_operation_of_the_handle() {
     trybuild::TestCases::new().compile_fail("tests/ui/missing_methods.rs");
+}
+
+#[test]
+fn entity_refuses_the_options_and_hooks_of_a_process() {
+    trybuild::TestCases::new().compile_fail("tests/ui/wrong_entities.rs");
+}
+
+#[test]
+fn contexts_handles_and_calls_offer_only_what_works() {
+    trybuild::TestCases::new().compile_fail("tests/ui/mixed_up.rs");
 }

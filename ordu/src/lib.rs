@@ -278,7 +278,7 @@ pub use ordu_core::{
 ///
 /// | option | meaning |
 /// |---|---|
-/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the store. It is required. |
+/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the store. Required. |
 /// | `env = Shop` | The type of the [environment](Turn::env). Default: `()`. |
 /// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |
 ///
@@ -337,7 +337,7 @@ pub use ordu_macros::entity;
 ///
 /// | option | meaning |
 /// |---|---|
-/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the cluster. It is required. |
+/// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the cluster. Required. |
 /// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
 /// | `stateless` | The value is no [state](manual::Actor::STATE), and needs no serde. |
 /// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |

@@ -133,7 +133,8 @@ fn links_in_documents_lead_to_files() {
 #[test]
 fn pages_quote_the_tested_code() {
     let words = |text: &str| String::from_iter(text.split_whitespace());
-    let files = ["tests/shell", "examples/embedding"].map(|folder| sources(folder, &["rs"]));
+    let files = ["tests/shell", "examples/embedding", "macros/tests"]
+        .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
     let pages = sources("docs/src", &["md"]);
     for page in ["six-bugs.md", "embedding.md", "testing-a-shell.md"] {

@@ -21,7 +21,7 @@ const CALLER_WINDOW_MS: u64 = 10 * 60_000;
 /// How many unacknowledged calls of one node an entity remembers.
 const CALLS_MAX: usize = 1_024;
 
-/// How many [ids of users](crate::EntityCall::idempotency_key) an entity remembers, and for how long.
+/// How many idempotency keys an entity remembers, and for how long.
 const IDS_MAX: usize = 128;
 const ID_WINDOW_MS: u64 = 24 * 3_600_000;
 

@@ -11,6 +11,7 @@ mod authority;
 mod children;
 mod credentials;
 mod entities;
+mod entity_types;
 mod flight;
 mod groups;
 mod harness;

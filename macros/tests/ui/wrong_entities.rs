@@ -1,0 +1,62 @@
+use ordu::manual::serde::{Deserialize, Serialize};
+
+struct Stateless;
+
+#[ordu::entity(kind = "cart", stateless)]
+impl Stateless {}
+
+struct Created;
+
+#[ordu::entity(kind = "cart")]
+impl Created {
+    fn new() -> Self {
+        Self
+    }
+}
+
+struct Merged;
+
+#[ordu::entity(kind = "cart")]
+impl Merged {
+    #[ordu(merge)]
+    fn merge(&mut self, _other: Self) {}
+}
+
+struct Subscribed;
+
+#[ordu::entity(kind = "cart")]
+impl Subscribed {
+    #[ordu(receive)]
+    fn receive(&mut self, _price: u64) {}
+}
+
+struct WithReason;
+
+#[ordu::entity(kind = "cart")]
+impl WithReason {
+    #[ordu(stop)]
+    fn stop(&mut self, _reason: ordu::StopReason) {}
+}
+
+struct WithContext;
+
+#[ordu::entity(kind = "cart")]
+impl WithContext {
+    fn add(&mut self, _cx: &mut ordu::Context<Self>) {}
+}
+
+struct WithTurn;
+
+#[ordu::process(kind = "cart")]
+impl WithTurn {
+    fn add(&mut self, _cx: &mut ordu::Turn<Self>) {}
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(crate = "ordu::manual::serde")]
+struct WithoutDefault;
+
+#[ordu::entity(kind = "cart")]
+impl WithoutDefault {}
+
+fn main() {}
