@@ -13,6 +13,8 @@ mod schema;
 mod sql;
 #[cfg(all(unix, feature = "test-server"))]
 mod test_server;
+#[cfg(all(test, unix))]
+mod tests;
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -26,13 +28,14 @@ use ordu::{Blob, WallTime};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
 
-use crate::pool::{Pool, Prepared};
-use crate::sql::{Bound, array, bytes, number, numbers, read_bytes, read_number, text};
+use crate::pool::Pool;
+use crate::sql::{Bound, Prepared, array, bytes, number, numbers, read_bytes, read_number, text};
 #[cfg(all(unix, feature = "test-server"))]
 pub use crate::test_server::TestServer;
 
 /// A [`Store`] in the tables `ordu_*` of one database. It opens up to six connections.
 pub struct Postgres {
+    /// Each operation reports the error of invalid settings.
     pool: Result<Pool, StoreError>,
     /// The start of each script.
     settings: OnceLock<String>,
@@ -49,8 +52,12 @@ impl Postgres {
     /// `sslmode=require` and `sslmode=verify-full` need the feature `tls`. Both verify the server
     /// by the root certificates of the system. Without them, connections are not encrypted.
     pub fn new(url: impl AsRef<str>) -> Self {
-        let (settings, is_pooled, id) = Default::default();
-        Self { pool: Pool::new(url.as_ref()), settings, is_pooled, id }
+        Self {
+            pool: Pool::new(url.as_ref()),
+            settings: OnceLock::new(),
+            is_pooled: AtomicBool::new(false),
+            id: OnceLock::new(),
+        }
     }
 
     /// Requires TLS, and trusts only the certificates in `pem`.
@@ -113,8 +120,9 @@ impl Postgres {
             return Ok(settings);
         }
         let known = rows(client.simple_query("SELECT name FROM pg_settings").await?);
-        let settings =
-            sql::SETTINGS.iter().filter(|of| known.iter().any(|row| row.get(0) == Some(of.0)));
+        let settings = sql::SETTINGS
+            .iter()
+            .filter(|(name, _)| known.iter().any(|row| row.get(0) == Some(name)));
         let settings = settings.map(|(name, value)| format!("SET LOCAL {name} = {value};"));
         Ok(self.settings.get_or_init(|| settings.collect()))
     }
@@ -160,7 +168,8 @@ impl Store for Postgres {
             schema::migrate(client, schema::STEPS, proposed).await
         };
         let found = self.pool()?.run(migrate).await?;
-        let (version, known) = (found.get::<_, i32>("version") as usize, schema::STEPS.len());
+        let version = found.get::<_, i32>("version") as usize;
+        let known = schema::STEPS.len();
         if version != known {
             let reason = format!(
                 "its schema has version {version}, and this build knows only {known}; \
@@ -168,7 +177,8 @@ impl Store for Postgres {
             );
             return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
-        let (shards, id): (i64, i64) = (found.get("shards"), found.get("store"));
+        let shards: i64 = found.get("shards");
+        let id: i64 = found.get("store");
         self.id.get_or_init(|| [number(id)]);
         Ok(Manifest { cluster: found.get("cluster"), shards: shards as u32, id: id as u64 })
     }
@@ -293,8 +303,13 @@ impl fmt::Debug for Postgres {
 const NOT_NULL: &str = "the column is never null";
 
 fn rows(messages: Vec<SimpleQueryMessage>) -> Vec<SimpleQueryRow> {
-    let row = |of| if let SimpleQueryMessage::Row(row) = of { Some(row) } else { None };
-    messages.into_iter().filter_map(row).collect()
+    let mut rows = Vec::new();
+    for message in messages {
+        if let SimpleQueryMessage::Row(row) = message {
+            rows.push(row);
+        }
+    }
+    rows
 }
 
 /// Returns the single value of the last statement.
@@ -335,6 +350,7 @@ fn write_arrays(writes: &[Write<'_>]) -> [String; 7] {
     ]
 }
 
+/// Returns the literals of a hash and of a key. The hash -1 precedes all keys.
 fn cursor(after: Option<&Key>) -> (String, String) {
     after.map_or((number(-1), bytes(&[])), |key| (number(key.hash()), bytes(key.bytes())))
 }

@@ -15,20 +15,26 @@ use tokio::sync::Semaphore;
 use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres::{Client, Config, Error, NoTls};
 
+use crate::sql::Prepared;
+
 const CONNECTIONS_MAX: usize = 6;
 
 pub(crate) struct Pool {
     config: Config,
+    /// `None` trusts the certificates of the system.
     #[cfg(feature = "tls")]
     roots: Option<Vec<CertificateDer<'static>>>,
+    /// Each running operation holds one.
     permits: Semaphore,
     idle: Mutex<Vec<Connection>>,
 }
 
-type Connection = (Client, BoxFuture<'static, Result<(), Error>>, Prepared);
-
-/// The statements that a session has prepared, with their names.
-pub(crate) type Prepared = Vec<(String, String)>;
+struct Connection {
+    client: Client,
+    /// Does the I/O of the client, and ends with the connection.
+    socket: BoxFuture<'static, Result<(), Error>>,
+    prepared: Prepared,
+}
 
 /// Closes the idle connections when it is dropped. They probably share the fate of a failed one,
 /// and each could cost another timeout.
@@ -69,7 +75,7 @@ impl Pool {
         operation: impl AsyncFnOnce(&Client, &mut Prepared) -> Result<T, Error>,
     ) -> Result<T, StoreError> {
         let _permit = self.permits.acquire().await;
-        let (client, mut socket, mut prepared) = match self.reuse() {
+        let Connection { client, mut socket, mut prepared } = match self.reuse() {
             Some(connection) => connection,
             None => Box::pin(self.connect()).await.map_err(explain)?,
         };
@@ -83,15 +89,15 @@ impl Pool {
             }
         };
         std::mem::forget(suspicion);
-        self.idle().push((client, socket, prepared));
+        self.idle().push(Connection { client, socket, prepared });
         Ok(result)
     }
 
     fn reuse(&self) -> Option<Connection> {
         loop {
-            let (client, mut socket, prepared) = self.idle().pop()?;
-            if (&mut socket).now_or_never().is_none() {
-                return Some((client, socket, prepared));
+            let mut connection = self.idle().pop()?;
+            if (&mut connection.socket).now_or_never().is_none() {
+                return Some(connection);
             }
         }
     }
@@ -100,10 +106,10 @@ impl Pool {
         #[cfg(feature = "tls")]
         if self.config.get_ssl_mode() == SslMode::Require {
             let (client, socket) = self.config.connect(self.connector()).await?;
-            return Ok((client, socket.boxed(), Vec::new()));
+            return Ok(Connection { client, socket: socket.boxed(), prepared: Vec::new() });
         }
         let (client, socket) = self.config.connect(NoTls).await?;
-        Ok((client, socket.boxed(), Vec::new()))
+        Ok(Connection { client, socket: socket.boxed(), prepared: Vec::new() })
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {

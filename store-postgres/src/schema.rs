@@ -16,7 +16,8 @@ pub(crate) async fn migrate(
     steps: &[&str],
     proposed: &Manifest,
 ) -> Result<Row, Error> {
-    let (mut failure, database) = (None, sql::DATABASE);
+    let mut failure = None;
+    let database = sql::DATABASE;
     let find = format!("SELECT *, id # {database} AS store FROM ordu_manifest");
     loop {
         let version = match client.query_typed_one(&find, &[]).await {
@@ -31,9 +32,11 @@ pub(crate) async fn migrate(
         if let Some((_, error)) = failure.filter(|(failed, _)| *failed == version) {
             return Err(error);
         }
-        let (step, Manifest { cluster, shards, id }) = (steps[version], proposed);
+        let step = steps[version];
+        let Manifest { cluster, shards, id } = proposed;
         let script = if version == 0 {
-            let (id, cluster) = (*id as i64, sql::text(cluster));
+            let id = *id as i64;
+            let cluster = sql::text(cluster);
             let row = format!("'{id}'::bigint # {database}, 1, {cluster}, {shards}");
             format!("{step} INSERT INTO ordu_manifest VALUES ({row})")
         } else {
@@ -66,7 +69,8 @@ mod tests {
         old.prepare(&manifest).await.unwrap();
         old.open(&shards).await.unwrap();
         let start = async |later: &[&str]| {
-            let (new, steps) = (Postgres::new(server.url()), [STEPS, later].concat());
+            let new = Postgres::new(server.url());
+            let steps = [STEPS, later].concat();
             new.pool()?.run(async |client, _| migrate(client, &steps, &manifest).await).await
         };
         let later = [

@@ -125,6 +125,15 @@ pub(crate) const EXPORT: &str = "
 /// A statement with the literals of its parameters.
 pub(crate) type Bound<'a> = (&'static str, &'a [String]);
 
+/// The statements that a session has prepared, oldest first.
+pub(crate) type Prepared = Vec<PreparedStatement>;
+
+pub(crate) struct PreparedStatement {
+    text: &'static str,
+    /// Its name in the session.
+    name: String,
+}
+
 /// Appends a statement that the server plans anew.
 pub(crate) fn push_inline(script: &mut String, (statement, values): Bound<'_>) {
     let mut parts = statement.split('$');
@@ -140,16 +149,16 @@ pub(crate) fn push_inline(script: &mut String, (statement, values): Bound<'_>) {
 pub(crate) fn push_prepared(
     script: &mut String,
     (statement, values): Bound<'_>,
-    prepared: &mut Vec<(String, String)>,
+    prepared: &mut Prepared,
 ) {
-    let index = prepared.iter().position(|of| of.0 == statement).unwrap_or_else(|| {
+    let index = prepared.iter().position(|known| known.text == statement).unwrap_or_else(|| {
         // The name follows from the text, because another build can share a pooled session.
         let name = format!("ordu_{:08x}_{}", Key::new(statement).hash(), statement.len());
         script.extend(["PREPARE ", &name, " AS ", statement, ";"]);
-        prepared.push((statement.to_owned(), name));
+        prepared.push(PreparedStatement { text: statement, name });
         prepared.len() - 1
     });
-    script.extend(["EXECUTE ", &prepared[index].1, "(", &values.join(","), ");"]);
+    script.extend(["EXECUTE ", &prepared[index].name, "(", &values.join(","), ");"]);
 }
 
 /// The prefix `E` makes the escapes independent of the settings of the server.
@@ -158,7 +167,8 @@ pub(crate) fn text(text: &str) -> String {
 }
 
 pub(crate) fn bytes(bytes: &[u8]) -> String {
-    let digits = |byte: &u8| [byte >> 4, byte & 15].map(|of| b"0123456789abcdef"[usize::from(of)]);
+    let digits =
+        |byte: &u8| [byte >> 4, byte & 15].map(|nibble| b"0123456789abcdef"[usize::from(nibble)]);
     let digits: Vec<_> = bytes.iter().map(digits).collect();
     [r"E'\\x", str::from_utf8(digits.as_flattened()).expect("digits are ASCII"), "'"].concat()
 }

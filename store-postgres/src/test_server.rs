@@ -103,7 +103,9 @@ impl TestServer {
     /// Starts PgBouncer in transaction mode before this server, and returns its URL. Skips as
     /// [`TestServer::start`] does.
     pub fn start_pgbouncer(&self) -> Option<String> {
-        let (program, server, port) = (Self::find("pgbouncer")?, self.port, self.port + 1_000);
+        let program = Self::find("pgbouncer")?;
+        let server = self.port;
+        let port = self.port + 1_000;
         let settings = format!(
             "[databases]\n* = host=127.0.0.1 port={server}\n[pgbouncer]\npool_mode = transaction\n\
              listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_file = users\n\
@@ -112,7 +114,8 @@ impl TestServer {
         self.write("pgbouncer.ini", &settings);
         self.write("users", &format!(r#""ordu" "{}""#, self.password));
         self.run(&program.to_string_lossy(), &["--daemon", "pgbouncer.ini"]);
-        let (address, pause) = (format!("127.0.0.1:{port}"), Duration::from_millis(10));
+        let address = format!("127.0.0.1:{port}");
+        let pause = Duration::from_millis(10);
         let connect = || TcpStream::connect(&address).inspect_err(|_| thread::sleep(pause));
         assert!((0..6_000).any(|_| connect().is_ok()), "PgBouncer does not listen");
         Some(self.url_at(&address))

@@ -13,11 +13,10 @@ use ordu::store::{StoreError, StoreErrorKind};
 use redb::{DatabaseError, ReadOnlyDatabase, WriteTransaction};
 
 use crate::client::Client;
-use crate::confusion;
 use crate::disk::{Disk, Place, VALUES, folder, partial, publish, read, write};
 use crate::log::{ENTRIES, Log};
 use crate::machine::Machine;
-use crate::protocol::{Answer, Head, Identity, LogId, Membership, Operation};
+use crate::protocol::{Answer, Head, Identity, LogId, Membership, Operation, wrong_answer};
 use crate::runtime::random;
 use crate::tables::cursor;
 
@@ -30,7 +29,7 @@ pub struct Backup {
     machine: Machine,
 }
 
-/// What [`Backup::of_stopped`] has found.
+/// What [`Backup::recover`] has found.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Recovery {
@@ -39,6 +38,14 @@ pub struct Recovery {
     /// Empty if the directories are a majority, which has all answered writes. Otherwise the
     /// replicas on these nodes may have answered later writes, which the backup lacks.
     pub unheard: Vec<NodeId>,
+}
+
+/// The file of a replica that does not run.
+struct StoppedReplica {
+    file: PathBuf,
+    identity: Identity,
+    /// The last entry in its log or its state.
+    last: Option<LogId>,
 }
 
 impl Backup {
@@ -86,7 +93,8 @@ impl Backup {
         directory: impl AsRef<Path>,
     ) -> Result<(), StoreError> {
         // Only the draft is opened, so the backup can be read-only.
-        let (path, target) = (existing(path.as_ref().into())?, Place::file_in(directory.as_ref()));
+        let path = existing(path.as_ref().into())?;
+        let target = Place::file_in(directory.as_ref());
         let restore = async {
             let draft = Self::draft(Some(&path), &target).await?.unless_replica(&path).await?;
             if draft.machine.with_head(|head| head.manifest.is_none()) {
@@ -104,31 +112,32 @@ impl Backup {
     /// # Errors
     ///
     /// Fails if a directory has no replica of the same store, or `path` exists.
-    pub async fn of_stopped(
+    pub async fn recover(
         directories: &[impl AsRef<Path>],
         path: impl AsRef<Path>,
     ) -> Result<Recovery, StoreError> {
         let files = directories.iter().map(|directory| Place::file_in(directory.as_ref()));
         let found = try_join_all(files.map(Self::examine)).await?;
         // As in an election, the latest log of a majority has all committed entries.
-        let latest = found.iter().max_by_key(|(_, _, last)| *last);
-        let (file, own, last) = latest.ok_or(StoreError::new("name at least one directory"))?;
-        if found.iter().any(|(_, identity, _)| identity.lineage != own.lineage) {
+        let latest = found.iter().max_by_key(|stopped| stopped.last);
+        let StoppedReplica { file, identity: own, last } =
+            latest.ok_or(StoreError::new("name at least one directory"))?;
+        if found.iter().any(|stopped| stopped.identity.group_id != own.group_id) {
             return Err(StoreError::new("the directories belong to different stores"));
         }
         let backup = Self::draft(Some(file), path.as_ref()).await?;
         let before = backup.replay(*last).await?;
-        let (after, is_formed) =
-            backup.machine.with_head(|head| (head.membership.clone(), !head.wanted.is_empty()));
-        if !is_formed {
+        let after = backup.machine.with_head(|head| head.membership.clone());
+        if backup.machine.with_head(|head| head.wanted.is_empty()) {
             return Err(StoreError::new("these replicas have no data yet; name other directories"));
         }
-        let heard: BTreeSet<_> = found.iter().map(|(_, identity, _)| identity.replica).collect();
+        let heard: BTreeSet<_> = found.iter().map(|stopped| stopped.identity.replica).collect();
         let mut unheard = BTreeSet::new();
         for voters in [before, after].iter().map(Membership::membership) {
-            for set in
-                voters.get_joint_config().iter().filter(|of| 2 * (*of & &heard).len() <= of.len())
-            {
+            for set in voters.get_joint_config() {
+                if set.len() < 2 * set.intersection(&heard).count() {
+                    continue;
+                }
                 let nodes = set.difference(&heard).filter_map(|id| voters.get_node(id));
                 unheard.extend(nodes.flat_map(|node| NodeId::new(&*node.addr)));
             }
@@ -140,18 +149,21 @@ impl Backup {
 
     /// Streams the records from the leader. Returns their number.
     pub(crate) async fn download(client: &Client, path: &Path) -> Result<u64, StoreError> {
-        let (backup, number) = (Self::draft(None, path).await?, random(client.runtime()));
+        let backup = Self::draft(None, path).await?;
+        let number = random(client.runtime());
         let Answer::Head(head) = client.call(Operation::BeginBackup(number)).await? else {
-            return Err(confusion());
+            return Err(wrong_answer());
         };
-        let (mut after, mut count) = (None, 0);
+        let mut after = None;
+        let mut count = 0;
         loop {
             let Answer::Rows(rows) = client.call(Operation::BackupPage(number, after)).await?
             else {
-                return Err(confusion());
+                return Err(wrong_answer());
             };
             let is_first = count == 0;
-            (after, count) = (cursor(&rows), count + rows.len() as u64);
+            after = cursor(&rows);
+            count += rows.len() as u64;
             backup.machine.stage(is_first, head.shard_count(), rows).await?;
             if after.is_none() {
                 backup.machine.install(*head).await?;
@@ -165,7 +177,7 @@ impl Backup {
             Operation::Write(command) => self.machine.execute(command).await,
             Operation::Read(query) => self.machine.query(query).await,
             Operation::Status | Operation::BeginBackup(_) | Operation::BackupPage(..) => {
-                Err(confusion())
+                Err(wrong_answer())
             }
         }
     }
@@ -179,15 +191,14 @@ impl Backup {
         self.disk.run(|database| read(database, "identity")).await
     }
 
-    /// Returns the file of a replica with its identity and its last entry.
-    async fn examine(file: PathBuf) -> Result<(PathBuf, Identity, Option<LogId>), StoreError> {
+    async fn examine(file: PathBuf) -> Result<StoppedReplica, StoreError> {
         let replica = Self::load(existing(file.clone())?).await?;
         let no_replica = || StoreError::new(format!("{} has no replica", file.display()));
         let identity = replica.identity().await?.ok_or_else(no_replica)?;
         let log = Log::open(replica.disk.clone()).await?.get_log_state().await.map_err(failure)?;
         let last = log.last_log_id.max(replica.machine.with_head(|head| head.applied));
         replica.close().await;
-        Ok((file, identity, last))
+        Ok(StoppedReplica { file, identity, last })
     }
 
     /// Applies the log up to `last`. No caller was told that such an entry has had no effect.
@@ -195,9 +206,11 @@ impl Backup {
     async fn replay(&self, last: Option<LogId>) -> Result<Membership, StoreError> {
         let mut log = Log::open(self.disk.clone()).await?;
         let voters = || self.machine.with_head(|head| head.membership.clone());
-        let (end, mut before) = (last.map_or(0, |last| last.index + 1), voters());
+        let end = last.map_or(0, |last| last.index + 1);
+        let mut before = voters();
         loop {
-            let next = self.machine.with_head(|head| head.applied).map_or(0, |of| of.index + 1);
+            let next =
+                self.machine.with_head(|head| head.applied).map_or(0, |entry| entry.index + 1);
             if end <= next {
                 return Ok(before);
             }
@@ -220,16 +233,20 @@ impl Backup {
         let draft = partial(path);
         fs::create_dir_all(folder(path)).map_err(failure)?;
         drop(fs::remove_file(&draft));
-        source.map(|source| copy_closed(source, &draft)).transpose()?;
+        if let Some(source) = source {
+            copy_closed(source, &draft)?;
+        }
         Self::load(draft).await
     }
 
     /// Removes all that belongs to a replica, and gives the file its name. The new id of the
     /// manifest keeps nodes of the old store from running the shards of the new one.
     async fn seal(self, path: &Path) -> Result<(), StoreError> {
-        let Head { mut manifest, shards, .. } = self.machine.image().await?.head().clone();
-        let id = getrandom::u64().map_err(failure)?;
-        manifest.iter_mut().for_each(|manifest| manifest.id = id);
+        let Head { mut manifest, shards, .. } = self.machine.snapshot().await?.head().clone();
+        if let Some(manifest) = &mut manifest {
+            let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
+            manifest.id = id.map_err(failure)?;
+        }
         let strip = move |to: &WriteTransaction| {
             to.delete_table(ENTRIES)?;
             to.open_table(VALUES)?.retain(|name, _| name == "format")?;
@@ -262,6 +279,6 @@ fn existing(path: PathBuf) -> Result<PathBuf, StoreError> {
     if path.exists() { Ok(path) } else { Err(missing) }
 }
 
-fn failure(error: impl std::fmt::Display) -> StoreError {
-    StoreError::new(format!("cannot write the backup: {error}"))
+fn failure(error: io::Error) -> StoreError {
+    StoreError::new(format!("cannot write the backup: {error}")).with_source(error)
 }

@@ -10,19 +10,20 @@ use ordu::config::Runtime;
 use ordu::store::{Peers, StoreError};
 
 use crate::host::{Host, PROBE_TIMEOUT};
-use crate::lock;
+use crate::locks::lock;
 use crate::protocol::{
-    Answer, Holding, Identity, Names, Operation, ReplicaState, Request, Status, list,
+    Answer, DiskState, Identity, Names, Operation, ReplicaState, Request, Status, list,
+    wrong_answer,
 };
 use crate::runtime::sleep;
 use crate::wire::Wire;
 
 /// How long an operation waits for a leader. The node repeats it, and shows the error meanwhile.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// After this time, an attempt also looks whether another node leads.
-const DOUBT: Duration = Duration::from_millis(250);
+const PROBE_PERIOD: Duration = Duration::from_millis(250);
 
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -41,13 +42,16 @@ pub(crate) struct Client {
 #[derive(Default)]
 struct View {
     /// The first store that this node has met. It never uses another.
-    lineage: Option<u64>,
+    group_id: Option<u64>,
+    /// `None` after the last known leader has failed to answer.
     leader: Option<NodeId>,
-    /// The nodes that had a replica in the last status, and those that had one at the last search.
+    /// The nodes that had a replica in the last status.
     replicas: Names,
+    /// The nodes that had a replica at the last search that found no leader.
     present: Names,
     /// The last status, or why there is none.
     status: Option<Result<Status, StoreError>>,
+    /// Never becomes `false` again.
     is_ready: bool,
 }
 
@@ -67,7 +71,8 @@ impl Client {
     }
 
     pub(crate) async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
-        let (deadline, mut pause) = (self.runtime.now() + PATIENCE, PAUSE_MIN);
+        let deadline = self.runtime.now() + LEADER_TIMEOUT;
+        let mut pause = PAUSE_MIN;
         loop {
             let known = lock(&self.view).leader.clone();
             let leader = if known.is_some() { known } else { self.find_leader().await };
@@ -91,12 +96,12 @@ impl Client {
     /// A frozen or isolated leader never answers, so the attempt ends when another node leads, or
     /// when none has led for long.
     async fn attempt(&self, leader: &NodeId, operation: Operation) -> Answer {
-        let lineage = lock(&self.view).lineage.unwrap_or_default();
-        let request = Request::Lead(lineage, operation);
+        let group_id = lock(&self.view).group_id.unwrap_or_default();
+        let request = Request::Lead(group_id, operation);
         let replaced = async {
             let mut confirmed = self.runtime.now();
-            while self.runtime.now() < confirmed + PATIENCE {
-                sleep(&*self.runtime, DOUBT).await;
+            while self.runtime.now() < confirmed + LEADER_TIMEOUT {
+                sleep(&*self.runtime, PROBE_PERIOD).await;
                 match self.find_leader().await {
                     Some(found) if found == *leader => confirmed = self.runtime.now(),
                     Some(_) => return,
@@ -121,16 +126,17 @@ impl Client {
         let mut present = Names::new();
         while let Some((answer, node)) = answers.next().await {
             let Answer::Presence(found) = answer else { continue };
-            let (own, mut view) = (self.host.lineage(), lock(&self.view));
-            let lineage = own.or(view.lineage);
-            let Holding::Replica(identity) = found.holding else { continue };
-            if lineage.is_some_and(|lineage| lineage != identity.lineage) {
+            let own = self.host.group_id();
+            let mut view = lock(&self.view);
+            let group_id = own.or(view.group_id);
+            let DiskState::Replica(identity) = found.disk else { continue };
+            if group_id.is_some_and(|group_id| group_id != identity.group_id) {
                 continue;
             }
-            if found.leads && view.lineage.is_none() && self.host.may_use(identity.lineage) {
-                view.lineage = Some(identity.lineage);
+            if found.leads && view.group_id.is_none() && self.host.may_use(identity.group_id) {
+                view.group_id = Some(identity.group_id);
             }
-            if found.leads && view.lineage == Some(identity.lineage) {
+            if found.leads && view.group_id == Some(identity.group_id) {
                 return Some(view.leader.insert(node).clone());
             }
             present.insert(node);
@@ -146,18 +152,23 @@ impl Client {
             voters.flat_map(|node| NodeId::new(&*node.addr)).collect()
         });
         let known = [lock(&self.view).replicas.clone(), voters.unwrap_or_default()];
-        known.into_iter().find(|of| !of.is_empty()).unwrap_or_else(|| self.host.named().clone())
+        known
+            .into_iter()
+            .find(|names| !names.is_empty())
+            .unwrap_or_else(|| self.host.named().clone())
     }
 
     fn explain_silence(&self) -> String {
-        let (replicas, view) = (self.replicas(), lock(&self.view));
+        let replicas = self.replicas();
+        let view = lock(&self.view);
         let missing = &replicas - &view.present;
         // A restarted replica can have its data in the log alone.
         let is_blank = self.host.replica().is_some_and(|replica| {
-            let Identity { lineage, replica: id } = replica.identity();
-            id != lineage
-                && replica
-                    .with_metrics(|of| of.last_log_index.or(of.purged.map(|of| of.index)).is_none())
+            let Identity { group_id, replica: id } = replica.identity();
+            let has_no_log = replica.with_metrics(|metrics| {
+                metrics.last_log_index.is_none() && metrics.purged.is_none()
+            });
+            id != group_id && has_no_log
         });
         if let Some(obstacle) = self.host.obstacle() {
             obstacle
@@ -179,7 +190,7 @@ impl Client {
 
     pub(crate) async fn status(&self) -> Result<Status, StoreError> {
         let Answer::Status(status) = self.call(Operation::Status).await? else {
-            return Err(crate::confusion());
+            return Err(wrong_answer());
         };
         Ok(status)
     }
@@ -189,12 +200,14 @@ impl Client {
     pub(crate) async fn watch(&self) {
         let mut goal = None;
         loop {
-            let (status, replica) = (self.status().await, self.host.replica());
+            let status = self.status().await;
+            let replica = self.host.replica();
             let period = {
                 let mut view = lock(&self.view);
                 if let Ok(status @ Status { is_formed: true, .. }) = &status {
                     let goal = *goal.get_or_insert(status.committed);
-                    let own = status.replicas.iter().find(|of| of.node == *self.host.node());
+                    let own =
+                        status.replicas.iter().find(|replica| replica.node == *self.host.node());
                     view.is_ready |= own.is_none_or(|own| {
                         let Some(replica) = &replica else { return false };
                         let applied = replica.machine().with_head(|head| head.applied);
@@ -202,7 +215,8 @@ impl Client {
                             && own.id == Some(replica.identity().replica)
                             && applied.is_some_and(|applied| goal <= applied.index)
                     });
-                    view.replicas = status.replicas.iter().map(|of| of.node.clone()).collect();
+                    view.replicas =
+                        status.replicas.iter().map(|replica| replica.node.clone()).collect();
                 }
                 view.status = Some(status);
                 if view.is_ready { STATUS_PERIOD } else { JOINING_PERIOD }
@@ -220,7 +234,8 @@ impl Client {
         match lock(&self.view).status.as_ref()? {
             Ok(status) => degradation(status).or_else(|| {
                 let own = self.host.node();
-                let replicas = Names::from_iter(status.replicas.iter().map(|of| of.node.clone()));
+                let replicas =
+                    Names::from_iter(status.replicas.iter().map(|replica| replica.node.clone()));
                 let unnamed = &replicas - self.host.named();
                 if !self.host.named().contains(own) {
                     None
@@ -239,9 +254,12 @@ impl Client {
 }
 
 fn degradation(status: &Status) -> Option<String> {
-    let with =
-        |state| list(status.replicas.iter().filter(|of| of.state == state).map(|of| &of.node));
-    let (missing, behind) = (with(ReplicaState::Missing), with(ReplicaState::CatchingUp));
+    let with = |state| {
+        let replicas = status.replicas.iter().filter(|replica| replica.state == state);
+        list(replicas.map(|replica| &replica.node))
+    };
+    let missing = with(ReplicaState::Missing);
+    let behind = with(ReplicaState::CatchingUp);
     if !missing.is_empty() {
         Some(format!("it misses the replicas of {missing}; start them, or look at their health"))
     } else {

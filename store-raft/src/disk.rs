@@ -149,8 +149,8 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> DiskResult<T> {
 }
 
 pub(crate) fn read<T: DeserializeOwned>(database: &Database, name: &str) -> DiskResult<Option<T>> {
-    let found = database.begin_read()?.open_table(VALUES)?.get(name)?.map(|of| parse(of.value()));
-    found.transpose()
+    let values = database.begin_read()?.open_table(VALUES)?;
+    values.get(name)?.map(|encoded| parse(encoded.value())).transpose()
 }
 
 pub(crate) fn write(to: &WriteTransaction, name: &str, value: &impl Serialize) -> DiskResult<()> {
@@ -165,11 +165,14 @@ enum Job {
     Close(oneshot::Sender<()>),
 }
 
+/// What the thread of a file shares with its users.
 struct Condition {
     place: Place,
     /// After the first failure, no job runs.
     failure: OnceLock<StoreError>,
+    /// The number of jobs that were queued.
     submitted: AtomicU64,
+    /// The number of jobs that have ended.
     finished: AtomicU64,
 }
 
@@ -186,12 +189,19 @@ impl Disk {
         place: Place,
         runtime: Option<&Arc<dyn Runtime>>,
     ) -> Result<Self, StoreError> {
-        let (failure, submitted, finished) = Default::default();
-        let condition = Arc::new(Condition { place, failure, submitted, finished });
+        let condition = Arc::new(Condition {
+            place,
+            failure: OnceLock::new(),
+            submitted: AtomicU64::new(0),
+            finished: AtomicU64::new(0),
+        });
         let (jobs, mut queue) = mpsc::unbounded_channel();
         let disk = Self { jobs, condition: Arc::clone(&condition) };
-        if let (Place::Simulated(device), Some(runtime)) = (condition.place.clone(), runtime) {
-            let (mut database, clock) = (Some(condition.place.open()?), Arc::clone(runtime));
+        if let Place::Simulated(device) = condition.place.clone()
+            && let Some(runtime) = runtime
+        {
+            let mut database = Some(condition.place.open()?);
+            let clock = Arc::clone(runtime);
             runtime.spawn(Box::pin(async move {
                 while let Some(job) = queue.recv().await {
                     device.wait(&*clock).await;
@@ -283,7 +293,11 @@ impl Disk {
 impl Condition {
     fn work(&self, database: &mut Option<Database>, job: Job) {
         match job {
-            Job::Run(run) => database.iter().zip([run]).for_each(|(of, run)| run(of, self)),
+            Job::Run(run) => {
+                if let Some(database) = database {
+                    run(database, self);
+                }
+            }
             Job::Close(done) => {
                 drop(catch_unwind(AssertUnwindSafe(|| *database = None)));
                 done.send(()).ok();

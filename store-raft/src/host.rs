@@ -1,7 +1,7 @@
 //! The file of this node, and the replica on it. The host founds or joins a store, and opens the
 //! file again after a full disk.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,14 +12,16 @@ use ordu::config::Runtime;
 use ordu::store::{Manifest, StoreError, StoreErrorKind};
 use tokio::sync::SetOnce;
 
+use crate::compaction::compact_log;
 use crate::disk::{Disk, Place, read, write};
-use crate::lock;
+use crate::founder::{Founding, check_founder};
+use crate::locks::lock;
 use crate::log::Log;
 use crate::machine::Machine;
-use crate::protocol::{Answer, Holding, Identity, Names, Presence, Request, list};
-use crate::replica::Replica;
+use crate::protocol::{Answer, DiskState, Identity, Names, Presence, Request};
+use crate::reconfiguration::reconfigure;
+use crate::replica::{Replica, ReplicaSetup, engine_error};
 use crate::runtime::{Scope, random, sleep, within};
-use crate::steward::{shorten_log, tend_voters};
 use crate::wire::Wire;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -32,8 +34,11 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct Host {
     node: NodeId,
+    /// The manifest by the settings of this node. The file must agree with it.
     proposed: Manifest,
+    /// `None` on a node without a disk.
     place: Option<Place>,
+    /// The replicas of a new store.
     named: Names,
     runtime: Arc<dyn Runtime>,
     state: Mutex<HostState>,
@@ -41,7 +46,9 @@ pub(crate) struct Host {
 
 #[derive(Default)]
 struct HostState {
+    /// `None` while the file is closed.
     file: Option<Arc<Mounted>>,
+    /// `None` until the file belongs to a store, and after a failure.
     replica: Option<Arc<Replica>>,
     /// Why this node has no working replica.
     trouble: Option<String>,
@@ -49,38 +56,54 @@ struct HostState {
     obstacle: Option<String>,
 }
 
+/// An open file.
 struct Mounted {
     disk: Disk,
     log: Log,
+    /// The last index of each whole segment of the log, as the file was opened.
     segment_ends: VecDeque<u64>,
     machine: Machine,
+    /// `None` if the file was no replica as it was opened.
     identity: Option<Identity>,
-    /// The lineage that an empty file joins.
+    /// The group that an empty file joins.
     invitation: SetOnce<u64>,
 }
 
 /// Ends the replica and closes the file, also if the node drops the task.
-struct Tenancy<'a>(&'a Host, Arc<Scope>);
+struct StopGuard<'a> {
+    host: &'a Host,
+    scope: Arc<Scope>,
+}
 
-impl Drop for Tenancy<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
-        self.1.end();
-        let mut state = lock(&self.0.state);
+        self.scope.end();
+        let mut state = lock(&self.host.state);
         state.replica = None;
-        drop(state.file.take().map(|file| file.disk.close()));
+        if let Some(file) = state.file.take() {
+            drop(file.disk.close());
+        }
     }
 }
 
 impl Host {
     pub(crate) async fn mount(
-        (node, proposed): (&NodeId, &Manifest),
+        node: &NodeId,
+        proposed: &Manifest,
         place: Option<Place>,
         named: Names,
         runtime: Arc<dyn Runtime>,
     ) -> Result<Self, StoreError> {
-        let (node, proposed, state) = (node.clone(), proposed.clone(), Mutex::default());
-        let host = Self { node, proposed, place, named, runtime, state };
-        host.open().await.map(|()| host)
+        let host = Self {
+            node: node.clone(),
+            proposed: proposed.clone(),
+            place,
+            named,
+            runtime,
+            state: Mutex::default(),
+        };
+        host.open().await?;
+        Ok(host)
     }
 
     pub(crate) fn node(&self) -> &NodeId {
@@ -103,19 +126,22 @@ impl Host {
         let Some(place) = self.place.clone() else { return Ok(()) };
         let disk = Disk::open(place, Some(&self.runtime)).await?;
         let own = (self.proposed.cluster.clone(), self.node.clone());
-        let (owner, identity): (Option<(String, NodeId)>, _) =
-            disk.run(|from| Ok((read(from, "owner")?, read(from, "identity")?))).await?;
+        let owner: Option<(String, NodeId)> = disk.run(|from| read(from, "owner")).await?;
+        let identity = disk.run(|from| read(from, "identity")).await?;
         if let Some((cluster, node)) = owner.filter(|owner| *owner != own) {
             let reason = format!(
                 "its directory belongs to node {node} of cluster {cluster:?}; give each node its own"
             );
             return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
-        let (log, machine) = (Log::open(disk.clone()).await?, Machine::open(disk.clone()).await?);
-        machine
-            .with_head(|head| head.manifest.iter().try_for_each(|of| of.admit(&self.proposed)))?;
+        let log = Log::open(disk.clone()).await?;
+        let machine = Machine::open(disk.clone()).await?;
+        if let Some(manifest) = machine.with_head(|head| head.manifest.clone()) {
+            manifest.admit(&self.proposed)?;
+        }
         disk.transact(move |to| write(to, "owner", &own)).await?;
-        let (segment_ends, invitation) = (log.segment_ends().await?, SetOnce::new());
+        let segment_ends = log.segment_ends().await?;
+        let invitation = SetOnce::new();
         let file = Mounted { disk, log, segment_ends, machine, identity, invitation };
         lock(&self.state).file = Some(Arc::new(file));
         Ok(())
@@ -125,27 +151,30 @@ impl Host {
         lock(&self.state).replica.clone()
     }
 
-    /// Returns the lineage of the file, also before its replica runs.
-    pub(crate) fn lineage(&self) -> Option<u64> {
+    /// Returns the group id of the file, also before its replica runs.
+    pub(crate) fn group_id(&self) -> Option<u64> {
         let state = lock(&self.state);
         let stored = state.file.as_ref().and_then(|file| file.identity);
-        stored.or(state.replica.as_ref().map(|of| of.identity())).map(|of| of.lineage)
+        let running = state.replica.as_ref().map(|replica| replica.identity());
+        Some(stored.or(running)?.group_id)
     }
 
     /// Returns whether this node may begin to use a store. A named node first binds its file to it.
     /// Otherwise it could use that store today, and found an empty one when it is alone tomorrow.
-    pub(crate) fn may_use(&self, lineage: u64) -> bool {
+    pub(crate) fn may_use(&self, group_id: u64) -> bool {
         if self.place.is_some() && self.named.contains(&self.node) {
-            self.invite(lineage);
-            return self.lineage() == Some(lineage);
+            self.invite(group_id);
+            return self.group_id() == Some(group_id);
         }
         true
     }
 
     /// Lets an empty file join a store.
-    fn invite(&self, lineage: u64) {
-        if let (Holding::Empty, Some(file)) = (self.holding(), &lock(&self.state).file) {
-            file.invitation.set(lineage).ok();
+    fn invite(&self, group_id: u64) {
+        if let DiskState::Empty = self.disk_state()
+            && let Some(file) = &lock(&self.state).file
+        {
+            file.invitation.set(group_id).ok();
         }
     }
 
@@ -160,15 +189,16 @@ impl Host {
     pub(crate) async fn run(&self, wire: &Arc<Wire>) {
         loop {
             let Some(file) = lock(&self.state).file.clone() else { return };
-            let tenancy = Tenancy(self, Scope::new(Arc::clone(&self.runtime)));
+            let guard = StopGuard { host: self, scope: Scope::new(Arc::clone(&self.runtime)) };
             let mut error = tokio::select! {
                 biased;
                 error = self.watch(&file.disk) => error,
-                Err(error) = self.serve(&file, wire, &tenancy.1) => error,
+                Err(error) = self.serve(&file, wire, &guard.scope) => error,
             };
-            drop(tenancy);
+            drop(guard);
             // After a failed sync, the cache of the system can show data that the disk lacks.
-            let may_reopen = file.disk.failure().is_none_or(|of| of.kind() == StoreErrorKind::Full);
+            let may_reopen =
+                file.disk.failure().is_none_or(|failure| failure.kind() == StoreErrorKind::Full);
             error = file.disk.failure().cloned().unwrap_or(error);
             tracing::error!(%error, "the replica of this node has stopped");
             drop(file);
@@ -185,7 +215,8 @@ impl Host {
 
     /// Mutes the replica while its disk hangs. Returns when the disk or openraft has failed.
     async fn watch(&self, disk: &Disk) -> StoreError {
-        let (mut job, mut ticks) = (None, 0);
+        let mut job = None;
+        let mut ticks = 0;
         loop {
             let last = std::mem::replace(&mut job, disk.current_job());
             ticks = if job.is_some() && job == last { HANG_TICKS.min(ticks + 1) } else { 0 };
@@ -197,8 +228,8 @@ impl Host {
             if let Some(replica) = self.replica() {
                 replica.network().set_muted(hangs);
                 replica.expire_backups();
-                if let Err(error) = replica.with_metrics(|of| of.running_state.clone()) {
-                    return StoreError::new(error.to_string());
+                if let Err(error) = replica.with_metrics(|metrics| metrics.running_state.clone()) {
+                    return engine_error(error);
                 }
             }
             self.tick().await;
@@ -215,30 +246,38 @@ impl Host {
             Some(identity) => identity,
             None => {
                 let replica = random(&*self.runtime);
-                let lineage = tokio::select! {
+                let group_id = tokio::select! {
                     biased;
-                    lineage = file.invitation.wait() => *lineage,
+                    group_id = file.invitation.wait() => *group_id,
                     () = self.wait_until_founder(wire) => replica,
                 };
-                let identity = Identity { lineage, replica };
+                let identity = Identity { group_id, replica };
                 file.disk.transact(move |to| write(to, "identity", &identity)).await?;
-                if lineage == replica {
+                if group_id == replica {
                     let has_backup = file.machine.with_head(|head| head.manifest.is_some());
                     tracing::info!(has_backup, "this node founds a new store");
                 }
                 identity
             }
         };
-        let (runtime, storage) = (&self.runtime, (file.log.clone(), file.machine.clone()));
-        let who = (&self.node, identity, self.named.clone());
-        let tasks = (Arc::clone(runtime), Arc::clone(scope));
-        let replica = Replica::start(who, storage, Arc::clone(wire), tasks).await?;
+        let setup = ReplicaSetup {
+            node: self.node.clone(),
+            identity,
+            named: self.named.clone(),
+            log: file.log.clone(),
+            machine: file.machine.clone(),
+        };
+        let runtime = &self.runtime;
+        let replica =
+            Replica::start(setup, Arc::clone(wire), Arc::clone(runtime), Arc::clone(scope)).await?;
         {
             let mut state = lock(&self.state);
-            (state.replica, state.obstacle) = (Some(Arc::clone(&replica)), None);
+            assert!(state.replica.is_none(), "a file has one running replica");
+            state.replica = Some(Arc::clone(&replica));
+            state.obstacle = None;
         }
-        let shorten = shorten_log(&replica, file.segment_ends.clone(), &**runtime);
-        scope.enter(join(shorten, tend_voters(&replica, wire, &**runtime))).await;
+        let compaction = compact_log(&replica, file.segment_ends.clone(), &**runtime);
+        scope.enter(join(compaction, reconfigure(&replica, wire, &**runtime))).await;
         Ok(())
     }
 
@@ -254,9 +293,13 @@ impl Host {
                 };
                 let nodes = &Names::from_iter(members) | &self.named;
                 let answers = join_all(nodes.into_iter().map(probe)).await;
-                let found = Vec::from_iter(answers.into_iter().flatten());
-                let Err(obstacle) = check_founder(&self.node, &self.named, &found) else { return };
-                lock(&self.state).obstacle = obstacle;
+                let answers = BTreeMap::from_iter(answers.into_iter().flatten());
+                lock(&self.state).obstacle = match check_founder(&self.node, &self.named, &answers)
+                {
+                    Founding::Found => return,
+                    Founding::Wait => None,
+                    Founding::Blocked(obstacle) => Some(obstacle),
+                };
             }
             self.tick().await;
         }
@@ -278,16 +321,18 @@ impl Host {
     pub(crate) async fn answer(&self, request: Request) -> Answer {
         let answer = match (request, self.replica()) {
             (Request::Probe, _) => Some(Answer::Presence(self.presence().await)),
-            (Request::Enroll(lineage), _) => {
+            (Request::Enroll(group_id), _) => {
                 let presence = self.presence().await;
-                self.invite(lineage);
+                self.invite(group_id);
                 Some(Answer::Presence(presence))
             }
-            (Request::Lead(lineage, operation), Some(of)) if of.identity().lineage == lineage => {
-                of.lead(operation).await
+            (Request::Lead(group_id, operation), Some(replica))
+                if replica.identity().group_id == group_id =>
+            {
+                replica.lead(operation).await
             }
-            (Request::Replica(id, rpc), Some(of)) if of.identity().replica == id => {
-                of.follow(rpc).await
+            (Request::Replica(id, rpc), Some(replica)) if replica.identity().replica == id => {
+                replica.follow(rpc).await
             }
             (Request::Lead(..) | Request::Replica(..), _) => None,
         };
@@ -295,54 +340,24 @@ impl Host {
     }
 
     async fn presence(&self) -> Presence {
-        let (holding, replica) = (self.holding(), self.replica());
+        let disk = self.disk_state();
+        let replica = self.replica();
         let leads = if let Some(replica) = replica { replica.leads().await } else { false };
-        Presence { holding, named: self.named.clone(), leads }
+        Presence { disk, named: self.named.clone(), leads }
     }
 
-    fn holding(&self) -> Holding {
-        let identity = self.replica().map(|of| of.identity());
+    fn disk_state(&self) -> DiskState {
+        let identity = self.replica().map(|replica| replica.identity());
         let file = lock(&self.state).file.clone();
         match (identity.or(file.as_ref().and_then(|file| file.identity)), file) {
-            _ if self.trouble().is_some() => Holding::Nothing,
-            (Some(identity), _) => Holding::Replica(identity),
-            (None, Some(file)) if file.invitation.initialized() => Holding::Nothing,
-            (None, Some(file)) if file.machine.with_head(|of| of.manifest.is_some()) => {
-                Holding::Seed
+            _ if self.trouble().is_some() => DiskState::Unusable,
+            (Some(identity), _) => DiskState::Replica(identity),
+            (None, Some(file)) if file.invitation.initialized() => DiskState::Unusable,
+            (None, Some(file)) if file.machine.with_head(|head| head.manifest.is_some()) => {
+                DiskState::Backup
             }
-            (None, Some(_)) => Holding::Empty,
-            (None, None) => Holding::Nothing,
+            (None, Some(_)) => DiskState::Empty,
+            (None, None) => DiskState::Unusable,
         }
     }
-}
-
-/// Succeeds if `own` must found the store: all named nodes agree on their names and have no
-/// replica, and `own` has the backup or else the first name. The error says what is in the way.
-fn check_founder(
-    own: &NodeId,
-    named: &Names,
-    found: &[(NodeId, Presence)],
-) -> Result<(), Option<String>> {
-    let with = |is_it: &dyn Fn(&Presence) -> bool| -> Names {
-        found.iter().filter(|(_, of)| is_it(of)).map(|(node, _)| node.clone()).collect()
-    };
-    let replicas = with(&|of| matches!(of.holding, Holding::Replica(_)));
-    let seeds = with(&|of| matches!(of.holding, Holding::Seed));
-    let missing = &(named - &with(&|of| matches!(of.holding, Holding::Empty))) - &seeds;
-    let dissenters = named & &with(&|of| of.named != *named);
-    let obstacle = if !replicas.is_empty() && seeds.contains(own) {
-        format!("this node has a backup, but {} have a replica; empty one side", list(&replicas))
-    } else if !replicas.is_empty() {
-        return Err(None);
-    } else if !missing.is_empty() {
-        format!("a new store needs all of {}; start {}", list(named), list(&missing))
-    } else if !dissenters.is_empty() {
-        let nodes = list(&dissenters);
-        format!("the names of the replicas differ on {nodes}; give all nodes the same names")
-    } else if 1 < seeds.len() || !seeds.is_subset(named) {
-        format!("{} have a backup; restore it on one of {}", list(&seeds), list(named))
-    } else {
-        return if seeds.first().or(named.first()) == Some(own) { Ok(()) } else { Err(None) };
-    };
-    Err(Some(obstacle))
 }

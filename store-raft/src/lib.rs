@@ -12,16 +12,19 @@
 
 mod backup;
 mod client;
+mod compaction;
 mod disk;
+mod founder;
 mod host;
+mod locks;
 mod log;
 mod machine;
 mod network;
 mod protocol;
+mod reconfiguration;
 mod replica;
-mod roster;
+mod replica_set;
 mod runtime;
-mod steward;
 mod store;
 mod tables;
 #[cfg(test)]
@@ -30,7 +33,7 @@ mod wire;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -44,6 +47,7 @@ use crate::client::Client;
 use crate::disk::Place;
 pub use crate::disk::SimulatedDisk;
 use crate::host::Host;
+use crate::locks::lock;
 use crate::protocol::{Answer, Command, Names, Operation};
 pub use crate::protocol::{ReplicaState, ReplicaStatus, Status};
 use crate::runtime::sleep;
@@ -54,7 +58,9 @@ use crate::runtime::sleep;
 /// A value serves one node. Keep a clone to operate the store through that node.
 #[derive(Clone)]
 pub struct Raft {
+    /// `None` on a node without a disk.
     place: Option<Place>,
+    /// The replicas of a new store; `None` for this node alone.
     named: Option<Vec<String>>,
     parts: Arc<Mutex<Parts>>,
 }
@@ -112,7 +118,8 @@ impl Raft {
     ///
     /// Fails if the node is no member, or is missing for 10 s. In that case it stays on the list.
     pub async fn add_replica(&self, node: &str) -> Result<(), StoreError> {
-        let (client, node) = (self.client()?, name(node)?);
+        let client = self.client()?;
+        let node = name(node)?;
         if !client.wire().members().unwrap_or_default().contains(&node) {
             return Err(StoreError::new(format!("{node} is no member; start it first")));
         }
@@ -126,7 +133,8 @@ impl Raft {
     ///
     /// Fails if the node has no replica or the last one, or if the others have no majority.
     pub async fn remove_replica(&self, node: &str) -> Result<(), StoreError> {
-        let (client, node) = (self.client()?, name(node)?);
+        let client = self.client()?;
+        let node = name(node)?;
         if client.status().await?.replicas.iter().all(|replica| replica.node != node) {
             return Err(StoreError::new(format!("{node} has no replica; see the status")));
         }
@@ -165,11 +173,13 @@ async fn wait_for_state(
 ) -> Result<(), StoreError> {
     let mut active = client.runtime().now();
     loop {
-        let (replicas, now) = (client.status().await?.replicas, client.runtime().now());
-        let state = replicas.iter().find(|of| of.node == *node).map(|of| of.state);
+        let replicas = client.status().await?.replicas;
+        let now = client.runtime().now();
+        let state =
+            replicas.iter().find(|replica| replica.node == *node).map(|replica| replica.state);
         if state == goal {
             return Ok(());
-        } else if replicas.iter().any(|of| of.state == ReplicaState::CatchingUp) {
+        } else if replicas.iter().any(|replica| replica.state == ReplicaState::CatchingUp) {
             active = now;
         } else if active + Duration::from_secs(10) < now {
             let advice = "the change waits for a missing replica; start it with a directory";
@@ -195,7 +205,7 @@ impl Embedded for Raft {
             Some(nodes) => nodes.iter().map(|node| name(node)).collect::<Result<_, _>>()?,
             None => [node.clone()].into(),
         };
-        let host = Host::mount((node, proposed), self.place.clone(), named, Arc::clone(runtime));
+        let host = Host::mount(node, proposed, self.place.clone(), named, Arc::clone(runtime));
         let host = Arc::new(host.await?);
         lock(&self.parts).host = Some(host);
         Ok(())
@@ -222,7 +232,8 @@ impl Embedded for Raft {
     }
 
     async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8> {
-        let (Some(host), Ok(client)) = (self.host(), self.client()) else { return Vec::new() };
+        let Some(host) = self.host() else { return Vec::new() };
+        let Ok(client) = self.client() else { return Vec::new() };
         client.wire().answer(from, request, |request| host.answer(request)).await
     }
 
@@ -251,12 +262,4 @@ impl fmt::Debug for Raft {
 
 fn name(node: &str) -> Result<NodeId, StoreError> {
     NodeId::new(node).map_err(|error| StoreError::new(format!("replica {node:?}: {error}")))
-}
-
-fn confusion() -> StoreError {
-    StoreError::new("its leader has given a wrong answer; run the same release on all nodes")
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,7 +12,7 @@ use ordu::store::StoreError;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use crate::disk::{Disk, DiskResult, parse, read, write};
-use crate::lock;
+use crate::locks::lock;
 use crate::protocol::{Entry, LogId, Types, Vote, encode, weight};
 
 pub(crate) const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -33,12 +33,20 @@ pub(crate) struct Log {
 
 #[derive(Default)]
 struct Memory {
+    /// A copy of the durable vote.
     vote: Option<Vote>,
     /// The last entries. A read of older ones is a job of the disk, and so follows their write.
     tail: VecDeque<Entry>,
+    /// The sum of their weights.
     tail_bytes: usize,
     /// The appends that share the next transaction.
-    unwritten: Vec<(Vec<Entry>, IOFlushed<Types>)>,
+    unwritten: Vec<Append>,
+}
+
+struct Append {
+    entries: Vec<Entry>,
+    /// Tells openraft that the entries are durable.
+    flushed: IOFlushed<Types>,
 }
 
 impl Log {
@@ -51,10 +59,12 @@ impl Log {
     /// Returns the last index of each whole segment. Reads the whole log.
     pub(crate) async fn segment_ends(&self) -> Result<VecDeque<u64>, StoreError> {
         let find = |database: &Database| {
-            let (table, mut ends) = (database.begin_read()?.open_table(ENTRIES)?, VecDeque::new());
+            let table = database.begin_read()?.open_table(ENTRIES)?;
+            let mut ends = VecDeque::new();
             let mut sum = 0;
             for row in table.iter()? {
-                let entry = parse(row?.1.value())?;
+                let (_, encoded) = row?;
+                let entry = parse(encoded.value())?;
                 sum += weight(&entry) as u64;
                 if SEGMENT_BYTES <= sum {
                     ends.push_back(entry.log_id.index);
@@ -72,13 +82,15 @@ impl Log {
             return Ok(entries);
         }
         let find = move |database: &Database| {
-            let (table, mut found) = (database.begin_read()?.open_table(ENTRIES)?, Vec::new());
+            let table = database.begin_read()?.open_table(ENTRIES)?;
+            let mut found = Vec::new();
             let mut sum = 0;
             for row in table.range(start..end.max(start))? {
                 if bytes <= sum {
                     break;
                 }
-                let entry = parse(row?.1.value())?;
+                let (_, encoded) = row?;
+                let entry = parse(encoded.value())?;
                 sum += weight(&entry);
                 found.push(entry);
             }
@@ -91,7 +103,8 @@ impl Log {
 impl Memory {
     fn entries(&self, start: u64, end: u64, bytes: usize) -> Option<Vec<Entry>> {
         let skipped = start.checked_sub(self.tail.front()?.log_id.index)? as usize;
-        let (mut sum, rest) = (0, self.tail.range(skipped.min(self.tail.len())..));
+        let mut sum = 0;
+        let rest = self.tail.range(skipped.min(self.tail.len())..);
         let fits = |entry: &&Entry| {
             let has_room = sum < bytes;
             sum += weight(entry);
@@ -101,6 +114,9 @@ impl Memory {
     }
 
     fn push(&mut self, entry: Entry) {
+        let follows =
+            self.tail.back().is_none_or(|last| last.log_id.index + 1 == entry.log_id.index);
+        assert!(follows, "the tail has no gap, because a read finds an entry by its offset");
         self.tail_bytes += weight(&entry);
         self.tail.push_back(entry);
         while TAIL_BYTES < self.tail_bytes
@@ -172,9 +188,12 @@ impl RaftLogStorage<Types> for Log {
     where
         I: IntoIterator<Item = Entry, IntoIter: Send> + Send,
     {
-        let (entries, mut memory) = (Vec::from_iter(entries), lock(&self.memory));
-        entries.iter().for_each(|entry| memory.push(entry.clone()));
-        memory.unwritten.push((entries, flushed));
+        let entries = Vec::from_iter(entries);
+        let mut memory = lock(&self.memory);
+        for entry in &entries {
+            memory.push(entry.clone());
+        }
+        memory.unwritten.push(Append { entries, flushed });
         if memory.unwritten.len() == 1 {
             let memory = Arc::clone(&self.memory);
             // After a failure, the node ends this run of openraft.
@@ -206,11 +225,13 @@ fn flush(database: &Database, memory: &Mutex<Memory>) -> DiskResult<()> {
     let appends = std::mem::take(&mut lock(memory).unwritten);
     let transaction = database.begin_write()?;
     let mut table = transaction.open_table(ENTRIES)?;
-    for entry in appends.iter().flat_map(|(entries, _)| entries) {
+    for entry in appends.iter().flat_map(|append| &append.entries) {
         table.insert(entry.log_id.index, &*encode(entry))?;
     }
     drop(table);
     transaction.commit()?;
-    appends.into_iter().for_each(|(_, flushed)| flushed.io_completed(Ok(())));
+    for append in appends {
+        append.flushed.io_completed(Ok(()));
+    }
     Ok(())
 }

@@ -10,14 +10,16 @@ use std::sync::{Arc, Mutex};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
-use openraft::{EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
+use openraft::{EntryPayload, RaftSnapshotBuilder, SnapshotMeta};
 use ordu::Blob;
 use ordu::store::{Commit, Key, Record, Shard, StoreError};
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use crate::disk::{Disk, DiskResult, read, write};
-use crate::lock;
-use crate::protocol::{Answer, Command, Entry, Head, LogId, Membership, Query, Row, Types, weight};
+use crate::locks::lock;
+use crate::protocol::{
+    Answer, Command, Entry, Fence, Head, LogId, Membership, Query, Row, Types, weight,
+};
 use crate::tables::{self, CURRENT, STAGED};
 
 /// A larger checkpoint would delay the writes of the log behind it.
@@ -37,13 +39,14 @@ struct State {
     head: Head,
     /// What the tables lack. Only a job of the disk removes from it.
     changes: BTreeMap<String, BTreeMap<Key, Option<Record>>>,
-    /// The size of the entries that this run has applied, now and at the last checkpoint.
+    /// The size of the entries that this run has applied.
     applied_bytes: u64,
+    /// The value of `applied_bytes` at the last checkpoint.
     saved_bytes: u64,
 }
 
 /// The store at one moment.
-pub(crate) struct Image {
+pub(crate) struct Snapshot {
     head: Head,
     /// `None` if the records are in the staged tables.
     records: Option<(Disk, Arc<ReadTransaction>)>,
@@ -51,7 +54,11 @@ pub(crate) struct Image {
 
 impl Machine {
     pub(crate) async fn open(disk: Disk) -> Result<Self, StoreError> {
-        disk.transact(|to| STAGED.delete(to).and_then(|()| CURRENT.write(to, 1, []))).await?;
+        let create_tables = |to: &WriteTransaction| {
+            STAGED.delete(to)?;
+            CURRENT.write(to, 1, [])
+        };
+        disk.transact(create_tables).await?;
         let head = disk.run(|database| read(database, "head")).await?.unwrap_or_default();
         Ok(Self { disk, state: Arc::new(Mutex::new(State { head, ..State::default() })) })
     }
@@ -67,20 +74,23 @@ impl Machine {
     /// Applies a command that no log contains. It is durable when this returns.
     pub(crate) async fn execute(&self, command: Command) -> Result<Answer, StoreError> {
         let answer = lock(&self.state).execute(command);
-        self.image().await?;
+        self.snapshot().await?;
         self.disk.transact(|_| Ok(answer)).await
     }
 
     pub(crate) async fn apply_entry(&self, entry: Entry) -> Result<Answer, StoreError> {
-        let (answer, is_due) = {
+        let is_due;
+        let answer = {
             let state = &mut *lock(&self.state);
-            let (was_blank, answer) = (state.head.manifest.is_none(), state.apply(entry));
+            let was_blank = state.head.manifest.is_none();
+            let answer = state.apply(entry);
             // The next start checks the manifest before it applies the log.
             let is_prepared = was_blank && state.head.manifest.is_some();
-            (answer, is_prepared || state.saved_bytes + CHECKPOINT_BYTES <= state.applied_bytes)
+            is_due = is_prepared || state.saved_bytes + CHECKPOINT_BYTES <= state.applied_bytes;
+            answer
         };
         if is_due {
-            self.image().await?;
+            self.snapshot().await?;
         }
         Ok(answer)
     }
@@ -89,7 +99,7 @@ impl Machine {
     pub(crate) fn check(&self, commits: &[Commit]) -> Vec<bool> {
         let shards = &lock(&self.state).head.shards;
         let is_current = |commit: &Commit| {
-            shards.get(&commit.shard).is_some_and(|(epoch, _)| *epoch == commit.epoch)
+            shards.get(&commit.shard).is_some_and(|fence| fence.epoch == commit.epoch)
         };
         commits.iter().map(is_current).collect()
     }
@@ -128,12 +138,12 @@ impl Machine {
         self.disk.run(run).await
     }
 
-    /// Makes a checkpoint. The file reuses no page while the image exists.
-    pub(crate) async fn image(&self) -> Result<Image, StoreError> {
+    /// Makes a checkpoint. The file reuses no page while the snapshot exists.
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, StoreError> {
         let state = Arc::clone(&self.state);
         let run = move |from: &Database| Ok((checkpoint(from, &state)?, from.begin_read()?));
         let (head, records) = self.disk.run(run).await?;
-        Ok(Image { head, records: Some((self.disk.clone(), Arc::new(records))) })
+        Ok(Snapshot { head, records: Some((self.disk.clone(), Arc::new(records))) })
     }
 
     /// Stores a page of a snapshot. The first page discards those of earlier attempts.
@@ -147,7 +157,11 @@ impl Machine {
             if is_first {
                 STAGED.delete(to)?;
             }
-            STAGED.write(to, shards, rows.iter().map(|(kind, key, of)| (&**kind, key, Some(of))))
+            STAGED.write(
+                to,
+                shards,
+                rows.iter().map(|(kind, key, record)| (&**kind, key, Some(record))),
+            )
         };
         self.disk.transact(stage).await
     }
@@ -161,7 +175,8 @@ impl Machine {
             write(&transaction, "head", &head)?;
             transaction.commit()?;
             let state = &mut *lock(&state);
-            (state.head, state.changes) = (head, BTreeMap::new());
+            state.head = head;
+            state.changes.clear();
             Ok(())
         };
         self.disk.run(replace).await
@@ -171,11 +186,12 @@ impl Machine {
 /// Moves the changes into the tables. The next durable transaction, such as the one that shortens
 /// the log, makes them durable too.
 fn checkpoint(database: &Database, state: &Mutex<State>) -> DiskResult<Head> {
-    let (head, changes) = {
-        let state = &mut *lock(state);
-        state.saved_bytes = state.applied_bytes;
-        (state.head.clone(), std::mem::take(&mut state.changes))
-    };
+    let mut state = lock(state);
+    state.saved_bytes = state.applied_bytes;
+    let head = state.head.clone();
+    let changes = std::mem::take(&mut state.changes);
+    drop(state);
+
     let mut transaction = database.begin_write()?;
     transaction.set_durability(Durability::None)?;
     for (kind, records) in &changes {
@@ -189,13 +205,14 @@ fn checkpoint(database: &Database, state: &Mutex<State>) -> DiskResult<Head> {
 
 /// The tables change only between jobs, so the epoch and the record are of one moment.
 fn load(database: &Database, state: &Mutex<State>, keys: &[(Shard, Key)]) -> DiskResult<Answer> {
-    let (transaction, mut found, mut sum) = (database.begin_read()?, Vec::new(), 0);
+    let transaction = database.begin_read()?;
+    let mut found = Vec::new();
+    let mut sum = 0;
     for (shard, key) in keys {
-        let (epoch, change) = {
-            let State { head, changes, .. } = &*lock(state);
-            let change = changes.get(shard.kind()).and_then(|records| records.get(key)).cloned();
-            (head.shards.get(shard).map_or(0, |(epoch, _)| *epoch), change)
-        };
+        let state = lock(state);
+        let epoch = state.head.shards.get(shard).map_or(0, |fence| fence.epoch);
+        let change = state.changes.get(shard.kind()).and_then(|records| records.get(key)).cloned();
+        drop(state);
         let bytes: Option<Blob> = match change {
             Some(record) => record.map(|record| record.bytes),
             None => tables::get(&transaction, shard.kind(), key)?,
@@ -211,6 +228,8 @@ fn load(database: &Database, state: &Mutex<State>, keys: &[(Shard, Key)]) -> Dis
 
 impl State {
     fn apply(&mut self, entry: Entry) -> Answer {
+        let is_new = self.head.applied.is_none_or(|last| last.index < entry.log_id.index);
+        assert!(is_new, "the machine applies each entry once, in order");
         self.head.applied = Some(entry.log_id);
         self.applied_bytes += weight(&entry) as u64;
         match entry.payload {
@@ -228,11 +247,15 @@ impl State {
         match command {
             Command::Form(names) if head.wanted.is_empty() => head.wanted = names,
             Command::Form(_) => (),
-            Command::Add(node) => drop(head.wanted.insert(node)),
+            Command::Add(node) => {
+                head.wanted.insert(node);
+            }
             Command::Remove(node) if head.wanted.iter().eq([&node]) => {
                 return Answer::Refused(format!("{node} is its last replica; add another first"));
             }
-            Command::Remove(node) => drop(head.wanted.remove(&node)),
+            Command::Remove(node) => {
+                head.wanted.remove(&node);
+            }
             Command::Prepare(proposed) => {
                 return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
             }
@@ -240,31 +263,34 @@ impl State {
                 return Answer::Epochs(shards.into_iter().map(|shard| self.open(shard)).collect());
             }
             Command::Commit(commits) => {
-                return Answer::Accepted(commits.into_iter().map(|of| self.commit(of)).collect());
+                let accepted = commits.into_iter().map(|commit| self.commit(commit));
+                return Answer::Accepted(accepted.collect());
             }
         }
         Answer::Done
     }
 
     fn open(&mut self, shard: Shard) -> u64 {
-        let (epoch, sequence) = self.head.shards.entry(shard).or_default();
-        *epoch += 1;
-        *sequence = 0;
-        *epoch
+        let fence = self.head.shards.entry(shard).or_default();
+        *fence = Fence { epoch: fence.epoch + 1, sequence: 0 };
+        fence.epoch
     }
 
     fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
-        let current = self.head.shards.get_mut(&shard).filter(|(current, _)| *current == epoch);
-        let Some((_, last)) = current else { return false };
-        if *last < sequence && !writes.is_empty() {
-            *last = sequence;
+        let Some(fence) = self.head.shards.get_mut(&shard) else { return false };
+        assert!(0 < fence.epoch, "an opened shard has an epoch");
+        if fence.epoch != epoch {
+            return false;
+        }
+        if fence.sequence < sequence && !writes.is_empty() {
+            fence.sequence = sequence;
             self.changes.entry(shard.kind().to_owned()).or_default().extend(writes);
         }
         true
     }
 }
 
-impl Image {
+impl Snapshot {
     pub(crate) fn staged(head: Head) -> Self {
         Self { head, records: None }
     }
@@ -274,18 +300,21 @@ impl Image {
     }
 
     pub(crate) async fn page(&self, after: Option<(String, Key)>) -> Result<Vec<Row>, StoreError> {
-        let (disk, records) = self.records.clone().expect("only `install` gets a staged image");
+        let (disk, records) = self.records.clone().expect("only `install` gets a staged snapshot");
         disk.run(move |_| tables::page(&records, after.as_ref(), usize::MAX)).await
     }
 
-    pub(crate) fn into_snapshot(self) -> SnapshotOf<Types, Self> {
-        let (last_log_id, last_membership) = (self.head.applied, self.head.membership.clone());
-        Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: self }
+    pub(crate) fn with_meta(self) -> SnapshotOf<Types, Self> {
+        let meta = SnapshotMeta {
+            last_log_id: self.head.applied,
+            last_membership: self.head.membership.clone(),
+        };
+        openraft::Snapshot { meta, snapshot: self }
     }
 }
 
 impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = Image;
+    type SnapshotData = Snapshot;
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
@@ -298,7 +327,9 @@ impl RaftStateMachine<Types> for Machine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let answer = self.apply_entry(entry).await.map_err(io::Error::other)?;
-            responder.into_iter().zip([answer]).for_each(|(to, answer)| to.send(answer));
+            if let Some(responder) = responder {
+                responder.send(answer);
+            }
         }
         Ok(())
     }
@@ -310,28 +341,31 @@ impl RaftStateMachine<Types> for Machine {
     async fn install_snapshot(
         &mut self,
         _: &SnapshotMetaOf<Types>,
-        image: Image,
+        snapshot: Snapshot,
     ) -> io::Result<()> {
-        let (mut after, mut is_whole) = (None, image.records.is_none());
+        let mut after = None;
+        let mut is_whole = snapshot.records.is_none();
         while !is_whole {
-            let (is_first, shards) = (after.is_none(), image.head.shard_count());
-            let rows = image.page(after).await.map_err(io::Error::other)?;
-            (after, is_whole) = (tables::cursor(&rows), rows.is_empty());
+            let is_first = after.is_none();
+            let shards = snapshot.head.shard_count();
+            let rows = snapshot.page(after).await.map_err(io::Error::other)?;
+            after = tables::cursor(&rows);
+            is_whole = rows.is_empty();
             self.stage(is_first, shards, rows).await.map_err(io::Error::other)?;
         }
-        self.install(image.head).await.map_err(io::Error::other)
+        self.install(snapshot.head).await.map_err(io::Error::other)
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Image>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Snapshot>>> {
         let snapshot = self.build_snapshot().await?;
         Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    type SnapshotData = Image;
+    type SnapshotData = Snapshot;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Image>> {
-        self.image().await.map(Image::into_snapshot).map_err(io::Error::other)
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Snapshot>> {
+        self.snapshot().await.map(Snapshot::with_meta).map_err(io::Error::other)
     }
 }

@@ -17,8 +17,8 @@ use openraft::{AnyError, BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use ordu::NodeId;
 use rand_core::Rng;
 
-use crate::machine::Image;
-use crate::protocol::{Answer, Appended, Candidacy, Progress, Request, Rpc, Types, Vote};
+use crate::machine::Snapshot;
+use crate::protocol::{Answer, Appended, Candidacy, Request, Rpc, TransferProgress, Types, Vote};
 use crate::runtime::Random;
 use crate::tables::cursor;
 use crate::wire::Wire;
@@ -59,6 +59,7 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct Route {
     network: Network,
     replica: u64,
+    /// `None` if the address is no valid name. Such a replica never answers.
     node: Option<NodeId>,
 }
 
@@ -70,17 +71,19 @@ impl Route {
         self.network.wire.call(node, &Request::Replica(self.replica, rpc), timeout).await
     }
 
-    async fn send(&self, vote: Vote, image: Image) -> Option<SnapshotResponse<Types>> {
-        let (mut progress, mut after) = (Progress { transfer: Random.next_u64(), pages: 0 }, None);
+    async fn send(&self, vote: Vote, snapshot: Snapshot) -> Option<SnapshotResponse<Types>> {
+        let mut progress = TransferProgress { transfer: Random.next_u64(), pages: 0 };
+        let mut after = None;
         // The first page is empty, so that an absent replica costs no read.
         let mut rows = Vec::new();
         while progress.pages == 0 || !rows.is_empty() {
-            let stage = Rpc::Stage(progress, image.head().shard_count(), rows);
+            let stage = Rpc::Stage(progress, snapshot.head().shard_count(), rows);
             let Answer::Done = self.call(stage, SNAPSHOT_TIMEOUT).await else { return None };
-            rows = image.page(after).await.ok()?;
-            (after, progress.pages) = (cursor(&rows), progress.pages + 1);
+            rows = snapshot.page(after).await.ok()?;
+            after = cursor(&rows);
+            progress.pages += 1;
         }
-        let install = Rpc::Install(progress, vote, Box::new(image.head().clone()));
+        let install = Rpc::Install(progress, vote, Box::new(snapshot.head().clone()));
         let Answer::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else {
             return None;
         };
@@ -95,14 +98,15 @@ fn silence() -> Unreachable<Types> {
 type Reply<T> = Result<T, RPCError<Types>>;
 
 impl RaftNetworkV2<Types> for Route {
-    type SnapshotData = Image;
+    type SnapshotData = Snapshot;
 
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Reply<AppendResult<Types>> {
-        let (previous, end) = (request.prev_log_id, request.last_log_id());
+        let previous = request.prev_log_id;
+        let end = request.last_log_id();
         let Answer::Appended(answer) = self.call(Rpc::Append(request), TIMEOUT).await else {
             return Err(silence().into());
         };
@@ -116,8 +120,12 @@ impl RaftNetworkV2<Types> for Route {
         })
     }
 
-    async fn vote(&mut self, of: VoteRequest<Types>, _: RPCOption) -> Reply<VoteResponse<Types>> {
-        let answer = self.call(Rpc::Vote(Candidacy::new(&of)), TIMEOUT).await;
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Reply<VoteResponse<Types>> {
+        let answer = self.call(Rpc::Vote(Candidacy::new(&request)), TIMEOUT).await;
         if let Answer::Voted(reply) = answer { Ok(reply) } else { Err(silence().into()) }
     }
 
@@ -142,7 +150,7 @@ impl RaftNetworkV2<Types> for Route {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<Types, Image>,
+        snapshot: SnapshotOf<Types, Snapshot>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

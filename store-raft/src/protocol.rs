@@ -9,7 +9,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, EntryPayload};
-use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard};
+use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, StoreError};
 use ordu::{Blob, NodeId, WallTime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,9 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 pub(crate) enum Command {
     /// Begins the service, once these nodes vote.
     Form(Names),
+    /// Adds a node to those that should have a replica.
     Add(NodeId),
+    /// Takes a node from them, unless it is the last.
     Remove(NodeId),
     Prepare(Manifest),
     Open(Vec<Shard>),
@@ -99,17 +101,19 @@ pub(crate) enum Operation {
     Write(Command),
     Read(Query),
     Status,
-    /// Keeps an image of this moment under the number.
+    /// Keeps a snapshot of this moment under the number.
     BeginBackup(u64),
+    /// Reads the records of that snapshot that follow this kind and key.
     BackupPage(u64, Option<(String, Key)>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
+    /// Asks any node for its [`Presence`].
     Probe,
-    /// Makes an empty disk a replica of this lineage.
+    /// Makes an empty disk a replica of this group.
     Enroll(u64),
-    /// For the leader of this lineage.
+    /// For the leader of this group.
     Lead(u64, Operation),
     /// For the replica with this id.
     Replica(u64, Rpc),
@@ -122,8 +126,9 @@ pub(crate) enum Rpc {
     PreVote(Candidacy),
     Transfer(TransferLeaderRequest<Types>),
     /// A page of a snapshot, after the number of shards.
-    Stage(Progress, u32, Vec<Row>),
-    Install(Progress, Vote, Box<Head>),
+    Stage(TransferProgress, u32, Vec<Row>),
+    /// Replaces the state by this head and the staged pages.
+    Install(TransferProgress, Vote, Box<Head>),
 }
 
 /// A [`VoteRequest`], with an encoding that does not change with openraft.
@@ -152,7 +157,8 @@ impl Candidacy {
 
 /// How many pages of a snapshot precede a message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct TransferProgress {
+    /// A random number for each attempt to send a snapshot.
     pub(crate) transfer: u64,
     pub(crate) pages: u64,
 }
@@ -180,6 +186,11 @@ pub(crate) enum Answer {
     Installed(SnapshotResponse<Types>),
 }
 
+/// Returns the error for an [`Answer`] that does not fit its request.
+pub(crate) fn wrong_answer() -> StoreError {
+    StoreError::new("its leader has given a wrong answer; run the same release on all nodes")
+}
+
 /// The answer of a follower to [`Rpc::Append`]. Openraft has no encoding for it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Appended {
@@ -194,15 +205,16 @@ pub(crate) enum Appended {
 /// What makes a file a replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {
-    /// The id of the founder. Replicas of different lineages never talk.
-    pub(crate) lineage: u64,
+    /// The id of the founder. Replicas of different groups never talk.
+    pub(crate) group_id: u64,
+    /// The random id of this file, by which Raft knows it.
     pub(crate) replica: u64,
 }
 
 /// What a node says about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Presence {
-    pub(crate) holding: Holding,
+    pub(crate) disk: DiskState,
     /// The replicas of a new store, by the settings of this node.
     pub(crate) named: Names,
     /// Whether a majority has just confirmed this node as the leader.
@@ -210,25 +222,38 @@ pub(crate) struct Presence {
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Holding {
+pub(crate) enum DiskState {
     /// The node has no disk, or its disk fails.
-    Nothing,
+    Unusable,
+    /// The file has no data, and can join any store.
     Empty,
     /// A restored backup, with which a new store begins.
-    Seed,
+    Backup,
     Replica(Identity),
 }
 
 /// All state of the store but its records.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
+    /// The last entry that this state contains.
     pub(crate) applied: Option<LogId>,
+    /// The voters and the learners as of that entry.
     pub(crate) membership: Membership,
     /// The nodes that should have a replica. Empty until the store has formed.
     pub(crate) wanted: Names,
+    /// `None` until the store is prepared.
     pub(crate) manifest: Option<Manifest>,
-    /// The epoch of each shard, and the last sequence in it.
-    pub(crate) shards: BTreeMap<Shard, (u64, u64)>,
+    /// Each shard that was ever opened.
+    pub(crate) shards: BTreeMap<Shard, Fence>,
+}
+
+/// Decides which commits of a shard take effect.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Fence {
+    /// The store refuses each commit of another epoch.
+    pub(crate) epoch: u64,
+    /// The sequence of the last commit that has written in this epoch, or 0.
+    pub(crate) sequence: u64,
 }
 
 impl Head {

@@ -1,6 +1,7 @@
 //! One run of openraft on this node, and its answers.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,18 +12,18 @@ use ordu::config::Runtime;
 use ordu::store::{Commit, StoreError};
 use ordu::{NodeId, Time};
 
-use crate::lock;
+use crate::locks::lock;
 use crate::log::Log;
-use crate::machine::{Image, Machine};
+use crate::machine::{Machine, Snapshot};
 use crate::network::Network;
 use crate::protocol::{
-    Answer, Appended, Command, Identity, Names, Operation, Progress, Rpc, Types,
+    Answer, Appended, Command, Identity, Names, Operation, Rpc, TransferProgress, Types,
 };
-use crate::roster::Roster;
+use crate::replica_set::ReplicaSet;
 use crate::runtime::{NodeRuntime, Scope, sleep};
 use crate::wire::Wire;
 
-/// How long the image of a backup waits for the request of its next page.
+/// How long the snapshot of a backup waits for the request of its next page.
 const BACKUP_IDLE: Duration = Duration::from_secs(60);
 
 /// A leader without a confirmation for this time accepts nothing, and stops saying that it leads.
@@ -35,13 +36,35 @@ pub(crate) struct Replica {
     /// The replicas of a new store.
     named: Names,
     runtime: Arc<dyn Runtime>,
+    /// Each use of `engine` must run in it.
     scope: Arc<Scope>,
     engine: Engine,
     machine: Machine,
     network: Network,
     /// What the staged tables contain. They do not change while the lock is held.
-    staged: tokio::sync::Mutex<Option<Progress>>,
-    backups: Mutex<BTreeMap<u64, (Time, Arc<Image>)>>,
+    staged: tokio::sync::Mutex<Option<TransferProgress>>,
+    /// The backups in progress, by the number that their reader has chosen.
+    backups: Mutex<BTreeMap<u64, OpenBackup>>,
+}
+
+struct OpenBackup {
+    snapshot: Arc<Snapshot>,
+    /// Each request of a page moves this time.
+    expires_at: Time,
+}
+
+/// The names and the storage with which a replica starts.
+pub(crate) struct ReplicaSetup {
+    pub(crate) node: NodeId,
+    pub(crate) identity: Identity,
+    /// The replicas of a new store.
+    pub(crate) named: Names,
+    pub(crate) log: Log,
+    pub(crate) machine: Machine,
+}
+
+pub(crate) fn engine_error(error: impl Error + Send + Sync + 'static) -> StoreError {
+    StoreError::new(error.to_string()).with_source(error)
 }
 
 /// A follower waits for the longest election timeout, and then for its own: 1.0 to 1.2 s in all.
@@ -57,7 +80,7 @@ fn config() -> Config {
         enable_leader_restore: Some(false),
         // Otherwise an old copy of a file would stop the leader.
         allow_log_reversion: Some(true),
-        // The steward shortens the log, by its bytes.
+        // `compact_log` shortens the log, by its bytes.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(1_024),
@@ -68,24 +91,25 @@ fn config() -> Config {
 impl Replica {
     /// The tasks run until `scope` ends.
     pub(crate) async fn start(
-        (node, identity, named): (&NodeId, Identity, Names),
-        (log, machine): (Log, Machine),
+        setup: ReplicaSetup,
         wire: Arc<Wire>,
-        (runtime, scope): (Arc<dyn Runtime>, Arc<Scope>),
+        runtime: Arc<dyn Runtime>,
+        scope: Arc<Scope>,
     ) -> Result<Arc<Self>, StoreError> {
-        let (network, config) = (Network::new(wire), Arc::new(config()));
-        let failure = |error: &dyn ToString| StoreError::new(error.to_string());
+        let ReplicaSetup { node, identity, named, log, machine } = setup;
+        let network = Network::new(wire);
+        let config = Arc::new(config());
         let start = async {
             let engine =
                 Engine::new(identity.replica, config, network.clone(), log, machine.clone());
-            let engine = engine.await.map_err(|error| failure(&error))?;
-            if identity.replica == identity.lineage && engine.is_initialized().await == Ok(false) {
+            let engine = engine.await.map_err(engine_error)?;
+            if identity.replica == identity.group_id && engine.is_initialized().await == Ok(false) {
                 let founder = BTreeMap::from([(identity.replica, BasicNode::new(node))]);
-                engine.initialize(founder).await.map_err(|error| failure(&error))?;
+                engine.initialize(founder).await.map_err(engine_error)?;
             }
             Ok::<_, StoreError>(engine)
         };
-        let (engine, staged, backups) = (scope.enter(start).await?, None.into(), Mutex::default());
+        let engine = scope.enter(start).await?;
         Ok(Arc::new(Self {
             identity,
             named,
@@ -94,8 +118,8 @@ impl Replica {
             engine,
             machine,
             network,
-            staged,
-            backups,
+            staged: None.into(),
+            backups: Mutex::default(),
         }))
     }
 
@@ -134,14 +158,14 @@ impl Replica {
     }
 
     /// Returns the replicas as a leader sees them. The caller must be in the scope.
-    pub(crate) fn roster(&self) -> Option<Roster> {
+    pub(crate) fn replica_set(&self) -> Option<ReplicaSet> {
         let wanted = self.machine.with_head(|head| head.wanted.clone());
-        self.with_metrics(|metrics| Roster::new(metrics, wanted, &self.named))
+        self.with_metrics(|metrics| ReplicaSet::new(metrics, wanted, &self.named))
     }
 
     pub(crate) fn expire_backups(&self) {
         let now = self.runtime.now();
-        lock(&self.backups).retain(|_, (until, _)| now < *until);
+        lock(&self.backups).retain(|_, backup| now < backup.expires_at);
     }
 
     pub(crate) async fn lead(&self, operation: Operation) -> Option<Answer> {
@@ -152,27 +176,29 @@ impl Replica {
         let is_formed = self.machine.with_head(|head| !head.wanted.is_empty());
         match operation {
             Operation::BackupPage(number, after) => {
-                let keep = |(until, image): &mut (Time, Arc<Image>)| {
-                    *until = self.runtime.now() + BACKUP_IDLE;
-                    Arc::clone(image)
+                let keep = |backup: &mut OpenBackup| {
+                    backup.expires_at = self.runtime.now() + BACKUP_IDLE;
+                    Arc::clone(&backup.snapshot)
                 };
-                let Some(image) = lock(&self.backups).get_mut(&number).map(keep) else {
+                let Some(snapshot) = lock(&self.backups).get_mut(&number).map(keep) else {
                     return Some(Answer::Refused("its leader has changed; back up again".into()));
                 };
-                let rows = image.page(after).await.ok()?;
-                lock(&self.backups).retain(|of, _| *of != number || !rows.is_empty());
+                let rows = snapshot.page(after).await.ok()?;
+                if rows.is_empty() {
+                    lock(&self.backups).remove(&number);
+                }
                 Some(Answer::Rows(rows))
             }
             _ if !self.is_confirmed() => None,
             Operation::Status => {
                 self.catch_up().await?;
-                Some(Answer::Status(self.roster()?.status()))
+                Some(Answer::Status(self.replica_set()?.status()))
             }
             _ if !is_formed => None,
             Operation::Write(Command::Commit(commits)) => self.commit(commits).await,
             Operation::Write(command) => {
                 if let Command::Remove(node) = &command
-                    && let Err(reason) = self.roster()?.check_removal(node)
+                    && let Err(reason) = self.replica_set()?.check_removal(node)
                 {
                     return Some(Answer::Refused(reason));
                 }
@@ -184,9 +210,10 @@ impl Replica {
             }
             Operation::BeginBackup(number) => {
                 self.catch_up().await?;
-                let image = Arc::new(self.machine.image().await.ok()?);
-                let head = Box::new(image.head().clone());
-                lock(&self.backups).insert(number, (self.runtime.now() + BACKUP_IDLE, image));
+                let snapshot = Arc::new(self.machine.snapshot().await.ok()?);
+                let head = Box::new(snapshot.head().clone());
+                let expires_at = self.runtime.now() + BACKUP_IDLE;
+                lock(&self.backups).insert(number, OpenBackup { snapshot, expires_at });
                 Some(Answer::Head(head))
             }
         }
@@ -226,7 +253,8 @@ impl Replica {
     }
 
     async fn follow_in_scope(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
-        let (engine, own) = (&self.engine, self.with_metrics(|metrics| metrics.vote));
+        let engine = &self.engine;
+        let own = self.with_metrics(|metrics| metrics.vote);
         match rpc {
             Rpc::Append(request) => {
                 let end = request.last_log_id();
@@ -237,19 +265,24 @@ impl Replica {
                     Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
                 }))
             }
-            Rpc::Vote(of) => engine.vote(of.for_voter(own)).await.ok().map(Answer::Voted),
-            Rpc::PreVote(of) => engine.pre_vote(of.for_voter(own)).await.ok().map(Answer::Voted),
+            Rpc::Vote(candidacy) => {
+                engine.vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
+            }
+            Rpc::PreVote(candidacy) => {
+                engine.pre_vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
+            }
             Rpc::Transfer(request) => {
                 engine.handle_transfer_leader(request).await.ok().map(Answer::Transferred)
             }
             Rpc::Stage(progress, shards, rows) => {
-                let (mut staged, is_first) = (self.staged.lock().await, progress.pages == 0);
+                let mut staged = self.staged.lock().await;
+                let is_first = progress.pages == 0;
                 if !is_first && *staged != Some(progress) {
                     return None;
                 }
                 *staged = None;
                 self.machine.stage(is_first, shards, rows).await.ok()?;
-                *staged = Some(Progress { pages: progress.pages + 1, ..progress });
+                *staged = Some(TransferProgress { pages: progress.pages + 1, ..progress });
                 Some(Answer::Done)
             }
             // The task keeps the lock also after the deadline of the request.
@@ -257,7 +290,7 @@ impl Replica {
                 let install = async move {
                     let mut staged = self.staged.lock().await;
                     staged.take_if(|staged| *staged == progress)?;
-                    let snapshot = Image::staged(*head).into_snapshot();
+                    let snapshot = Snapshot::staged(*head).with_meta();
                     self.engine.install_full_snapshot(vote, snapshot).await.ok()
                 };
                 NodeRuntime::spawn(install).await.ok()?.map(Answer::Installed)
@@ -269,8 +302,10 @@ impl Replica {
     pub(crate) async fn hand_over(&self) {
         let hand_over = async {
             self.engine.runtime_config().elect(false);
-            self.engine.trigger().transfer_leader(self.roster()?.successor()?).await.ok()?;
-            let is_over = |of: &RaftMetrics<Types>| of.current_leader.is_some_and(|id| id != of.id);
+            self.engine.trigger().transfer_leader(self.replica_set()?.successor()?).await.ok()?;
+            let is_over = |metrics: &RaftMetrics<Types>| {
+                metrics.current_leader.is_some_and(|id| id != metrics.id)
+            };
             for _ in 0..200 {
                 if self.with_metrics(is_over) {
                     break;

@@ -117,7 +117,10 @@ impl AsyncRuntime for NodeRuntime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        current().map_or_else(|| Box::pin(pending()) as _, |of| sleep(&*of.runtime, duration))
+        match current() {
+            Some(scope) => sleep(&*scope.runtime, duration),
+            None => Box::pin(pending()),
+        }
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
@@ -125,11 +128,11 @@ impl AsyncRuntime for NodeRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Timeout<F> {
-        Timeout(Box::pin(future), Self::sleep(duration))
+        Timeout { future: Box::pin(future), deadline: Self::sleep(duration) }
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(deadline: Instant, future: F) -> Timeout<F> {
-        Timeout(Box::pin(future), Self::sleep_until(deadline))
+        Timeout { future: Box::pin(future), deadline: Self::sleep_until(deadline) }
     }
 
     fn is_panic(error: &&'static str) -> bool {
@@ -151,15 +154,18 @@ impl AsyncRuntime for NodeRuntime {
 
 const PANICKED: &str = "the task has panicked";
 
-pub(crate) struct Timeout<F>(Pin<Box<F>>, BoxFuture<()>);
+pub(crate) struct Timeout<F> {
+    future: Pin<Box<F>>,
+    deadline: BoxFuture<()>,
+}
 
 impl<F: Future> Future for Timeout<F> {
     type Output = Result<F::Output, &'static str>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.0.as_mut().poll(context) {
+        match self.future.as_mut().poll(context) {
             Poll::Ready(output) => Poll::Ready(Ok(output)),
-            Poll::Pending => self.1.as_mut().poll(context).map(|()| Err("timed out")),
+            Poll::Pending => self.deadline.as_mut().poll(context).map(|()| Err("timed out")),
         }
     }
 }
@@ -172,7 +178,7 @@ pub(crate) struct Instant(Duration);
 
 impl openraft::Instant for Instant {
     fn now() -> Self {
-        let micros = CURRENT.with_borrow(|of| of.as_ref().map(|of| of.runtime.now().as_micros()));
+        let micros = CURRENT.with_borrow(|scope| Some(scope.as_ref()?.runtime.now().as_micros()));
         Self(EPOCH + Duration::from_micros(micros.unwrap_or(0)))
     }
 

@@ -6,17 +6,17 @@ use async_trait::async_trait;
 use ordu::store::{Commit, DueQuery, Embedded, Key, Manifest, Record, Shard, Store, StoreError};
 use ordu::{Blob, WallTime};
 
+use crate::Raft;
 use crate::backup::Backup;
 use crate::protocol::Operation::{Read, Write};
-use crate::protocol::{Answer, Command, Query};
-use crate::{Raft, confusion};
+use crate::protocol::{Answer, Command, Query, wrong_answer};
 
 macro_rules! ask {
     ($store:expr, $operation:expr, $answer:ident) => {
         if let Answer::$answer(value) = $store.call($operation).await? {
             Ok(value)
         } else {
-            Err(confusion())
+            Err(wrong_answer())
         }
     };
 }

@@ -47,16 +47,20 @@ impl Tables {
         shards: u32,
         writes: impl IntoIterator<Item = (&'a str, &'a Key, Option<&'a Record>)>,
     ) -> DiskResult<()> {
-        let (mut records, mut timers) = (to.open_table(self.records)?, to.open_table(self.timers)?);
+        let mut records = to.open_table(self.records)?;
+        let mut timers = to.open_table(self.timers)?;
         for (kind, key, record) in writes {
-            let (hash, bytes) = (key.hash(), key.bytes().as_bytes());
+            let hash = key.hash();
+            let bytes = key.bytes().as_bytes();
             let due = record.and_then(|record| record.due).map(WallTime::as_millis);
             let old = match record {
                 Some(new) => records.insert((kind, hash, bytes), (due, new.is_listed, &*new.bytes)),
                 None => records.remove((kind, hash, bytes)),
             };
-            if let Some(old) = old?.and_then(|old| old.value().0) {
-                timers.remove((kind, key.shard(shards), old, hash, bytes))?;
+            if let Some(old) = old?
+                && let (Some(old_due), ..) = old.value()
+            {
+                timers.remove((kind, key.shard(shards), old_due, hash, bytes))?;
             }
             if let Some(due) = due {
                 timers.insert((kind, key.shard(shards), due, hash, bytes), ())?;
@@ -80,8 +84,11 @@ impl Tables {
 
 pub(crate) fn get(from: &ReadTransaction, kind: &str, key: &Key) -> DiskResult<Option<ordu::Blob>> {
     let table = from.open_table(CURRENT.records)?;
-    let found = table.get((kind, key.hash(), key.bytes().as_bytes()))?;
-    Ok(found.map(|record| record.value().2.into()))
+    let Some(record) = table.get((kind, key.hash(), key.bytes().as_bytes()))? else {
+        return Ok(None);
+    };
+    let (.., bytes) = record.value();
+    Ok(Some(bytes.into()))
 }
 
 /// Returns the pages of the first queries: of all, unless they exceed [`DUE_BYTES`].
@@ -134,14 +141,18 @@ pub(crate) fn scan(
     let start = after.map_or(Included((kind, 0, &[][..])), |key| {
         Excluded((kind, key.hash(), key.bytes().as_bytes()))
     });
-    let (table, mut found) = (from.open_table(CURRENT.records)?, Vec::new());
+    let table = from.open_table(CURRENT.records)?;
+    let mut found = Vec::new();
     for row in table.range((start, Unbounded))? {
         let (key, record) = row?;
-        let (of, hash, bytes) = key.value();
-        if of != kind || limit <= found.len() {
+        let (row_kind, hash, bytes) = key.value();
+        if row_kind != kind || limit <= found.len() {
             break;
         }
-        found.extend(record.value().1.then(|| Key::from_parts(hash, bytes.into())));
+        let (_, is_listed, _) = record.value();
+        if is_listed {
+            found.push(Key::from_parts(hash, bytes.into()));
+        }
     }
     Ok(found)
 }
@@ -155,10 +166,13 @@ pub(crate) fn page(
     let start = after.map_or(Unbounded, |(kind, key)| {
         Excluded((kind.as_str(), key.hash(), key.bytes().as_bytes()))
     });
-    let (table, mut rows, mut sum) = (from.open_table(CURRENT.records)?, Vec::new(), 0);
+    let table = from.open_table(CURRENT.records)?;
+    let mut rows = Vec::new();
+    let mut sum = 0;
     for row in table.range((start, Unbounded))?.take(limit) {
         let (key, record) = row?;
-        let ((kind, hash, key), (due, is_listed, bytes)) = (key.value(), record.value());
+        let (kind, hash, key) = key.value();
+        let (due, is_listed, bytes) = record.value();
         let record = Record { bytes: bytes.into(), due: due.map(WallTime::from_millis), is_listed };
         rows.push((kind.to_owned(), Key::from_parts(hash, key.into()), record));
         sum += 32 + kind.len() + key.len() + bytes.len();

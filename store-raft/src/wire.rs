@@ -10,7 +10,7 @@ use ordu::config::Runtime;
 use ordu::store::{PEER_BYTES_MAX, Peers};
 use ordu::{NodeId, Time};
 
-use crate::lock;
+use crate::locks::lock;
 use crate::protocol::{Answer, Request, decode, encode};
 use crate::runtime::random;
 
@@ -32,7 +32,14 @@ const PARKED_BYTES_MAX: usize = 256 << 20;
 pub(crate) struct Wire {
     peers: Arc<dyn Peers>,
     runtime: Arc<dyn Runtime>,
-    parked: Mutex<BTreeMap<u64, (Time, Vec<u8>)>>,
+    /// By a random number, which the receiver knows.
+    parked: Mutex<BTreeMap<u64, Parked>>,
+}
+
+/// A message that waits for its receiver.
+struct Parked {
+    bytes: Vec<u8>,
+    expires_at: Time,
 }
 
 impl Wire {
@@ -74,7 +81,7 @@ impl Wire {
     /// Drops the messages that their receiver has not fetched in time.
     pub(crate) fn expire(&self) {
         let now = self.runtime.now();
-        lock(&self.parked).retain(|_, (until, _)| now < *until);
+        lock(&self.parked).retain(|_, message| now < message.expires_at);
     }
 
     /// Returns an empty frame, which counts as a failure, if too much is parked.
@@ -82,12 +89,16 @@ impl Wire {
         if WHOLE.len() + message.len() <= PEER_BYTES_MAX {
             return [WHOLE, &*message].concat();
         }
-        let (number, length, mut parked) =
-            (random(&*self.runtime), message.len(), lock(&self.parked));
-        if PARKED_BYTES_MAX < parked.values().map(|(_, bytes)| bytes.len()).sum() {
+        let number = random(&*self.runtime);
+        let length = message.len();
+        let mut parked = lock(&self.parked);
+        if PARKED_BYTES_MAX < parked.values().map(|message| message.bytes.len()).sum() {
             return Vec::new();
         }
-        parked.insert(number, (self.runtime.now() + PARKING_TIME, message));
+        parked.insert(
+            number,
+            Parked { bytes: message, expires_at: self.runtime.now() + PARKING_TIME },
+        );
         [PARKED, &*encode(&(number, length))].concat()
     }
 
@@ -112,7 +123,7 @@ impl Wire {
 
     fn part(&self, number: u64, offset: usize) -> Option<Vec<u8>> {
         let mut parked = lock(&self.parked);
-        let rest = parked.get(&number)?.1.get(offset..)?;
+        let rest = parked.get(&number)?.bytes.get(offset..)?;
         let part = rest[..rest.len().min(PEER_BYTES_MAX)].to_vec();
         if part.len() == rest.len() {
             parked.remove(&number);

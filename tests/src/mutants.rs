@@ -25,6 +25,7 @@
 //!   the bug.
 //! * `SHELL: engine` names a test of `ordu`: the bug is outside of the core.
 //! * `CLUSTER: entities` names a test in `tests/shell`: the bug needs several real nodes.
+//! * `POSTGRES: tests` names a unit test of `ordu-store-postgres`, which needs PostgreSQL.
 //!
 //! A mutant may have several blocks and change several files. The original lines of a block must
 //! occur exactly once in their file, and only the bodies of functions may change. A mutant survives
@@ -83,11 +84,12 @@ pub struct Suite {
     pub sources: &'static str,
 }
 
-const SUITES: [Suite; 4] = [
+const SUITES: [Suite; 5] = [
     Suite { keyword: "TEST", target: "ordu_core", sources: "core/src" },
     Suite { keyword: "SCENARIO", target: "scenarios", sources: "sim/tests/scenarios" },
     Suite { keyword: "SHELL", target: "ordu", sources: "ordu/src" },
     Suite { keyword: "CLUSTER", target: "shell", sources: "tests/shell" },
+    Suite { keyword: "POSTGRES", target: "ordu_store_postgres", sources: "store-postgres/src" },
 ];
 
 /// A replacement of one text in a file.

@@ -102,12 +102,12 @@ pub async fn copy_store<F: Future<Output = ()>>(
     }
     let mut source = CopyEnd::new(from, old.shards, CopyError::Source, CopyError::SourceInUse);
     // The epoch gives each copy of a source its own id.
-    let (mark_shard, _) = mark(old.shards);
-    let epoch = from.open(&[mark_shard]).await.map_err(CopyError::Source)?[0];
-    let (id, shards) = (hash64(&wire::encode(&(old.id, epoch))), shards.unwrap_or(old.shards));
+    let epoch = from.open(&[mark_shard(old.shards)]).await.map_err(CopyError::Source)?[0];
+    let id = hash64(&wire::encode(&(old.id, epoch)));
+    let shards = shards.unwrap_or(old.shards);
     let proposed = Manifest { cluster: old.cluster, shards, id };
     let manifest = to.prepare(&proposed).await.map_err(CopyError::Target)?;
-    if (&manifest.cluster, manifest.shards) != (&proposed.cluster, shards) {
+    if manifest.cluster != proposed.cluster || manifest.shards != shards {
         let Manifest { cluster, shards, .. } = manifest;
         return Err(CopyError::TargetDiffers { cluster, shards });
     }
@@ -124,25 +124,28 @@ pub async fn copy_store<F: Future<Output = ()>>(
     sleep(WATCH).await;
     source.check_epochs().await?;
     target.check_epochs().await?;
-    target.write([(MARK.to_owned(), mark(shards).1, None)]).await?;
+    target.write([(MARK.to_owned(), mark_shard(shards).own_key(), None)]).await?;
     Ok(Copied { manifest, entities })
 }
 
 /// Returns whether `store` has only a part of the records of a [`copy_store`].
 pub(super) async fn is_unfinished_copy(store: &dyn Store, shards: u32) -> Result<bool, StoreError> {
-    Ok(store.load(&[mark(shards)]).await?.iter().any(|(_, record)| record.is_some()))
+    let shard = mark_shard(shards);
+    let key = shard.own_key();
+    Ok(store.load(&[(shard, key)]).await?.iter().any(|(_, record)| record.is_some()))
 }
 
-fn mark(shards: u32) -> (Shard, Key) {
-    let shard = Shard::new(MARK, 0, shards);
-    let key = shard.own_key();
-    (shard, key)
+/// Returns the shard that has the mark as its own record.
+fn mark_shard(shards: u32) -> Shard {
+    Shard::new(MARK, 0, shards)
 }
 
 /// Returns the number of entities. Each new shard gets the highest floor of its kind, which covers
 /// the calls of all removed records.
 async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64, CopyError> {
-    let (mut after, mut floors, mut entities) = (None, Map::<String, u64>::new(), 0);
+    let mut after = None;
+    let mut floors = Map::<String, u64>::new();
+    let mut entities = 0;
     while let Some(page) = source.next_page(&mut after).await? {
         let mut writes = Vec::new();
         for (kind, key, record) in page {
@@ -174,8 +177,11 @@ struct CopyEnd<'a> {
     shards: u32,
     /// The epoch of each shard of each fenced kind.
     epochs: Map<String, Vec<u64>>,
+    /// The sequence of the last write. All shards share it.
     sequence: u64,
+    /// Wraps an error of this store.
     failed: fn(StoreError) -> CopyError,
+    /// The error after another owner has opened a shard of this store.
     in_use: CopyError,
 }
 
@@ -220,7 +226,9 @@ impl<'a> CopyEnd<'a> {
                 return Err(CopyError::TargetNotEmpty);
             }
             let record = Record { bytes: Blob::default(), due: None, is_listed: false };
-            return self.write([(MARK.to_owned(), mark(self.shards).1, Some(record))]).await;
+            return self
+                .write([(MARK.to_owned(), mark_shard(self.shards).own_key(), Some(record))])
+                .await;
         }
         let mut after = None;
         while let Some(mut page) = self.next_page(&mut after).await? {
@@ -240,7 +248,8 @@ impl<'a> CopyEnd<'a> {
         for (kind, key, record) in writes {
             self.fence(&kind).await?;
             let shard = Shard::new(&kind, key.shard(self.shards), self.shards);
-            let (epoch, sequence) = (self.epochs[&kind][shard.number() as usize], self.sequence);
+            let epoch = self.epochs[&kind][shard.number() as usize];
+            let sequence = self.sequence;
             let commit = Commit { shard: shard.clone(), epoch, sequence, writes: Vec::new() };
             commits.get_or_insert_with(shard, || commit).writes.push((key, record));
         }
@@ -258,6 +267,7 @@ impl<'a> CopyEnd<'a> {
 
     async fn commit(&self, commits: &[Commit]) -> Result<(), CopyError> {
         let accepted = self.store.commit(commits).await.map_err(self.failed)?;
+        assert_eq!(accepted.len(), commits.len(), "a store answers each commit");
         if accepted.contains(&false) { Err(self.in_use.clone()) } else { Ok(()) }
     }
 }

@@ -65,19 +65,23 @@ async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checke
         assert_eq!(a.commit(&[commit]).await?, [true]);
     }
     for (limit, removes) in [(100, false), (2, true)] {
-        let (mut found, mut after) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut after = None;
         while let page @ [.., (kind, key, _)] = &b.export(after.as_ref(), limit).await?[..] {
             assert!(page.len() <= limit && found.len() < written.len(), "the export is too long");
             after = Some((kind.clone(), key.clone()));
             found.extend_from_slice(page);
-            for (kind, key, _) in if removes { page } else { &[] } {
+            if !removes {
+                continue;
+            }
+            for (kind, key, _) in page {
                 let shard = shard(kind, key.shard(SHARDS));
                 let epoch = open(a, &shard).await?;
                 let writes = vec![(key.clone(), None)];
                 a.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?;
             }
         }
-        assert!(found.len() == written.len() && written.iter().all(|of| found.contains(of)));
+        assert!(found.len() == written.len() && written.iter().all(|row| found.contains(row)));
     }
     Ok(())
 }
@@ -96,15 +100,20 @@ async fn each_open_gets_its_own_epoch(a: &dyn Store, b: &dyn Store) -> Checked {
 }
 
 async fn only_the_current_epoch_commits(a: &dyn Store, b: &dyn Store) -> Checked {
-    let (kept, taken) = (shard("fence", 0), shard("fence", 1));
-    let (only, old, new) = (open(a, &kept).await?, open(a, &taken).await?, open(b, &taken).await?);
+    let kept = shard("fence", 0);
+    let taken = shard("fence", 1);
+    let only = open(a, &kept).await?;
+    let old = open(a, &taken).await?;
+    let new = open(b, &taken).await?;
     let mut batch =
         [put(&taken, new, 1), put(&taken, old, 2), put(&taken, new + 1, 3), put(&kept, only, 1)];
     for _ in 0..2 {
         assert_eq!(a.commit(&batch).await?, [true, false, false, true]);
         assert_eq!(read(b, &taken).await?, (new, Some(mark(new, 1))));
         assert_eq!(read(b, &kept).await?, (only, Some(mark(only, 1))));
-        batch.iter_mut().for_each(|commit| commit.writes.clear());
+        for commit in &mut batch {
+            commit.writes.clear();
+        }
     }
     Ok(())
 }
@@ -136,7 +145,8 @@ async fn repeated_and_late_commits_change_nothing(a: &dyn Store, b: &dyn Store) 
 }
 
 async fn records_keep_their_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
-    let (shard, other) = (shard("bytes", 7), shard("Bytes", 7));
+    let other = shard("Bytes", 7);
+    let shard = shard("bytes", 7);
     let bytes = |length| Blob::from(&Vec::from_iter(0..=255).repeat(length / 256 + 1)[..length]);
     let key = |length: usize| Key::from_parts(u32::MAX, bytes(length.min(512)));
     let writes = [0, 1, 4 << 20].map(|length| (key(length), record(bytes(length)))).into();
@@ -165,13 +175,24 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
         for shard in [0, 3, 4, 7].map(|number| shard(kind, number)) {
             let hashes = <[u32; 2]>::from(shard.hashes().into_inner());
             let keys = hashes.map(|hash| names.map(|name| Key::from_parts(hash, name.into())));
-            let (mut writes, mut timers) = (Vec::new(), Vec::new());
+            let mut writes = Vec::new();
+            let mut timers = Vec::new();
             for (index, key) in (round..).zip(keys.concat()) {
-                let (due, is_listed) = (times[index % 7].map(WallTime::from_millis), index % 5 > 0);
-                let exists = index != 9;
-                listed.extend((exists && is_listed).then(|| key.clone()));
-                timers.extend(due.filter(|due| exists && *due < until).zip(Some(key.clone())));
-                writes.push((key, exists.then(|| Record { bytes: "x".into(), due, is_listed })));
+                let due = times[index % 7].map(WallTime::from_millis);
+                let is_listed = index % 5 > 0;
+                if index == 9 {
+                    writes.push((key, None));
+                    continue;
+                }
+                if is_listed {
+                    listed.push(key.clone());
+                }
+                if let Some(due) = due
+                    && due < until
+                {
+                    timers.push((due, key.clone()));
+                }
+                writes.push((key, Some(Record { bytes: "x".into(), due, is_listed })));
             }
             writes.reverse();
             timers.sort();
@@ -227,14 +248,16 @@ fn pages<T>(all: &[T]) -> Vec<(Option<&T>, &[T])> {
 }
 
 async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) -> Checked {
-    let (shard, mut accepted) = (shard("race", 0), None);
+    let shard = shard("race", 0);
+    let mut accepted = None;
     let key = |hash| Key::from_parts(hash, Blob::default());
     let keys: Vec<_> = (0..100).map(|hash| (shard.clone(), key(hash))).collect();
     for race in 0..RACES {
         let epoch = open(a, &shard).await?;
         let old_owner = async {
             for sequence in 1..=3 {
-                let writes = (0..100).map(|of| (key(of), record(mark(epoch, sequence)))).collect();
+                let writes =
+                    (0..100).map(|hash| (key(hash), record(mark(epoch, sequence)))).collect();
                 if a.commit(&[Commit { writes, ..put(&shard, epoch, sequence) }]).await?[0] {
                     accepted = Some(mark(epoch, sequence));
                 }
@@ -261,8 +284,9 @@ async fn racing_batches_end_with_the_higher_sequence(a: &dyn Store, b: &dyn Stor
     a.open(&shards).await?;
     for race in 1..RACES {
         let late: Vec<_> = shards.iter().map(|shard| put(shard, 1, 2 * race)).collect();
-        let mut next: Vec<_> = shards.iter().rev().map(|of| put(of, 1, 2 * race + 1)).collect();
-        next[0].writes[0].1 = None;
+        let mut next: Vec<_> =
+            shards.iter().rev().map(|shard| put(shard, 1, 2 * race + 1)).collect();
+        next[0].writes = vec![(next[0].shard.own_key(), None)];
         let results = try_join_all([a.commit(&late), b.commit(&next), b.commit(&late)]).await?;
         assert_eq!(results, [[true; SHARDS as usize]; 3]);
         assert_eq!(read(a, &next[0].shard).await?, (1, None));

@@ -1,6 +1,6 @@
 //! The store for tests and simulations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, Mutex};
@@ -14,14 +14,20 @@ use crate::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreE
 use crate::util::locks::lock;
 
 /// A [`Store`] in the memory of one program. Clones share their records, so give each node of a
-/// test a clone.
+/// test a clone. It panics if a batch opens a shard twice, or writes a key of another shard.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     content: Arc<Mutex<MemoryTables>>,
-    faults: Option<(Arc<dyn Runtime>, Arc<NextFault>)>,
+    faults: Option<FaultSource>,
 }
 
-type NextFault = dyn Fn() -> Option<Fault> + Send + Sync;
+#[derive(Clone)]
+struct FaultSource {
+    /// Runs the delayed operations.
+    runtime: Arc<dyn Runtime>,
+    /// Returns the fault of the next operation.
+    next: Arc<dyn Fn() -> Option<Fault> + Send + Sync>,
+}
 
 /// What happens to one operation of a [`MemoryStore`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -56,7 +62,10 @@ impl MemoryStore {
         runtime: Arc<dyn Runtime>,
         next: impl Fn() -> Option<Fault> + Send + Sync + 'static,
     ) -> Self {
-        Self { content: Arc::clone(&self.content), faults: Some((runtime, Arc::new(next))) }
+        Self {
+            content: Arc::clone(&self.content),
+            faults: Some(FaultSource { runtime, next: Arc::new(next) }),
+        }
     }
 
     /// Returns whether the writes of the commit with `epoch` and `sequence` have taken effect.
@@ -72,8 +81,10 @@ impl MemoryStore {
         &self,
         operation: impl FnOnce(&mut MemoryTables) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let fault = self.faults.as_ref().and_then(|(runtime, next)| Some((runtime, next()?)));
-        let Some((runtime, fault)) = fault else { return Ok(operation(&mut lock(&self.content))) };
+        let Some(FaultSource { runtime, next }) = &self.faults else {
+            return Ok(operation(&mut lock(&self.content)));
+        };
+        let Some(fault) = next() else { return Ok(operation(&mut lock(&self.content))) };
         let (Fault::Delay(delay) | Fault::LoseAnswer(delay)) = fault else {
             return Err(StoreError::new("the test has refused the operation"));
         };
@@ -135,6 +146,7 @@ impl MemoryTables {
             *last = sequence;
             let records = self.records(shard.kind());
             for (key, record) in writes {
+                assert!(shard.hashes().contains(&key.hash()), "{shard} writes only its own keys");
                 match record {
                     Some(record) => records.insert(key, record),
                     None => records.remove(&key),
@@ -153,6 +165,11 @@ impl Store for MemoryStore {
     }
 
     async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
+        assert_eq!(
+            BTreeSet::from_iter(shards).len(),
+            shards.len(),
+            "a batch opens each shard once"
+        );
         let shards = shards.to_vec();
         self.run(|content| shards.into_iter().map(|shard| content.open(shard)).collect()).await
     }
@@ -178,10 +195,12 @@ impl Store for MemoryStore {
         after: Option<&Key>,
         limit: usize,
     ) -> Result<Vec<Key>, StoreError> {
-        let (kind, after) = (kind.to_owned(), after.cloned().map_or(Unbounded, Excluded));
+        let kind = kind.to_owned();
+        let after = after.cloned().map_or(Unbounded, Excluded);
         let find = move |content: &mut MemoryTables| {
             let records = content.records(&kind).range((after, Unbounded));
-            records.filter(|(_, of)| of.is_listed).map(|(key, _)| key.clone()).take(limit).collect()
+            let listed = records.filter(|(_, record)| record.is_listed);
+            listed.map(|(key, _)| key.clone()).take(limit).collect()
         };
         self.run(find).await
     }
@@ -193,13 +212,15 @@ impl Store for MemoryStore {
     ) -> Result<Vec<(String, Key, Record)>, StoreError> {
         let after = after.cloned();
         let find = move |content: &mut MemoryTables| {
-            let (first, key) =
-                after.map_or((String::new(), Unbounded), |of| (of.0, Excluded(of.1)));
-            let records = content.kinds.range(first.clone()..).flat_map(|(kind, records)| {
-                let start = if *kind == first { key.as_ref() } else { Unbounded };
+            let first_kind = after.as_ref().map(|(kind, _)| kind.clone()).unwrap_or_default();
+            let records = content.kinds.range(first_kind..).flat_map(|(kind, records)| {
+                let start = match &after {
+                    Some((last_kind, key)) if last_kind == kind => Excluded(key),
+                    Some(_) | None => Unbounded,
+                };
                 records
                     .range((start, Unbounded))
-                    .map(|of| (kind.clone(), of.0.clone(), of.1.clone()))
+                    .map(|(key, record)| (kind.clone(), key.clone(), record.clone()))
             });
             records.take(limit).collect()
         };

@@ -55,7 +55,8 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
 #[tokio::test]
 async fn entities_move_to_postgres_with_more_shards_and_back_with_fewer() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
-    let ((first, node), last) = (filled().await, MemoryStore::new());
+    let (first, node) = filled().await;
+    let last = MemoryStore::new();
     node.leave().await.unwrap();
     let postgres = Postgres::new(server.url());
     assert_eq!(copy_now(&postgres, &last, 1).await, Err(CopyError::SourceEmpty));
@@ -67,18 +68,21 @@ async fn entities_move_to_postgres_with_more_shards_and_back_with_fewer() {
 
 #[tokio::test]
 async fn each_new_shard_gets_the_floor_of_removed_records() {
-    let ((from, node), to) = (filled().await, MemoryStore::new());
+    let (from, node) = filled().await;
+    let to = MemoryStore::new();
     node.entity::<Tally>("gone").as_handle().delete().await.unwrap();
     node.leave().await.unwrap();
     let floors = async |store: &MemoryStore| {
         let records = store.export(None, 99).await.unwrap().into_iter();
-        Vec::from_iter(records.filter(|of| of.1.bytes().is_empty()).map(|of| (of.1, of.2)))
+        let own = records.filter(|(_, key, _)| key.bytes().is_empty());
+        Vec::from_iter(own.map(|(_, key, record)| (key, record)))
     };
     let shard = Shard::new("tally", 3, 4);
     let own = |shard: Shard| Key::from_parts(*shard.hashes().start(), Default::default());
     // The record of a deleted entity has the format of a floor.
-    let mut gone = from.export(None, 99).await.unwrap().into_iter().filter(|of| !of.2.is_listed);
-    let writes = vec![(own(shard.clone()), Some(gone.next().unwrap().2))];
+    let records = from.export(None, 99).await.unwrap();
+    let (.., gone) = records.into_iter().find(|(.., record)| !record.is_listed).unwrap();
+    let writes = vec![(own(shard.clone()), Some(gone))];
     let epoch = from.open(std::slice::from_ref(&shard)).await.unwrap()[0];
     from.commit(&[ordu::store::Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
     copy_now(&from, &to, 3).await.unwrap();
@@ -90,7 +94,8 @@ async fn each_new_shard_gets_the_floor_of_removed_records() {
 
 #[tokio::test]
 async fn idle_service_and_interruption_leave_a_target_that_no_node_serves() {
-    let ((from, running), to) = (filled().await, MemoryStore::new());
+    let (from, running) = filled().await;
+    let to = MemoryStore::new();
     // The node has opened the shard, then the copy, and then the node again.
     let keys = [(Shard::new("tally", Key::new("7").shard(4), 4), Key::new("7"))];
     let taken_back = |_| eventually(async || 3 <= from.load(&keys).await.unwrap()[0].0);

@@ -8,7 +8,7 @@ mod copy;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError, conformance};
+use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError};
 use ordu::{CallError, Node, NodeBuilder, StartNodeError, Turn, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -77,15 +77,6 @@ async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn store_conforms_directly_and_through_pgbouncer() {
-    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
-    for url in [server.url()].into_iter().chain(server.start_pgbouncer()) {
-        conformance::check(&Postgres::new(&url), &Postgres::new(&url)).await.unwrap();
-        server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
-    }
-}
-
-#[tokio::test]
 async fn golden_database_is_opened_and_written_again() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     // The commands for psql contain a random key.
@@ -94,7 +85,8 @@ async fn golden_database_is_opened_and_written_again() {
         Vec::from_iter(dump.lines().filter(|line| !line.starts_with('\\')).map(String::from))
     };
     let due = Some(WallTime::from_millis(5));
-    let (key, record) = (Key::new("ordu"), Record { bytes: "xyz".into(), due, is_listed: false });
+    let key = Key::new("ordu");
+    let record = Record { bytes: "xyz".into(), due, is_listed: false };
     let writes = vec![(key.clone(), Some(record.clone()))];
     let commit = Commit { shard: shard(), epoch: 1, sequence: 3, writes };
     opened(server.url()).await.commit(&[commit]).await.unwrap();
@@ -157,7 +149,8 @@ async fn nodes_start_at_once_and_a_wrong_setup_says_what_to_do() {
 async fn tls_verifies_the_issuer_and_the_name() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     let issue = || rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
-    let (own, url) = (issue(), server.url_at(&format!("localhost:{}", server.port())));
+    let own = issue();
+    let url = server.url_at(&format!("localhost:{}", server.port()));
     server.stop();
     server.write("data/server.crt", &own.cert.pem());
     server.write("data/server.key", &own.signing_key.serialize_pem());
@@ -182,7 +175,8 @@ async fn commit_survives_a_crash_and_a_standby_never_answers() {
     server.crash();
     server.write("data/standby.signal", "");
     server.resume();
-    let (store, keys) = (Postgres::new(server.url()), [(shard(), Key::new("7"))]);
+    let store = Postgres::new(server.url());
+    let keys = [(shard(), Key::new("7"))];
     assert_refused(node(Postgres::new(server.url())), "standby; connect to a primary").await;
     assert!(store.load(&keys).await.is_err() && commit(&store, &[]).await.is_err());
     assert!(store.scan("tally", None, 1).await.is_err());
@@ -209,14 +203,19 @@ async fn calls_name_the_trouble_and_continue_after_it() {
             |timeout| node.entity::<Tally>("7").add(1).idempotency_key(cause).timeout(timeout);
         let is_reported = async || format!("{:?}", node.health().await.problems).contains(cause);
         server.stop();
-        damage.map(shell).inspect(|_| server.resume());
+        if let Some(damage) = damage {
+            shell(damage);
+            server.resume();
+        }
         eventually(async || {
             let error = add(Duration::from_millis(200)).await.unwrap_err();
             matches!(error, CallError::StoreUnavailable { reason } if reason.contains(cause))
         })
         .await;
         eventually(is_reported).await;
-        damage.inspect(|_| server.stop());
+        if damage.is_some() {
+            server.stop();
+        }
         shell(repair);
         server.resume();
         assert_eq!(add(TIMEOUT).await, Ok(sum));
@@ -249,7 +248,8 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
 #[tokio::test]
 async fn frozen_connection_holds_no_lock_and_is_not_reused() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
-    let (proxy, port) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.port());
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = server.port();
     let store = Postgres::new(server.url_at(&proxy.local_addr().unwrap().to_string()));
     let (frozen, mut freezes) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(async move {
@@ -329,7 +329,8 @@ async fn freeze_in_commit(
     frozen: tokio::sync::mpsc::UnboundedSender<()>,
 ) -> std::io::Result<()> {
     let (mut answers, mut server) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
-    let ((mut requests, mut client), mut seen) = (client.into_split(), String::new());
+    let (mut requests, mut client) = client.into_split();
+    let mut seen = String::new();
     tokio::spawn(async move { tokio::io::copy(&mut answers, &mut client).await });
     loop {
         let byte = requests.read_u8().await?;

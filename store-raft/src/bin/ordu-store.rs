@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use ordu::admin::copy_store;
 use ordu::config::{CredentialFiles, Role};
-use ordu::store::Store;
+use ordu::store::{Store, StoreError};
 use ordu::{Node, NodeId};
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::{Backup, Raft, Status};
@@ -58,7 +58,10 @@ async fn main() -> ExitCode {
     let arguments = command().get_matches();
     let (name, arguments) = arguments.subcommand().expect("a command is required");
     let Err(error) = run(name, arguments).await.and_then(print) else { return ExitCode::SUCCESS };
-    let causes = std::iter::successors(Some(&*error), |error| (*error).source());
+    // The text of a `StoreError` includes that of its source.
+    let causes = std::iter::successors(Some(&*error), |error| {
+        if error.is::<StoreError>() { None } else { (*error).source() }
+    });
     eprintln!("cannot {name}: {}", Vec::from_iter(causes.map(ToString::to_string)).join(": "));
     ExitCode::FAILURE
 }
@@ -154,7 +157,7 @@ async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
 async fn recover(arguments: &ArgMatches) -> Outcome {
     let directories: Vec<&String> = arguments.get_many("DIRECTORY").into_iter().flatten().collect();
     let file = Path::new(text(arguments, "FILE"));
-    let recovery = Backup::of_stopped(&directories, file).await?;
+    let recovery = Backup::recover(&directories, file).await?;
     let mut report =
         format!("wrote {} with all entries up to {}\n", file.display(), recovery.position);
     if !recovery.unheard.is_empty() {

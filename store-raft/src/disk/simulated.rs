@@ -8,7 +8,7 @@ use std::time::Duration;
 use ordu::config::Runtime;
 use redb::{BackendError, StorageBackend};
 
-use crate::lock;
+use crate::locks::lock;
 use crate::runtime::sleep;
 
 /// A disk in memory that needs no thread, for [`Raft::simulated`](crate::Raft::simulated). Clones
@@ -19,13 +19,22 @@ pub struct SimulatedDisk(Arc<Mutex<Device>>);
 #[derive(Default)]
 struct Device {
     bytes: Vec<u8>,
-    /// The length of the file, an offset, and the bytes that each unsynced change has replaced.
-    undo: Vec<(usize, usize, Vec<u8>)>,
+    /// One item for each change since the last sync, oldest first.
+    undo: Vec<Undo>,
     /// Only the latest user can still reach the device.
     user: u64,
     delay: Duration,
     hangs: bool,
     is_full: bool,
+}
+
+/// What a change has replaced.
+struct Undo {
+    /// The length of the file before the change.
+    length: usize,
+    /// Where `old` begins.
+    offset: usize,
+    old: Vec<u8>,
 }
 
 impl SimulatedDisk {
@@ -57,7 +66,7 @@ impl SimulatedDisk {
     /// Loses what was not synced, and fails all further operations of the running node.
     pub fn crash(&self) {
         let device = &mut *lock(&self.0);
-        while let Some((length, offset, old)) = device.undo.pop() {
+        while let Some(Undo { length, offset, old }) = device.undo.pop() {
             device.bytes.resize(length, 0);
             device.bytes[offset..][..old.len()].copy_from_slice(&old);
         }
@@ -66,7 +75,7 @@ impl SimulatedDisk {
 
     pub(super) fn attach(&self) -> impl StorageBackend {
         self.crash();
-        Backend(self.clone(), lock(&self.0).user)
+        Backend { disk: self.clone(), user: lock(&self.0).user }
     }
 
     pub(super) async fn wait(&self, runtime: &dyn Runtime) {
@@ -87,12 +96,16 @@ impl fmt::Debug for SimulatedDisk {
 }
 
 #[derive(Debug)]
-struct Backend(SimulatedDisk, u64);
+struct Backend {
+    disk: SimulatedDisk,
+    /// The value of [`Device::user`] until the next crash.
+    user: u64,
+}
 
 impl Backend {
     fn device(&self, writes: bool) -> io::Result<MutexGuard<'_, Device>> {
-        match lock(&self.0.0) {
-            device if device.user != self.1 => Err(ErrorKind::NotConnected.into()),
+        match lock(&self.disk.0) {
+            device if device.user != self.user => Err(ErrorKind::NotConnected.into()),
             device if device.is_full && writes => Err(ErrorKind::StorageFull.into()),
             device => Ok(device),
         }
@@ -116,7 +129,7 @@ impl StorageBackend for Backend {
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let Device { bytes, undo, .. } = &mut *self.device(true)?;
         let kept = bytes.len().min(length as usize);
-        undo.push((bytes.len(), kept, bytes.split_off(kept)));
+        undo.push(Undo { length: bytes.len(), offset: kept, old: bytes.split_off(kept) });
         bytes.extend_from_slice(&vec![0; length as usize - kept]);
         Ok(())
     }
@@ -128,8 +141,9 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let Device { bytes, undo, .. } = &mut *self.device(true)?;
-        let (length, place) = (bytes.len(), part(bytes, offset, data.len())?);
-        undo.push((length, offset as usize, place.to_vec()));
+        let length = bytes.len();
+        let place = part(bytes, offset, data.len())?;
+        undo.push(Undo { length, offset: offset as usize, old: place.to_vec() });
         place.copy_from_slice(data);
         Ok(())
     }

@@ -85,7 +85,10 @@ impl<T: Send + 'static> rt::Mutex<T> for AsyncMutex<T> {
 /// An end of a watch channel. That of tokio wakes its receivers in a random order, which would make
 /// simulations irreproducible. So they wait on a `Notify`.
 #[derive(Clone)]
-pub(crate) struct Watched<T>(T, Bell);
+pub(crate) struct Watched<T> {
+    end: T,
+    bell: Bell,
+}
 
 /// Rings when it is dropped, so that the receivers notice the end of the last sender.
 #[derive(Clone, Default)]
@@ -103,41 +106,42 @@ impl rt::Watch for Channels {
     type Ref<'a, T: Send + 'a> = watch::Ref<'a, T>;
 
     fn channel<T: Send + Sync>(first: T) -> (Self::Sender<T>, Self::Receiver<T>) {
-        let ((sender, receiver), bell) = (watch::channel(first), Bell::default());
-        (Watched(sender, bell.clone()), Watched(receiver, bell))
+        let (sender, receiver) = watch::channel(first);
+        let bell = Bell::default();
+        (Watched { end: sender, bell: bell.clone() }, Watched { end: receiver, bell })
     }
 }
 
 impl<T: Send + Sync> rt::WatchSender<Channels, T> for Watched<watch::Sender<T>> {
     fn send(&self, value: T) -> Result<(), rt::watch::SendError<T>> {
-        self.0.send(value).map_err(|error| rt::watch::SendError(error.0))?;
-        self.1.0.notify_waiters();
+        self.end.send(value).map_err(|error| rt::watch::SendError(error.0))?;
+        self.bell.0.notify_waiters();
         Ok(())
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let is_modified = self.0.send_if_modified(modify);
+        let is_modified = self.end.send_if_modified(modify);
         if is_modified {
-            self.1.0.notify_waiters();
+            self.bell.0.notify_waiters();
         }
         is_modified
     }
 
     fn borrow_watched(&self) -> watch::Ref<'_, T> {
-        self.0.borrow()
+        self.end.borrow()
     }
 
     fn subscribe(&self) -> Watched<watch::Receiver<T>> {
-        Watched(self.0.subscribe(), self.1.clone())
+        Watched { end: self.end.subscribe(), bell: self.bell.clone() }
     }
 }
 
 impl<T: Send + Sync> rt::WatchReceiver<Channels, T> for Watched<watch::Receiver<T>> {
     async fn changed(&mut self) -> Result<(), rt::RecvError> {
         loop {
-            let rung = self.1.0.notified();
-            let is_closed = self.0.has_changed().is_err();
-            if self.0.borrow_and_update().has_changed() {
+            let rung = self.bell.0.notified();
+            let is_closed = self.end.has_changed().is_err();
+            if self.end.borrow_and_update().has_changed() {
                 return Ok(());
             }
             if is_closed {
@@ -148,10 +152,10 @@ impl<T: Send + Sync> rt::WatchReceiver<Channels, T> for Watched<watch::Receiver<
     }
 
     fn borrow_watched(&self) -> watch::Ref<'_, T> {
-        self.0.borrow()
+        self.end.borrow()
     }
 
     fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
-        self.0.borrow_and_update()
+        self.end.borrow_and_update()
     }
 }

@@ -59,7 +59,8 @@ pub(crate) async fn refusal(node: &Node) -> String {
 }
 
 pub(crate) async fn degradation(node: &Node) -> String {
-    let reason = |of| if let Problem::StoreDegraded { reason } = of { Some(reason) } else { None };
+    let reason =
+        |problem| if let Problem::StoreDegraded { reason } = problem { Some(reason) } else { None };
     node.health().await.problems.into_iter().find_map(reason).unwrap_or_default()
 }
 
@@ -105,7 +106,8 @@ impl Network {
     }
 
     pub(crate) fn builder(&self, name: &str, seeds: &[&str], store: impl Store) -> NodeBuilder {
-        let (node, address) = (NodeId::new(name).unwrap(), Address::new(name).unwrap());
+        let node = NodeId::new(name).unwrap();
+        let address = Address::new(name).unwrap();
         self.hub.kill(&node);
         let config = Config { cluster: "ordu".into(), node, address };
         let transport = Mem::bind(&self.hub, Arc::clone(&self.runtime), config).unwrap();
@@ -128,8 +130,12 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(named: usize) -> Self {
-        let (disks, running) = Default::default();
-        Self { network: Network::at(1), disks, named, running }
+        Self {
+            network: Network::at(1),
+            disks: Default::default(),
+            named,
+            running: Default::default(),
+        }
     }
 
     /// Returns a store of three, with all counters at 1.

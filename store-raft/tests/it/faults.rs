@@ -10,7 +10,9 @@ use crate::cluster::{Cluster, Counter, NAMES, Network, add, degradation, pass, r
 
 #[tokio::test(start_paused = true)]
 async fn store_conforms_through_a_follower_and_a_node_without_a_disk() {
-    let (network, mut stores, mut nodes) = (Network::at(1), Vec::new(), Vec::new());
+    let network = Network::at(1);
+    let mut stores = Vec::new();
+    let mut nodes = Vec::new();
     for name in &NAMES[..4] {
         let replica = Raft::simulated(&SimulatedDisk::new()).replicas(NAMES[..3].to_vec());
         stores.push(if *name == "d" { Raft::without_disk() } else { replica });
@@ -196,7 +198,10 @@ async fn store_shrinks_to_one_replica_and_grows_to_five() {
         cluster.raft(3).add_replica(name).await.unwrap();
     }
     let replicas = cluster.raft(4).status().await.unwrap().replicas;
-    assert_eq!(Vec::from_iter(replicas.iter().map(|of| of.state)), [ReplicaState::Voting; 5]);
+    assert_eq!(
+        Vec::from_iter(replicas.iter().map(|replica| replica.state)),
+        [ReplicaState::Voting; 5]
+    );
     pass(3).await;
     assert!(degradation(cluster.node(0)).await.starts_with("the settings lack the replicas d, e"));
     cluster.crash(0).await;
@@ -206,7 +211,8 @@ async fn store_shrinks_to_one_replica_and_grows_to_five() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_has_used_the_store_of_another_founds_none() {
-    let (network, disks) = (Network::at(1), [SimulatedDisk::new(), SimulatedDisk::new()]);
+    let network = Network::at(1);
+    let disks = [SimulatedDisk::new(), SimulatedDisk::new()];
     let start = async |index: usize, seeds: &[&str]| {
         let builder = network.builder(NAMES[index], seeds, Raft::simulated(&disks[index]));
         builder.entity::<Counter>(()).start().await.unwrap()
@@ -250,7 +256,8 @@ async fn replica_with_a_failed_disk_stays_stopped_until_its_node_restarts() {
 async fn store_elects_and_keeps_a_leader_at_the_longest_round_trip() {
     let mut cluster = Cluster::formed().await;
     for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
-        let (from, to) = (cluster.node(from).id(), cluster.node(to).id());
+        let from = cluster.node(from).id();
+        let to = cluster.node(to).id();
         cluster.network.hub.delay(from, to, Duration::from_millis(48));
     }
     let [leader, follower, _] = cluster.roles().await;

@@ -67,7 +67,8 @@ async fn layout(file: &Path) -> Vec<String> {
 #[tokio::test]
 async fn golden_replica_and_backup_are_opened_and_written_again() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/format-1");
-    let (new, old) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let new = TempDir::new().unwrap();
+    let old = TempDir::new().unwrap();
     let raft = Raft::new(&new);
     let node = ready(Network::at(1).builder("a", &[], raft.clone())).await;
     add(&node, 1).await;
@@ -98,8 +99,10 @@ async fn golden_replica_and_backup_are_opened_and_written_again() {
 
 #[tokio::test]
 async fn wrong_file_stops_the_start() {
-    let (network, root) = (Network::at(1), TempDir::new().unwrap());
-    let (directory, file) = (root.path(), root.path().join("store.redb"));
+    let network = Network::at(1);
+    let root = TempDir::new().unwrap();
+    let directory = root.path();
+    let file = root.path().join("store.redb");
     let builder = |name| network.builder(name, &[], Raft::new(directory));
     let failure = async |builder: NodeBuilder| match builder.start().await {
         Err(StartNodeError::Store { source }) => source.kind(),
@@ -124,7 +127,8 @@ async fn wrong_file_stops_the_start() {
     }
     // The format of redb is in the first byte of both commit slots.
     let mut later = whole.clone();
-    (later[64], later[192]) = (4, 4);
+    later[64] = 4;
+    later[192] = 4;
     fs::write(&file, later).unwrap();
     assert_eq!(failure(builder("a")).await, StoreErrorKind::Mismatch);
     fs::write(&file, &whole).unwrap();
@@ -141,7 +145,8 @@ async fn wrong_file_stops_the_start() {
 
 #[tokio::test]
 async fn backup_keeps_states_and_timers_through_a_restore_and_a_copy() {
-    let (network, root) = (Network::at(1), TempDir::new().unwrap());
+    let network = Network::at(1);
+    let root = TempDir::new().unwrap();
     let path = |name: &str| root.path().join(name);
     let old = three(&network, &path("old")).await;
     add(&old[0].0, 1).await;
@@ -161,7 +166,8 @@ async fn backup_keeps_states_and_timers_through_a_restore_and_a_copy() {
     add(&new[0].0, 2).await;
     timer_fires(&new[2].0).await;
 
-    let (backup, other) = (Backup::open(path("backup")).await.unwrap(), MemoryStore::new());
+    let backup = Backup::open(path("backup")).await.unwrap();
+    let other = MemoryStore::new();
     copy_store(&backup, &other, None, async |_| ()).await.unwrap();
     let resharded = Backup::create(path("resharded")).await.unwrap();
     assert_eq!(copy_store(&other, &resharded, Some(9), async |_| ()).await.unwrap().entities, 7);
@@ -174,7 +180,8 @@ async fn backup_keeps_states_and_timers_through_a_restore_and_a_copy() {
 
 #[tokio::test]
 async fn recovery_from_a_minority_names_the_missing_replicas() {
-    let (network, root) = (Network::at(1), TempDir::new().unwrap());
+    let network = Network::at(1);
+    let root = TempDir::new().unwrap();
     let path = |name: &str| root.path().join(name);
     let nodes = three(&network, root.path()).await;
     nodes[2].0.abort().await;
@@ -182,9 +189,9 @@ async fn recovery_from_a_minority_names_the_missing_replicas() {
     nodes[0].0.abort().await;
     nodes[1].0.abort().await;
 
-    let alone = Backup::of_stopped(&[path("b")], path("forced")).await.unwrap();
+    let alone = Backup::recover(&[path("b")], path("forced")).await.unwrap();
     assert_eq!(Vec::from_iter(alone.unheard.iter().map(|node| node.as_str())), ["a", "c"]);
-    let majority = Backup::of_stopped(&[path("a"), path("c")], path("whole")).await.unwrap();
+    let majority = Backup::recover(&[path("a"), path("c")], path("whole")).await.unwrap();
     assert_eq!(majority.unheard, []);
     assert!(Backup::open(path("a/store.redb")).await.is_err(), "a replica is no backup");
     for name in ["forced", "whole"] {
@@ -206,7 +213,8 @@ async fn program(root: &Path, arguments: &str) -> Result<String, String> {
 #[tokio::test]
 async fn program_moves_states_and_timers_to_postgresql() {
     let Some(server) = TestServer::start(&[]) else { return };
-    let (network, root) = (Network::at(1), TempDir::new().unwrap());
+    let network = Network::at(1);
+    let root = TempDir::new().unwrap();
     let run = async |arguments: &str| program(root.path(), arguments).await;
     let nodes = three(&network, root.path()).await;
     add(&nodes[0].0, 1).await;
@@ -251,13 +259,15 @@ async fn program_operates_a_running_store() {
 #[tokio::test]
 async fn restore_refuses_an_open_backup_and_accepts_a_read_only_one() {
     let root = TempDir::new().unwrap();
-    let (file, directory) = (root.path().join("backup"), root.path().join("a"));
+    let file = root.path().join("backup");
+    let directory = root.path().join("a");
     let backup = Backup::create(&file).await.unwrap();
     backup.prepare(&Manifest { cluster: "ordu".into(), shards: 4, id: 7 }).await.unwrap();
     assert_eq!(Backup::restore(&file, &directory).await.unwrap_err().kind(), StoreErrorKind::InUse);
     backup.close().await;
 
-    let (bytes, mut rights) = (fs::read(&file).unwrap(), file.metadata().unwrap().permissions());
+    let bytes = fs::read(&file).unwrap();
+    let mut rights = file.metadata().unwrap().permissions();
     rights.set_readonly(true);
     fs::set_permissions(&file, rights).unwrap();
     Backup::restore(&file, &directory).await.unwrap();

@@ -163,6 +163,7 @@ impl Workspace {
             .args(["test", "--no-run", "--locked", "--quiet"])
             .args(["--message-format", "json-render-diagnostics"])
             .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "-p", "ordu-tests"])
+            .args(["-p", "ordu-store-postgres"])
             .args(["--no-default-features", "--lib", "--test", "scenarios", "--test", "shell"])
             .output()
             .map_err(|error| format!("cannot run cargo: {error}"))?;
