@@ -13,7 +13,7 @@ use ordu::store::{StoreError, StoreErrorKind};
 use redb::{DatabaseError, ReadOnlyDatabase, WriteTransaction};
 
 use crate::client::Client;
-use crate::disk::{Disk, Place, VALUES, folder, partial, publish, read, write};
+use crate::disk::{Disk, Place, VALUES, create_private, partial, publish, read, write};
 use crate::log::{ENTRIES, Log};
 use crate::machine::Machine;
 use crate::protocol::{Answer, Head, Identity, LogId, Membership, Operation, wrong_answer};
@@ -231,7 +231,6 @@ impl Backup {
             return Err(StoreError::new(format!("{} exists; move it away", path.display())));
         }
         let draft = partial(path);
-        fs::create_dir_all(folder(path)).map_err(failure)?;
         drop(fs::remove_file(&draft));
         if let Some(source) = source {
             copy_closed(source, &draft)?;
@@ -270,7 +269,7 @@ fn copy_closed(source: &Path, target: &Path) -> Result<u64, StoreError> {
         let reason = format!("{} is in use; stop the program that has it open", source.display());
         return Err(StoreError::with_kind(StoreErrorKind::InUse, reason));
     }
-    let copy = || io::copy(&mut File::open(source)?, &mut File::create(target)?);
+    let copy = || io::copy(&mut File::open(source)?, &mut create_private(target)?);
     copy().map_err(failure)
 }
 

@@ -4,6 +4,8 @@ mod simulated;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+#[cfg(unix)]
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -83,8 +85,7 @@ impl Place {
                 Self::File(path) => {
                     // A crash must leave no empty file, because that counts as damaged.
                     let partial = partial(path);
-                    fs::create_dir_all(folder(path))?;
-                    File::create(&partial)?;
+                    create_private(&partial)?;
                     let database = format(builder.create(&partial)?)?;
                     publish(&partial, path)?;
                     database
@@ -120,6 +121,19 @@ pub(crate) fn partial(path: &Path) -> PathBuf {
     name.into()
 }
 
+/// Creates an empty file and its missing directories. On Unix, only their owner has access.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    let mut directories = fs::DirBuilder::new();
+    #[cfg(unix)]
+    directories.mode(0o700);
+    directories.recursive(true).create(folder(path))?;
+
+    let mut options = File::options();
+    #[cfg(unix)]
+    options.mode(0o600);
+    options.write(true).create(true).truncate(true).open(path)
+}
+
 /// Gives a whole file its name, durably. Never replaces a file.
 pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
     File::open(partial)?.sync_all()?;
@@ -134,7 +148,7 @@ pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn folder(path: &Path) -> &Path {
+fn folder(path: &Path) -> &Path {
     path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }
 

@@ -2,6 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+#[cfg(unix)]
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,7 +46,7 @@ pub struct FlightRecorder {
 
 impl FlightRecorder {
     /// Creates a recorder that writes its dumps to `directory`. The directory is created with the
-    /// first dump.
+    /// first dump. On Unix, a new directory has the mode 0700, and each dump 0600.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         let directory = directory.into();
         let settings = RecorderSettings::default();
@@ -174,7 +176,11 @@ impl DumpFiles {
     }
 
     fn write_new(&self, dump: &Dump) -> Result<PathBuf, DumpFlightError> {
-        fs::create_dir_all(&self.directory)?;
+        let mut directories = fs::DirBuilder::new();
+        #[cfg(unix)]
+        directories.mode(0o700);
+        directories.recursive(true).create(&self.directory)?;
+
         let numbers = self.numbers()?;
         if dump.reason == DumpReason::Conflict && self.files_max <= numbers.len() {
             return Err(DumpFlightError::TooManyFiles { files_max: self.files_max });
@@ -211,7 +217,10 @@ impl DumpFiles {
 
 /// Writes `bytes` to a new file. If writing fails, the file is removed.
 fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
+    let mut options = File::options();
+    #[cfg(unix)]
+    options.mode(0o600);
+    let mut file = options.write(true).create_new(true).open(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     if written.is_err() {
         let _ = fs::remove_file(path);
@@ -381,6 +390,19 @@ mod tests {
         let path = dumped(&flight, &machine).await.unwrap();
         assert!(path.ends_with("a.000008.demand.flight"), "{}", path.display());
         assert_eq!(fs::read(directory.path().join("a.000007.panic.flight")).unwrap().len(), 21);
+    }
+
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn only_the_owner_can_read_a_dump() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let root = tempdir().unwrap();
+        let directory = root.path().join("dumps");
+        let (flight, machine) = flight("a", FlightRecorder::new(&directory));
+        let file = dumped(&flight, &machine).await.unwrap();
+        let mode = |path: PathBuf| path.metadata().unwrap().permissions().mode() & 0o777;
+        assert_eq!([directory, file].map(mode), [0o700, 0o600]);
     }
 
     /// A disk error does not stop the node.

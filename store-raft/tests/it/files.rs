@@ -281,3 +281,31 @@ async fn backup_conforms() {
     let backup = Backup::create(root.path().join("backup")).await.unwrap();
     conformance::check(&backup, &backup).await.unwrap();
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn only_the_owner_can_read_stores_and_backups() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let root = TempDir::new().unwrap();
+    let path = |name: &str| root.path().join(name);
+    let raft = Raft::new(path("replica"));
+    let node = ready(Network::at(1).builder("a", &[], raft.clone())).await;
+    add(&node, 1).await;
+    raft.backup(path("online/backup")).await.unwrap();
+    node.abort().await;
+    Backup::recover(&[path("replica")], path("recovered/backup")).await.unwrap();
+    Backup::restore(path("online/backup"), path("restored")).await.unwrap();
+    Backup::create(path("empty/backup")).await.unwrap().close().await;
+
+    let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
+    let files = [
+        "replica/store.redb",
+        "online/backup",
+        "recovered/backup",
+        "restored/store.redb",
+        "empty/backup",
+    ];
+    assert_eq!(files.map(|file| mode(&path(file))), [0o600; 5]);
+    assert_eq!(files.map(|file| mode(path(file).parent().unwrap())), [0o700; 5]);
+}
