@@ -1,7 +1,11 @@
 //! Measures three nodes on both stores. `docs/src/benchmarks.md` explains the rows. Needs Linux,
-//! and 8 GB of disk. Arguments select: `speed`, `pooled`, `timers`, `scale`, `disks`, `faults`.
+//! and 8 GB of disk. Arguments select: `speed`, `pooled`, `timers`, `scale`, `disks`, `faults`,
+//! `overload`, `kinds`. The last two run their nodes in this process.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
+
+mod kinds;
+mod overload;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -38,7 +42,8 @@ struct Page {
 #[ordu::entity(kind = "page")]
 impl Page {
     fn write(&mut self, bytes: usize) {
-        (self.text, self.writes) = ("x".repeat(bytes), self.writes + 1);
+        self.text = "x".repeat(bytes);
+        self.writes += 1;
     }
 
     fn writes(&self) -> u32 {
@@ -67,6 +72,13 @@ struct Cluster {
     node: Node,
     url: String,
     others: Vec<NodeProcess>,
+}
+
+/// What concurrent callers share.
+#[derive(Default)]
+struct Callers {
+    must_stop: AtomicBool,
+    next_key: AtomicU32,
 }
 
 impl Cluster {
@@ -130,12 +142,15 @@ impl Cluster {
 
     /// Returns the sorted durations of the writes that `callers` make during `event`.
     async fn write_during(node: &Node, callers: u32, event: impl Future) -> Vec<Duration> {
-        let shared = Arc::new((AtomicBool::new(false), AtomicU32::new(0)));
+        let shared = Arc::new(Callers::default());
         let tasks = Vec::from_iter((0..callers).map(|_| {
-            let (node, shared, mut waits) = (node.clone(), Arc::clone(&shared), Vec::new());
+            let node = node.clone();
+            let shared = Arc::clone(&shared);
+            let mut waits = Vec::new();
             tokio::spawn(async move {
-                while !shared.0.load(Relaxed) {
-                    let (began, key) = (Instant::now(), shared.1.fetch_add(1, Relaxed) % KEYS);
+                while !shared.must_stop.load(Relaxed) {
+                    let began = Instant::now();
+                    let key = shared.next_key.fetch_add(1, Relaxed) % KEYS;
                     page(&node, key).write(STATE_BYTES).await.expect("no call fails");
                     waits.push(began.elapsed());
                 }
@@ -143,7 +158,7 @@ impl Cluster {
             })
         }));
         event.await;
-        shared.0.store(true, Relaxed);
+        shared.must_stop.store(true, Relaxed);
         let mut waits = try_join_all(tasks).await.unwrap().concat();
         waits.sort_unstable();
         waits
@@ -213,7 +228,8 @@ async fn compare(row: &str, bare: impl AsyncFn() -> f64, mut ordu: impl AsyncFnM
         let began = Instant::now();
         rates.push((ordu().await as f64 / began.elapsed().as_secs_f64(), bare().await));
     }
-    let (own, bare) = (median(rates.iter().map(|of| of.0)), median(rates.iter().map(|of| of.1)));
+    let own = median(rates.iter().map(|(own, _)| *own));
+    let bare = median(rates.iter().map(|(_, bare)| *bare));
     let ratios: Vec<_> = rates.iter().map(|(own, bare)| own / bare).collect();
     println!("{row}: {own:.0}/s, baseline {bare:.0}/s, ratios of the rates {ratios:.2?}");
 }
@@ -244,25 +260,30 @@ async fn speed(server: &TestServer, is_pooled: bool) {
         writes("writes, 256 callers, through PgBouncer", &cluster, 256, 256).await;
         return cluster.stop().await;
     }
-    let (cluster, mut asleep) = (Cluster::start(server.url(), false).await, KEYS..);
+    let cluster = Cluster::start(server.url(), false).await;
+    let mut asleep = KEYS..;
     cluster.fill(KEYS..KEYS + 15_000, STATE_BYTES).await;
     let wake = async || {
-        let (node, keys) = (cluster.node.clone(), Vec::from_iter(asleep.by_ref().take(5_000)));
+        let node = cluster.node.clone();
+        let keys = Vec::from_iter(asleep.by_ref().take(5_000));
         let reads = stream::iter(keys).then(move |key| page(&node, key).writes().into_future());
         tokio::spawn(reads.map(|writes| assert_eq!(writes, Ok(1))).count()).await.unwrap()
     };
     let select = async || pgbench(&cluster.url, 1, "SELECT text FROM bare");
     compare("wake and read", select, wake).await;
     writes("write, one caller", &cluster, 1, 1).await;
-    let (shards, node) = (cluster.node.supervisor("shards"), &cluster.node);
+    let shards = cluster.node.supervisor("shards");
+    let node = &cluster.node;
     let own = |keys: Range<u32>| {
         let is_own = |key: &u32| {
             let name = format!("page/shard/{}", Key::new(key.to_string()).shard(64));
-            shards.lookup(name.as_str()).and_then(|of| of.process).unwrap().node() == node.id()
+            shards.lookup(name.as_str()).and_then(|shard| shard.process).unwrap().node()
+                == node.id()
         };
         Vec::from_iter(keys.filter(is_own).map(|key| page(node, key)))
     };
-    let (awake, fresh) = (own(0..KEYS), KEYS + 15_000..KEYS + 45_000);
+    let awake = own(0..KEYS);
+    let fresh = KEYS + 15_000..KEYS + 45_000;
     cluster.fill(fresh.clone(), STATE_BYTES).await;
     let mut asleep = own(fresh).into_iter();
     let wake = async || {
@@ -287,7 +308,8 @@ fn bare_writes(directory: &TempDir) -> f64 {
     const COUNT: usize = 3_000;
     let file = tempfile::tempfile_in(directory).unwrap();
     file.write_all_at(&vec![1; COUNT * STATE_BYTES], 0).and_then(|()| file.sync_all()).unwrap();
-    let (listener, mut state) = (TcpListener::bind("127.0.0.1:0").unwrap(), [0; STATE_BYTES]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut state = [0; STATE_BYTES];
     let mut near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let far = listener.accept().unwrap().0;
     near.set_nodelay(true).and_then(|()| far.set_nodelay(true)).unwrap();
@@ -321,10 +343,12 @@ async fn disks(server: &TestServer) {
 async fn faults() {
     let directory = TempDir::new().unwrap();
     let mut cluster = Cluster::start(directory.path().display().to_string(), true).await;
-    let (node, raft, mut kills) = (cluster.node.clone(), Raft::without_disk(), Vec::new());
+    let node = cluster.node.clone();
+    let raft = Raft::without_disk();
+    let mut kills = Vec::new();
     let operator = Node::builder("operator").role(Role::Client).store(raft.clone());
     let operator =
-        operator.seeds(cluster.others.iter().map(|of| &of.address)).start().await.unwrap();
+        operator.seeds(cluster.others.iter().map(|other| &other.address)).start().await.unwrap();
     operator.wait_ready().await.unwrap();
     for _ in 0..5 {
         let number = raft.status().await.unwrap().leader.as_str()[1..].parse().unwrap();
@@ -341,7 +365,8 @@ async fn faults() {
         std::fs::remove_dir_all(directory.path().join("n2")).unwrap();
         let began = Instant::now();
         let waits = Cluster::write_during(&node, 16, cluster.replace(2)).await;
-        let (time, peak) = (began.elapsed(), cluster.others[2].process.memory("VmHWM") / 1_024_000);
+        let time = began.elapsed();
+        let peak = cluster.others[2].process.memory("VmHWM") / 1_024_000;
         println!("{count} entities, wiped: ready after {time:.1?}, with at most {peak} MB");
         print_waits("meanwhile", &waits);
     }
@@ -365,12 +390,14 @@ async fn fill(store: &Raft, count: u32) {
 }
 
 fn print_waits(row: &str, waits: &[Duration]) {
-    let (calls, most) = (waits.len(), waits[waits.len() * 99 / 100]);
+    let calls = waits.len();
+    let most = waits[waits.len() * 99 / 100];
     println!("  {row}: {calls} calls, p99 {most:.0?}, longest {:.0?}", waits[calls - 1]);
 }
 
 async fn timers(server: &TestServer) {
-    let (cluster, keys) = (Cluster::start(server.url(), true).await, KEYS..KEYS + 100_000);
+    let cluster = Cluster::start(server.url(), true).await;
+    let keys = KEYS..KEYS + 100_000;
     cluster.fill(keys.clone(), STATE_BYTES).await;
     let due = UNIX_EPOCH.elapsed().unwrap() + 40 * SECOND;
     cluster.each(keys.clone(), async |page| page.arm(due).await.unwrap()).await;
@@ -408,7 +435,8 @@ async fn churn(entities: u32, old: Cluster) -> Cluster {
     old.stop().await;
     let mut cluster = Cluster::start(url, true).await;
     println!("{entities} asleep: {} kB for each node", cluster.memory() / 3_000);
-    let (mut kills, mut joins) = (Vec::new(), Vec::new());
+    let mut kills = Vec::new();
+    let mut joins = Vec::new();
     for number in 0..3 {
         kills.extend(cluster.kill(number, SECOND).await);
         let began = Instant::now();
@@ -431,7 +459,7 @@ async fn main() {
         requests.for_each(|((), caller)| caller.answer(()));
         return node.leave().await.unwrap();
     }
-    let all = ["speed", "pooled", "timers", "scale", "disks", "faults"];
+    let all = ["speed", "pooled", "timers", "scale", "disks", "faults", "overload", "kinds"];
     let parts = arg!([PART] ... "What to measure").value_parser(all).default_values(all);
     // Cargo passes `--bench`.
     let given = Command::new("entities").args([parts, arg!(--bench).hide(true)]).get_matches();
@@ -442,6 +470,8 @@ async fn main() {
                 "timers" => timers(&server).await,
                 "scale" => scale(&server).await,
                 "disks" => disks(&server).await,
+                "overload" => overload::run(&server).await,
+                "kinds" => kinds::run(&server).await,
                 _ => faults().await,
             }
         }
