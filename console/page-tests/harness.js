@@ -67,7 +67,6 @@ export async function launch() {
   const browser = await chromium.launch({ executablePath: process.env.ORDU_CHROMIUM, args });
   const page = await browser.newPage({
     viewport: { width: 1100, height: 720 },
-    permissions: ["clipboard-read", "clipboard-write"],
   });
   page.setDefaultTimeout(DEADLINE_MS);
   const errors = [];

@@ -1,7 +1,7 @@
 // Tests the page against real programs. The tests of one source share a page, and run in order.
 
 import assert from "node:assert/strict";
-import { mkdtemp, readFile, readdir, rm } from "node:fs/promises";
+import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, afterEach, before, describe, test } from "node:test";
@@ -42,15 +42,6 @@ function ink(id) {
     const { data } = context.getImageData(offsetLeft, offsetTop, offsetWidth, offsetWidth);
     return data.filter((value, index) => index % 4 === 3 && value > 0).length;
   });
-}
-
-async function savedTest() {
-  const [download] = await Promise.all([
-    page.waitForEvent("download"),
-    button("Save as test").press("Enter"),
-  ]);
-  assert.match(download.suggestedFilename(), /\.json$/);
-  return readFile(await download.path(), "utf8");
 }
 
 describe("live", () => {
@@ -224,87 +215,17 @@ describe("recorded", () => {
     await sees('.member[data-node="b"]', "observer");
   });
 
-  test("the incident becomes a plan", async () => {
-    assert.ok(JSON.parse(await savedTest()).steps.length > 0);
-  });
-});
-
-describe("simulated", () => {
-  let url, ids;
-  const snapshot = async (at = url) => (await fetch(`${at}api/snapshot`)).json();
-  const cuts = (amount) =>
-    until(`${amount} cuts`, async () => (await page.locator("g.cut").count()) === amount);
-
-  async function drag(from, to) {
-    await member(from).hover();
-    await page.mouse.down();
-    await member(to).hover();
-    await page.mouse.up();
-  }
-
-  before(async () => {
-    url = await addressOf(start("ordu-sim", ["play", "--seed", "7", "--children", "12"]));
-    await page.goto(url);
-    await page.getByLabel("Speed").selectOption("2");
-    ids = await until("the members", async () => {
-      const { members, controls, children } = await snapshot();
-      const isUp = members.length > 3 && children.length > 0 && controls.speed === 2;
-      return isUp && members.map(({ id }) => id);
-    });
-  });
-
-  test("a drag cuts and heals a link, and so does the keyboard", async () => {
-    await drag(ids[0], ids[1]);
-    await cuts(2);
-    await drag(ids[1], ids[0]);
-    await cuts(0);
-    await open(ids[1]);
-    await button(`One way: cut only to ${ids[2]}`).press("Enter");
-    await cuts(1);
-    assert.deepEqual((await snapshot()).controls.cut, [[ids[1], ids[2]]]);
-  });
-
-  test("a node freezes, resumes, dies and restarts", async () => {
-    const id = ids.at(-1);
-    await open(id);
-    await button("Freeze").press("Enter");
-    await shows(id, "frozen");
-    await button("Resume").press("Enter");
-    await shows(id, "alive");
-    await button("Kill").press("Enter");
-    await shows(id, "killed, down");
-    await sees("#timeline", `${id} is down`);
-    await button("Restart node").press("Enter");
-    await shows(id, "alive");
-  });
-
-  test("time pauses and steps back", async () => {
+  test("time steps back, passes at the chosen speed, and pauses", async () => {
+    const overview = async () => (await fetch(new URL("api/overview", page.url()))).json();
+    const end = (await overview()).time_ms;
+    await button("Step back").press("Enter");
+    await until("an earlier time", async () => (await overview()).time_ms < end);
+    const earlier = (await overview()).time_ms;
+    await page.getByLabel("Speed").selectOption("0.1");
+    await until("the speed", async () => (await overview()).controls.speed === 0.1);
+    await button("Play").press("Enter");
     await button("Pause").press("Enter");
     await button("Play").waitFor();
-    const { time_ms } = await snapshot();
-    await button("Step back").press("Enter");
-    await until("an earlier time", async () => (await snapshot()).time_ms < time_ms);
-  });
-
-  test("the run becomes a plan", async () => {
-    assert.ok(JSON.parse(await savedTest()).steps.length > 0);
-  });
-
-  test("the copied link repeats the run in another simulator", async () => {
-    const original = await snapshot();
-    const slider = page.getByRole("slider");
-    await until("the time", async () => Number(await slider.inputValue()) === original.time_ms);
-    await button("Copy link").press("Enter");
-    await sees("#notice", "Copied");
-    const { hash } = new URL(await page.evaluate(() => navigator.clipboard.readText()));
-
-    const other = await addressOf(start("ordu-sim", ["play", "--seed", "8", "--children", "1"]));
-    await page.goto(other + hash);
-    await sees("#controls", "seed 7");
-    await until("the load", async () => (await snapshot(other)).time_ms === original.time_ms);
-    const repeated = await snapshot(other);
-    for (const field of ["time_ms", "members", "links", "children"]) {
-      assert.deepEqual(repeated[field], original[field], field);
-    }
+    assert.ok(earlier < (await overview()).time_ms);
   });
 });

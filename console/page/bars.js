@@ -1,7 +1,7 @@
 // The parts around the ring: header, health, legend, controls of time, and timeline.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { copyLink, saveTest, search, seek, select, steer } from "./commands.js";
+import { search, seek, select, steer } from "./commands.js";
 import { badge, count, mark, number, seconds, sentence, time } from "./format.js";
 import { can, changed, nodes, state } from "./state.js";
 
@@ -65,16 +65,13 @@ export function legend() {
     html`<button class="plain" @click=${() => search(`state:${word}`)}>
       ${badge(word, `${number(state.counts[word] ?? 0)} ${word}`)}
     </button>`;
-  return html`${STATES.map(entry)}
-    ${can("cut")
-      ? html`<p class="quiet">Drag between members to cut or heal a link.</p>`
-      : ""}`;
+  return STATES.map(entry);
 }
 
 export function controls() {
   const { controls, time_ms } = state.cluster;
   if (!controls) return nothing;
-  const { paused, speed, start_ms, end_ms, seed, script } = controls;
+  const { paused, speed, start_ms, end_ms } = controls;
   const now = state.seeking ?? time_ms;
   const position = `${seconds(now - start_ms)} of ${seconds(end_ms - start_ms)}`;
   const button = (name, text, click) =>
@@ -98,9 +95,7 @@ export function controls() {
       ${can("speed")
         ? html`<select aria-label="Speed" @change=${setSpeed}>${speeds.map(option)}</select>`
         : ""}
-      <span class="quiet grow">${seed === null ? `at ${time(now)}` : `seed ${seed}`}</span>
-      ${script === null ? "" : button("load", "Copy link", copyLink)}
-      ${button("save_test", "Save as test", saveTest)}
+      <span class="quiet grow">at ${time(now)}</span>
     </div>`;
 }
 

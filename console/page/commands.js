@@ -1,8 +1,8 @@
-// What the operator can do: select, search, act on the cluster, and control time and faults.
+// What the operator can do: select, search, act on the cluster, and control time.
 
 import { get, post } from "./api.js";
 import { confirm, notify } from "./dialogs.js";
-import { changed, isCut, state } from "./state.js";
+import { changed, state } from "./state.js";
 
 /** The pause between two requests of one kind. A request for details reads all children. */
 const DETAIL_PAUSE_MS = 700;
@@ -96,19 +96,6 @@ export function steer(control) {
   return request("control", control);
 }
 
-/** Changes the faults or the run, and reports the result. */
-export async function control(body) {
-  const outcome = await steer(body);
-  if (outcome) notify(outcome.text);
-  return outcome;
-}
-
-/** Heals a link that is cut in any direction, and cuts any other. */
-export function toggleLink(from, to, isOneWay) {
-  if (isCut(from, to) || isCut(to, from)) return control({ control: "heal", from, to });
-  return control({ control: "cut", from, to, one_way: isOneWay });
-}
-
 let seekTimer;
 const sendSeek = coalesce(async () => {
   const time_ms = state.seeking;
@@ -123,27 +110,4 @@ export function seek(timeMs) {
   clearTimeout(seekTimer);
   changed({ seeking: Math.round(timeMs) });
   sendSeek();
-}
-
-export async function saveTest() {
-  const file = (await control({ control: "save_test" }))?.file;
-  if (!file) return;
-  const href = URL.createObjectURL(new Blob([file.content], { type: "application/octet-stream" }));
-  Object.assign(document.createElement("a"), { href, download: file.name }).click();
-  setTimeout(() => URL.revokeObjectURL(href), 60_000);
-}
-
-/** Copies an address that repeats the run. It never contains the token. */
-export async function copyLink() {
-  const { seed, script } = state.cluster.controls;
-  const url = new URL(location.href);
-  url.hash = new URLSearchParams({ seed, script });
-  try {
-    await navigator.clipboard.writeText(url.href);
-    notify("Copied a link that repeats this run.");
-  } catch {
-    // Browsers offer the clipboard only on loopback and with TLS.
-    history.replaceState(null, "", url);
-    notify("The address of this page now repeats this run. Copy it from the address bar.");
-  }
 }

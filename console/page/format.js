@@ -33,11 +33,8 @@ export function childName(child) {
 
 const TONES = new Map([
   ...["alive", "awake", "running", "open"].map((word) => [word, "good"]),
-  ...["suspect", "frozen", "stranded", "warning", "stale"].map((word) => [word, "warning"]),
-  ...["down", "killed", "quarantined", "error", "broken", "refused", "cut"].map((word) => [
-    word,
-    "error",
-  ]),
+  ...["suspect", "stranded", "warning", "stale"].map((word) => [word, "warning"]),
+  ...["down", "quarantined", "error", "broken", "refused"].map((word) => [word, "error"]),
 ]);
 
 /** Returns `good`, `info`, `warning` or `error`. Each tone has a colour and a shape. */
@@ -57,5 +54,5 @@ export function mark(severity) {
 /** Returns the words that set a node apart from a healthy one. */
 export function conditions(node) {
   const status = node.status === "alive" ? null : node.status;
-  return [node.fault, status, node.cordon, node.full && "full"].filter(Boolean);
+  return [status, node.cordon, node.full && "full"].filter(Boolean);
 }

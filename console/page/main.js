@@ -3,29 +3,18 @@
 import { render } from "./vendor/lit-html.js";
 import { follow, setToken } from "./api.js";
 import { controls, header, health, legend, timeline } from "./bars.js";
-import { control, refreshDetail, search, select } from "./commands.js";
+import { refreshDetail, search, select } from "./commands.js";
 import { askToken } from "./dialogs.js";
 import { panel } from "./panel.js";
 import { drawRing } from "./ring.js";
 import { apply, changed, onChange, state } from "./state.js";
 
-/** The script of a shared link, until the stream is open. */
-let script = null;
-
-/** Takes the token and the script out of the address, so that no bookmark or reload has them. */
+/** Takes the token out of the address, so that no bookmark or reload has it. */
 function readAddress() {
   // A token can contain a plus sign, which must not become a space.
   const token = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("token");
   if (token) setToken(token);
-  script = new URLSearchParams(location.hash.slice(1)).get("script");
   history.replaceState(null, "", location.pathname + location.search);
-  loadScript();
-}
-
-function loadScript() {
-  if (script === null || !state.cluster || state.lost) return;
-  control({ control: "load", script });
-  script = null;
 }
 
 onChange(() => {
@@ -60,7 +49,6 @@ changed();
 follow({
   onEvent(name, data) {
     apply(name, data);
-    loadScript();
     refreshDetail();
   },
   onLost: (lost) => changed({ lost }),

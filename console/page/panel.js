@@ -2,9 +2,9 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { eventRow } from "./bars.js";
-import { act, control, search, select, toggleLink } from "./commands.js";
+import { act, search, select } from "./commands.js";
 import { badge, childName, count, number, seconds, sentence, time, words } from "./format.js";
-import { can, compare, isBroken, isCut, nodes, state } from "./state.js";
+import { can, compare, isBroken, nodes, state } from "./state.js";
 
 const RESULTS_MAX = 50;
 /** The browser takes seconds to lay out megabytes of text. */
@@ -196,7 +196,6 @@ function results(query) {
 }
 
 function linkState(from, to) {
-  if (isCut(from, to)) return badge("cut");
   const link = state.cluster.links.find((link) => link.from === from && link.to === to);
   if (!link) return html`<span class="quiet">unknown</span>`;
   if (link.broken) return badge("broken", `silent for ${seconds(link.silent_ms)}`);
@@ -208,22 +207,16 @@ function member(id) {
   const all = nodes();
   const node = all.find((node) => node.id === id);
   if (!node) return html`${heading}<p class="quiet">This node is not a member at this moment.</p>`;
-  const labels = Object.entries(node.labels ?? {}).map((pair) => pair.join("="));
+  const labels = Object.entries(node.labels).map((pair) => pair.join("="));
   const list = () => {
     search(`node:${id}`);
     select(null);
   };
-  const linkRow = ({ id: peer }) => [
-    memberLink(peer),
-    linkState(id, peer),
-    linkState(peer, id),
-    ...(can("cut") ? [linkButtons(id, peer)] : []),
-  ];
+  const linkRow = ({ id: peer }) => [memberLink(peer), linkState(id, peer), linkState(peer, id)];
   return html`${heading}
     <p class="badges">
-      ${[node.fault, node.status, node.cordon, node.full && "full"].map((w) => (w ? badge(w) : ""))}
+      ${[node.status, node.cordon, node.full && "full"].map((w) => (w ? badge(w) : ""))}
     </p>
-    <div class="buttons" role="group" aria-label="Faults">${faultButtons(node)}</div>
     <div class="buttons" role="group" aria-label="Actions">${memberActions(node)}</div>
     ${facts({
       Children: html`<button class="link" aria-label="List the children" @click=${list}>
@@ -231,19 +224,19 @@ function member(id) {
       Role: node.voter ? `${node.role}, voter` : node.role,
       Address: node.address,
       Incarnation: node.incarnation,
-      Kinds: node.kinds?.join(", "),
+      Kinds: node.kinds.join(", "),
       Labels: labels.join(", "),
       Weight: node.weight,
     })}
     ${table(
       "Links",
-      ["Peer", "To it", "From it", ...(can("cut") ? ["Fault"] : [])],
+      ["Peer", "To it", "From it"],
       all.filter((peer) => peer.id !== id).map(linkRow),
     )}`;
 }
 
 function memberActions({ id, status, cordon, children }) {
-  if (status === "down" || status === "unknown") return nothing;
+  if (status === "down") return nothing;
   const button = (name, verb, text) => action({ action: name, node: id }, verb, id, text);
   const moving = count(children, "child moves", "children move");
   return [
@@ -255,32 +248,6 @@ function memberActions({ id, status, cordon, children }) {
       ? action({ action: "dump" }, "Dump", id, `${id} writes a flight dump on its machine.`)
       : nothing,
   ];
-}
-
-/** A button changes into its opposite, so that it keeps the focus. */
-function faultButtons({ id, fault }) {
-  const button = (name, text) =>
-    can(name)
-      ? html`<button @click=${() => control({ control: name, node: id })}>${text}</button>`
-      : nothing;
-  if (fault === "killed") return [button("restart_node", "Restart node")];
-  return [
-    button("kill", "Kill"),
-    fault === "frozen" ? button("resume", "Resume") : button("freeze", "Freeze"),
-    button("restart_node", "Restart node"),
-  ];
-}
-
-function linkButtons(from, to) {
-  const hasCut = isCut(from, to) || isCut(to, from);
-  const verb = hasCut ? "Heal" : "Cut";
-  return html`<span class="buttons small">
-    <button aria-label="${verb} the link to ${to}" @click=${() => toggleLink(from, to, false)}>
-      ${verb}
-    </button>
-    <button aria-label="One way: cut only to ${to}" aria-disabled=${hasCut}
-      @click=${() => hasCut || toggleLink(from, to, true)}>One way</button>
-  </span>`;
 }
 
 function child(id) {

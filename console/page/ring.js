@@ -1,16 +1,15 @@
 // The ring: members as buttons, links as lines, and children as dots.
 
 import { html, nothing, render, svg } from "./vendor/lit-html.js";
-import { select, toggleLink } from "./commands.js";
+import { select } from "./commands.js";
 import { Dots } from "./dots.js";
 import { badge, conditions, count, number, tone } from "./format.js";
-import { can, changed, isBroken, isCut, nodes, state } from "./state.js";
+import { changed, isBroken, nodes, state } from "./state.js";
 
 /** With more members, the labels are short, and only the selected member shows healthy links. */
 const ROOMY_MEMBERS = 8;
 /** The space for a label above or below the ring, in pixels. */
 const LABEL_HEIGHT = 46;
-const DRAG_DISTANCE = 8;
 
 const element = (id) => document.getElementById(id);
 const stage = element("stage");
@@ -19,8 +18,6 @@ const dots = new Dots(element("resting"), element("flying"));
 let size = { width: 0, height: 0 };
 /** All that the dots depended on when they were last drawn. */
 let drawn = "";
-/** `{from, start, point, hasMoved}` from a press on a member until the next press. */
-let drag = null;
 
 new ResizeObserver(([{ contentRect }]) => {
   size = { width: contentRect.width, height: contentRect.height };
@@ -53,7 +50,6 @@ export function drawRing() {
   const all = nodes();
   const layout = arrange(all);
   stage.classList.toggle("crowded", !layout.isRoomy);
-  stage.classList.toggle("cuttable", can("cut"));
   drawDots(layout);
   render(lines(all, layout), element("links"));
   render([all.map((node) => member(node, layout)), idle(layout)], element("members"));
@@ -71,27 +67,23 @@ function drawDots(layout) {
 
 function lines(all, layout) {
   const { centre, ring, radius, discs } = layout;
-  const { links, controls } = state.cluster;
-  const cuts = (controls?.cut ?? []).map(([from, to]) => arrow(from, to, "cut", layout));
-  const uncut = links.filter(({ from, to }) => !isCut(from, to));
-  const broken = uncut.filter(isBroken).map(({ from, to }) => arrow(from, to, "broken", layout));
-  const healthy = uncut.filter((link) => !isBroken(link)).map(({ from, to, session }) => {
+  const { links } = state.cluster;
+  const broken = links.filter(isBroken).map(({ from, to }) => arrow(from, to, "broken", layout));
+  const healthy = links.filter((link) => !isBroken(link)).map(({ from, to, session }) => {
     const isSelected = [from, to].includes(state.selected?.member);
     if (!isSelected && !layout.isRoomy) return nothing;
     return arrow(from, to, `${session} ${isSelected ? "selected" : ""}`, layout);
   });
   // Healthy links pass behind the children in the centre.
   const clearing = dots.centreRadius && dots.centreRadius + 6;
-  const start = drag?.point && discs.get(drag.from);
   return svg`
     <circle class="ring" cx=${centre.x} cy=${centre.y} r=${ring} />
     ${healthy}
     <circle class="ring" cx=${centre.x} cy=${centre.y} r=${clearing} />
-    ${broken} ${cuts}
+    ${broken}
     ${all.map(({ id }) => discs.get(id)).map(
       ({ x, y }) => svg`<circle class="disc" cx=${x} cy=${y} r=${radius} />`,
-    )}
-    ${start ? svg`<path class="drag" d="M${start.x} ${start.y}L${drag.point.join(" ")}" />` : ""}`;
+    )}`;
 }
 
 /** Returns one direction of a link. The two directions run side by side. */
@@ -100,10 +92,9 @@ function arrow(from, to, kind, { discs, radius }) {
   if (!a || !b) return nothing;
   const degrees = (Math.atan2(b.y - a.y, b.x - a.x) * 180) / Math.PI;
   const [start, end] = [radius + 5, Math.hypot(b.x - a.x, b.y - a.y) - radius - 5];
-  const cross = kind === "cut" ? `M${(start + end) / 2 - 6} -6l12 12m0 -12l-12 12` : "";
   return svg`<g class="link ${kind}" transform="translate(${a.x} ${a.y}) rotate(${degrees})">
     <path class="shaft" d="M${start} 3H${end}" />
-    <path d="M${end} 3l-8 5${cross}" />
+    <path d="M${end} 3l-8 5" />
   </g>`;
 }
 
@@ -123,7 +114,6 @@ function member(node, { discs, radius, centre, isRoomy }) {
     data-node=${node.id}
     aria-label=${label.join(", ")}
     aria-current=${state.selected?.member === node.id}
-    @pointerdown=${(event) => press(event, node.id)}
     @click=${(event) => click(event, node.id)}
   >
     <span class="label">
@@ -149,42 +139,14 @@ function pointOf(event) {
 }
 
 function click(event, id) {
-  // A click from the keyboard has no position, and ends no drag.
+  // A click from the keyboard has no position.
   const isPointer = event.detail > 0;
-  if (isPointer && drag?.hasMoved) return;
   // A finger is too wide for a dot.
   const child = isPointer && event.pointerType !== "touch" && dots.at(...pointOf(event));
   select(child ? { child } : { member: id });
-}
-
-function press(event, from) {
-  drag = null;
-  if (event.button !== 0 || !can("cut")) return;
-  drag = { from, start: pointOf(event), point: null, hasMoved: false };
-  event.currentTarget.setPointerCapture(event.pointerId);
 }
 
 stage.addEventListener("click", (event) => {
   const child = !event.target.closest(".member") && dots.at(...pointOf(event));
   if (child) select({ child });
 });
-
-stage.addEventListener("pointermove", (event) => {
-  if (!drag?.start) return;
-  const [x, y] = pointOf(event);
-  drag.hasMoved ||= Math.hypot(x - drag.start[0], y - drag.start[1]) > DRAG_DISTANCE;
-  if (!drag.hasMoved) return;
-  drag.point = [x, y];
-  changed();
-});
-
-for (const type of ["pointerup", "pointercancel"]) {
-  stage.addEventListener(type, (event) => {
-    if (!drag?.start) return;
-    const target = document.elementFromPoint(event.clientX, event.clientY);
-    const to = target?.closest(".member")?.dataset.node;
-    if (type === "pointerup" && to && to !== drag.from) toggleLink(drag.from, to, event.shiftKey);
-    drag.start = drag.point = null;
-    changed();
-  });
-}

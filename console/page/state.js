@@ -74,20 +74,9 @@ export function isBroken(link) {
   return link.broken || link.session === "refused";
 }
 
-export function isCut(from, to) {
-  return state.cluster.controls?.cut.some((cut) => cut[0] === from && cut[1] === to) ?? false;
-}
-
-/** Returns the members with their simulated `fault`, and the faulty nodes that are not members. */
+/** Returns the members in the order of their names. */
 export function nodes() {
-  const { members, controls } = state.cluster;
-  const all = new Map(members.map((member) => [member.id, member]));
-  for (const fault of ["frozen", "killed"]) {
-    for (const id of controls?.[fault] ?? []) {
-      all.set(id, { id, status: "unknown", children: 0, ...all.get(id), fault });
-    }
-  }
-  return [...all.values()].sort((a, b) => compare(a.id, b.id));
+  return [...state.cluster.members].sort((a, b) => compare(a.id, b.id));
 }
 
 /** Compares texts so that `n2` comes before `n10`. */

@@ -49,9 +49,9 @@ pub trait Source: Send + Sync + 'static {
         Err(ApiError::unsupported("change the cluster"))
     }
 
-    /// Changes time or faults. By default, refuses that.
+    /// Changes the time or the observer. By default, refuses that.
     async fn control(&self, _control: Control) -> Result<Outcome, ApiError> {
-        Err(ApiError::unsupported("control time or faults"))
+        Err(ApiError::unsupported("change its time or observer"))
     }
 
     /// Returns the health of the observer. By default, takes a snapshot.

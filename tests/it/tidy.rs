@@ -32,14 +32,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The files that may read clocks and spawn tasks directly: the runtimes, the time limit of a soak
-/// (`--minutes`), and the slices of a seek in `play`. Simulation results do not depend on the speed
-/// of the machine.
+/// The files that may read clocks and spawn tasks directly: the runtimes, and the time limit of a
+/// soak (`--minutes`). Simulation results do not depend on the speed of the machine.
 const RUNTIME_FILES: &[&str] = &[
     "transport-tcp/src/runtime.rs",
     "ordu/src/builder/test/clock.rs",
     "sim/src/search/soak.rs",
-    "sim/src/page/game.rs",
 ];
 
 /// Clocks that only a runtime may read. Other code asks the runtime for the time.

@@ -12,8 +12,7 @@ mod update;
 pub use self::detail::{ChildDetail, Mailbox};
 pub use self::entities::{Entities, Entity, Timer};
 pub use self::requests::{
-    Action, ApiError, Control, ErrorCode, File, NameEntry, NameQuery, Names, Outcome, Plan,
-    PlannedMove,
+    Action, ApiError, Control, ErrorCode, NameEntry, NameQuery, Names, Outcome, Plan, PlannedMove,
 };
 pub use self::snapshot::{
     Child, ChildState, Controls, Event, Health, Link, Member, Problem, Severity, Snapshot,

@@ -48,7 +48,7 @@ pub enum Action {
     Dump {},
 }
 
-/// A change of time or faults in a simulated or recorded source. In JSON, the field `control`
+/// A change of the time or the observer of a replay. In JSON, the field `control`
 /// contains its name. Unknown fields are an error.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "control", rename_all = "snake_case", deny_unknown_fields)]
@@ -75,50 +75,6 @@ pub enum Control {
         /// The name of the simulated node.
         node: String,
     },
-    /// Makes a link lose all frames.
-    Cut {
-        /// The name of the sending node.
-        from: String,
-        /// The name of the receiving node.
-        to: String,
-        /// Whether the opposite direction keeps working. Default: `false`.
-        #[serde(default)]
-        one_way: bool,
-    },
-    /// Repairs both directions of a link.
-    Heal {
-        /// The name of the node at one end.
-        from: String,
-        /// The name of the node at the other end.
-        to: String,
-    },
-    /// Stops a node as in a crash.
-    Kill {
-        /// The name of the simulated node.
-        node: String,
-    },
-    /// Suspends a node.
-    Freeze {
-        /// The name of the simulated node.
-        node: String,
-    },
-    /// Lets a suspended node continue.
-    Resume {
-        /// The name of the simulated node.
-        node: String,
-    },
-    /// Starts a node again, as a new incarnation.
-    RestartNode {
-        /// The name of the simulated node.
-        node: String,
-    },
-    /// Replaces the run by the one of a shared link.
-    Load {
-        /// The text from [`Controls::script`](super::Controls::script).
-        script: String,
-    },
-    /// Returns a plan of the simulator that repeats the run, in [`Outcome::file`].
-    SaveTest {},
 }
 
 /// The result of an action or a control.
@@ -129,24 +85,13 @@ pub struct Outcome {
     pub text: String,
     /// The file that the source has written on its machine.
     pub path: Option<String>,
-    /// A file for the user to save.
-    pub file: Option<File>,
 }
 
 impl Outcome {
     /// Returns an outcome without a file.
     pub fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), path: None, file: None }
+        Self { text: text.into(), path: None }
     }
-}
-
-/// A text file for the user to save.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct File {
-    /// The proposed name, without a directory.
-    pub name: String,
-    /// The text.
-    pub content: String,
 }
 
 /// A request for one page of the names in a registry.
@@ -232,7 +177,7 @@ impl ApiError {
         Self { code, message: message.to_string() }
     }
 
-    /// Returns the error of a source that cannot do `what`, for example "kill a node".
+    /// Returns the error of a source that cannot do `what`, for example "show entities".
     pub fn unsupported(what: &str) -> Self {
         Self::new(ErrorCode::Unsupported, format!("this source cannot {what}"))
     }

@@ -42,7 +42,7 @@ pub struct Snapshot {
     pub entities: Entities,
     /// The latest events, sorted by id.
     pub events: Arc<Vec<Event>>,
-    /// The state of time and faults; `None` for a live source.
+    /// The state of a replay; `None` for a live source.
     pub controls: Option<Controls>,
 }
 
@@ -53,7 +53,7 @@ pub enum SourceKind {
     /// A running node.
     #[default]
     Live,
-    /// A cluster in the simulator.
+    /// The replay of a failed simulation.
     Simulated,
     /// The replay of flight dumps.
     Recorded,
@@ -227,14 +227,10 @@ pub struct Event {
     pub member: Option<String>,
 }
 
-/// The state of time and faults in a simulated or recorded source.
+/// The state of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Controls {
-    /// The seed of a simulation in decimal digits. JavaScript cannot hold it in a number.
-    pub seed: Option<String>,
-    /// The text that [`Control::Load`](super::Control::Load) needs to repeat this run.
-    pub script: Option<String>,
     /// The earliest time that a seek can reach.
     pub start_ms: u64,
     /// The latest time that a seek can reach.
@@ -245,10 +241,4 @@ pub struct Controls {
     pub paused: bool,
     /// The nodes that can be the observer.
     pub observers: Vec<String>,
-    /// The links that lose all frames, each as sender and receiver.
-    pub cut: Vec<(String, String)>,
-    /// The nodes that are suspended.
-    pub frozen: Vec<String>,
-    /// The nodes that do not run.
-    pub killed: Vec<String>,
 }

@@ -203,8 +203,8 @@ async fn bad_requests_get_typed_errors() {
     ] {
         assert_eq!(http.act(action).await.error(), error);
     }
-    let kill = http.send("POST", "api/control", &[JSON], r#"{"control":"kill","node":"a"}"#).await;
-    assert_eq!(kill.error(), "501 unsupported");
+    let step = http.send("POST", "api/control", &[JSON], r#"{"control":"step_back"}"#).await;
+    assert_eq!(step.error(), "501 unsupported");
 }
 
 #[tokio::test]

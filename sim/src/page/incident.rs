@@ -5,25 +5,18 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use ordu_console::Timeline;
-use ordu_console::model::{ApiError, ErrorCode, File, Severity, Snapshot, SourceKind};
+use ordu_console::model::{ApiError, ErrorCode, Problem, Severity, Snapshot, SourceKind};
 use ordu_core::flight::Dump;
 use ordu_core::{Node, NodeId};
 
 use crate::base::silent_panics::catch;
-use crate::page::inference::{Evidence, infer};
-use crate::page::script::{self, STEPS_MAX};
-use crate::page::stage::{Stage, add_problem, seconds};
 use crate::page::tape::{Cursor, ScopeUse, Tape};
-use crate::plan::Plan;
 
 const FILE_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of inputs in all dumps together. The replay keeps them in memory.
 const INPUTS_MAX: u64 = 5_000_000;
-/// The maximum size of the cluster in a saved test.
-const TEST_NODES_MAX: usize = 64;
-const TEST_CHILDREN_MAX: usize = 100;
 
-/// The replay of dumps, as one of their nodes saw it.
+/// The replay of dumps, as one of their nodes saw it. Times are milliseconds.
 pub(super) struct Incident {
     /// The tapes, sorted by node and start. There is at least one.
     tapes: Vec<Tape>,
@@ -67,9 +60,10 @@ impl Incident {
         violation: &crate::base::verdict::Violation,
     ) -> Result<Self, String> {
         let tapes =
-            dumps.into_iter().filter(|dump| 0 < dump.count).map(|of| Tape::new(of, Some(zero)));
+            dumps.into_iter().filter(|dump| 0 < dump.count).map(|dump| Tape::new(dump, Some(zero)));
         let mut incident = Self::new(tapes.collect::<Result<_, _>>()?)?;
-        let untimed = |line: &str| line.split_once(" s  ").map_or(line, |of| of.1).to_owned();
+        let untimed =
+            |line: &str| line.split_once(" s  ").map_or(line, |(_, text)| text).to_owned();
         incident.story =
             story.iter().map(|(at, line)| (at.as_micros() / 1_000, untimed(line))).collect();
         let failure = format!("{} fails: {}", violation.promise, violation.reason);
@@ -79,9 +73,9 @@ impl Incident {
     }
 
     fn new(mut tapes: Vec<Tape>) -> Result<Self, String> {
-        tapes.sort_by_key(|tape| (tape.evidence.node.clone(), tape.range()));
+        tapes.sort_by_key(|tape| (tape.node().clone(), tape.range()));
         let first = tapes.first().ok_or("there is no dump")?;
-        let (observer, (_, now)) = (first.evidence.node.clone(), first.range());
+        let (observer, (_, now)) = (first.node().clone(), first.range());
         let mut incident = Self { tapes, observer, now, shown: None, story: vec![], failure: None };
         incident.go_to(now).map_err(|error| error.message)?;
         Ok(incident)
@@ -94,9 +88,87 @@ impl Incident {
 
     /// Returns the last tape of the observer that has begun by `time`, or else its first one.
     fn tape_at(&self, time: u64) -> usize {
-        let is_own = |tape: &Tape| tape.evidence.node == self.observer;
+        let is_own = |tape: &Tape| *tape.node() == self.observer;
         let begun = self.tapes.iter().rposition(|tape| is_own(tape) && tape.range().0 <= time);
         begun.or_else(|| self.tapes.iter().position(is_own)).expect("the observer has a tape")
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// Returns the earliest and the latest time in any dump.
+    pub(super) fn range(&self) -> (u64, u64) {
+        let ranges = self.tapes.iter().map(Tape::range);
+        ranges.fold((u64::MAX, 0), |all, one| (all.0.min(one.0), all.1.max(one.1)))
+    }
+
+    /// Goes to `time`, or to the end of the range if that is earlier.
+    pub(super) fn go_to(&mut self, time: u64) -> Result<(), ApiError> {
+        self.now = time.min(self.range().1);
+        let index = self.tape_at(self.now);
+        let cursor = self.shown.take().filter(|(tape, _)| *tape == index).map(|(_, cursor)| cursor);
+        let cursor = self.tapes[index].seek(cursor, self.now);
+        let cursor = cursor.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?;
+        self.shown = Some((index, cursor));
+        Ok(())
+    }
+
+    /// Describes the current moment for people.
+    pub(super) fn position(&self) -> String {
+        format!("at {}, as {} saw it", seconds(self.now - self.range().0), self.observer)
+    }
+
+    /// Returns the state machine of the observer, unless the last seek has failed.
+    pub(super) fn machine(&self) -> Option<&Node> {
+        self.shown.as_ref().map(|(_, cursor)| &cursor.node)
+    }
+
+    pub(super) fn timeline(&self) -> Option<&Timeline> {
+        self.shown.as_ref().map(|(_, cursor)| &cursor.timeline)
+    }
+
+    /// Sets the source, the cluster and the observers, and adds the problems of the replay.
+    pub(super) fn complete(&self, snapshot: &mut Snapshot) {
+        snapshot.source = SourceKind::Recorded;
+        snapshot.cluster = "recording".to_owned();
+        snapshot.observer = self.observer.to_string();
+        let observers = &mut snapshot.controls.get_or_insert_default().observers;
+        observers.extend(self.tapes.iter().map(|tape| tape.node().to_string()));
+        observers.dedup();
+
+        if let Some(failure) = &self.failure {
+            snapshot.source = SourceKind::Simulated;
+            snapshot.cluster = "simulation".to_owned();
+            add_problem(snapshot, Severity::Error, "broken-promise", failure.clone());
+            let mut story = Timeline::new();
+            for (time, text) in self.story.iter().filter(|(time, _)| *time <= self.now) {
+                story.note(*time, Severity::Info, "action", text.clone());
+            }
+            let mut events = [&snapshot.events[..], &story.events()].concat();
+            events.sort_by_key(|event| event.time_ms);
+            (1..).zip(&mut events).for_each(|(id, event)| event.id = id);
+            snapshot.events = events.into();
+        }
+
+        let (node, now, tape) = (&self.observer, self.now, &self.tapes[self.tape_at(self.now)]);
+        let (start, end) = tape.range();
+        if let Some(panic) = tape.panic.as_ref().filter(|_| end <= now) {
+            add_problem(snapshot, Severity::Error, "panic", format!("{node} panicked: {panic}"));
+        } else if now < start {
+            let text = format!("the dump of {node} begins {} later", seconds(start - now));
+            add_problem(snapshot, Severity::Warning, "not-recorded", text);
+        } else if end < now {
+            let text = format!("the dump of {node} ended {} earlier", seconds(now - end));
+            add_problem(snapshot, Severity::Warning, "not-recorded", text);
+        }
+    }
+
+    pub(super) fn observe(&mut self, node: &str) -> Result<(), ApiError> {
+        let tape = self.tapes.iter().find(|tape| tape.node().as_str() == node);
+        let unknown = || ApiError::new(ErrorCode::NotFound, format!("{node:?} has no dump"));
+        self.observer = tape.ok_or_else(unknown)?.node().clone();
+        self.go_to(self.now)
     }
 }
 
@@ -124,107 +196,11 @@ fn contains(outer: &Dump, inner: &Dump) -> bool {
         && end(inner) <= end(outer)
 }
 
-impl Stage for Incident {
-    fn now(&self) -> u64 {
-        self.now
-    }
+fn add_problem(snapshot: &mut Snapshot, severity: Severity, code: &str, text: String) {
+    snapshot.health.problems.insert(0, Problem { code: code.to_owned(), severity, text });
+}
 
-    fn range(&self) -> (u64, u64) {
-        let ranges = self.tapes.iter().map(Tape::range);
-        ranges.fold((u64::MAX, 0), |all, one| (all.0.min(one.0), all.1.max(one.1)))
-    }
-
-    fn go_to(&mut self, time: u64) -> Result<bool, ApiError> {
-        self.now = time.min(self.range().1);
-        let index = self.tape_at(self.now);
-        let cursor = self.shown.take().filter(|(of, _)| *of == index).map(|(_, cursor)| cursor);
-        let cursor = self.tapes[index].seek(cursor, self.now);
-        let cursor = cursor.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?;
-        self.shown = Some((index, cursor));
-        Ok(true)
-    }
-
-    fn position(&self) -> String {
-        format!("at {}, as {} saw it", seconds(self.now - self.range().0), self.observer)
-    }
-
-    fn machine(&self) -> Option<&Node> {
-        self.shown.as_ref().map(|(_, cursor)| &cursor.node)
-    }
-
-    fn with_timeline(&self, read: &mut dyn FnMut(&Timeline)) {
-        if let Some((_, cursor)) = &self.shown {
-            read(&cursor.timeline);
-        }
-    }
-
-    fn complete(&self, snapshot: &mut Snapshot) {
-        snapshot.source = SourceKind::Recorded;
-        snapshot.cluster = "recording".to_owned();
-        snapshot.observer = self.observer.to_string();
-        let observers = &mut snapshot.controls.get_or_insert_default().observers;
-        observers.extend(self.tapes.iter().map(|tape| tape.evidence.node.to_string()));
-        observers.dedup();
-
-        if let Some(failure) = &self.failure {
-            snapshot.source = SourceKind::Simulated;
-            snapshot.cluster = "simulation".to_owned();
-            // A plan cannot contain the code of the user.
-            snapshot.can.retain(|ability| ability != "save_test");
-            add_problem(snapshot, Severity::Error, "broken-promise", failure.clone());
-            let mut story = Timeline::new();
-            for (time, text) in self.story.iter().filter(|(time, _)| *time <= self.now) {
-                story.note(*time, Severity::Info, "action", text.clone());
-            }
-            let mut events = [&snapshot.events[..], &story.events()].concat();
-            events.sort_by_key(|event| event.time_ms);
-            (1..).zip(&mut events).for_each(|(id, event)| event.id = id);
-            snapshot.events = events.into();
-        }
-
-        let (node, now, tape) = (&self.observer, self.now, &self.tapes[self.tape_at(self.now)]);
-        let (start, end) = tape.range();
-        if let Some(panic) = tape.panic.as_ref().filter(|_| end <= now) {
-            add_problem(snapshot, Severity::Error, "panic", format!("{node} panicked: {panic}"));
-        } else if now < start {
-            let text = format!("the dump of {node} begins {} later", seconds(start - now));
-            add_problem(snapshot, Severity::Warning, "not-recorded", text);
-        } else if end < now {
-            let text = format!("the dump of {node} ended {} earlier", seconds(now - end));
-            add_problem(snapshot, Severity::Warning, "not-recorded", text);
-        }
-    }
-
-    fn observe(&mut self, node: &str) -> Result<(), ApiError> {
-        let tape = self.tapes.iter().find(|tape| tape.evidence.node.as_str() == node);
-        let unknown = || ApiError::new(ErrorCode::NotFound, format!("{node:?} has no dump"));
-        self.observer = tape.ok_or_else(unknown)?.evidence.node.clone();
-        self.go_to(self.now).map(drop)
-    }
-
-    fn test(&self) -> Result<File, ApiError> {
-        let evidence: Vec<&Evidence> = self.tapes.iter().map(|tape| &tape.evidence).collect();
-        let (nodes, steps) = infer(&evidence);
-        if TEST_NODES_MAX < nodes.len() || STEPS_MAX < steps.len() {
-            let text = format!("a test has at most {TEST_NODES_MAX} nodes and {STEPS_MAX} steps");
-            return Err(ApiError::new(ErrorCode::TooLarge, text));
-        }
-        let tape = &self.tapes[self.tape_at(u64::MAX)];
-        let last = tape.seek(None, u64::MAX);
-        let last = last.map_err(|error| ApiError::new(ErrorCode::Unavailable, error))?.node;
-        // The mode is that of a supervisor that had a conflict, or else of any with children.
-        let conflict = evidence.iter().find_map(|evidence| evidence.conflict);
-        let supervisor = conflict.or_else(|| last.children().next().map(|(scope, ..)| scope));
-        let config = &tape.dump.config;
-        let mode = supervisor.and_then(|scope| config.modes.get(&scope));
-        // The nodes need time to notice the last fault.
-        let end = steps.last().map_or(0, |step| step.at_ms) + 2 * tape.evidence.timeout;
-        let children = last.children().count().clamp(1, TEST_CHILDREN_MAX) as u16;
-        let mut plan =
-            Plan { forbids_conflicts: conflict.is_some(), ..Plan::new(1, nodes.len() as u16) };
-        plan.setup.tuning.failure_timeout_ms = config.failure_timeout.as_millis() as u64;
-        plan.setup.tuning.heartbeat_interval_ms = config.heartbeat_interval.as_millis() as u64;
-        let plan = script::plan(plan, mode.copied().unwrap_or_default(), children, steps, end);
-        Ok(script::file("incident", &plan))
-    }
+/// Returns milliseconds as seconds, such as `1.500 s`.
+fn seconds(time: u64) -> String {
+    format!("{}.{:03} s", time / 1_000, time % 1_000)
 }

@@ -1,12 +1,7 @@
-//! The page of the console, on a simulation or on the dumps of nodes.
+//! The page of the console, on the dumps of real or simulated nodes.
 
-mod game;
 mod incident;
-mod inference;
 mod player;
-mod script;
-mod stage;
-mod tap;
 mod tape;
 
 use std::convert::Infallible;
@@ -20,10 +15,8 @@ use ordu_console::Console;
 use ordu_console::convert::ScopeNames;
 use ordu_core::Scope;
 
-use crate::page::game::Game;
 use crate::page::incident::Incident;
 use crate::page::player::{Playback, Player};
-use crate::page::script::PlayScript;
 use crate::page::tape::ScopeUse;
 
 /// A cluster that a browser can show at any moment of its run.
@@ -35,18 +28,6 @@ pub struct Page(Player);
 pub struct PageError(String);
 
 impl Page {
-    /// Returns a simulated cluster of counters, in which the user causes faults. `mode` is
-    /// `eventual`, `minority` or `exclusive`.
-    ///
-    /// # Errors
-    ///
-    /// Fails for another mode, for more than 9 nodes, or for more than 1,000 children.
-    pub fn play(seed: u64, nodes: u16, children: u16, mode: &str) -> Result<Self, PageError> {
-        let game = PlayScript::new(seed, nodes, children, mode).and_then(Game::started);
-        let game = game.map_err(|error| PageError(error.message))?;
-        Ok(Self(Player::new(Box::new(game), ScopeNames::new(["default"], ["default"]), false)))
-    }
-
     /// Returns the replay of the flight dumps in `files`. Dumps contain only hashes of the names of
     /// `supervisors` and `registries`.
     ///
@@ -72,7 +53,7 @@ impl Page {
         };
         let supervisors = checked("supervisor", supervisors, ScopeUse::Supervisor)?;
         let registries = checked("registry", registries, ScopeUse::Registry)?;
-        Ok(Self(Player::new(Box::new(incident), ScopeNames::new(supervisors, registries), true)))
+        Ok(Self(Player::new(incident, ScopeNames::new(supervisors, registries))))
     }
 
     /// Returns the replay of a failed run of the kit, which begins at the true time `zero`.
@@ -85,7 +66,7 @@ impl Page {
     ) -> Result<Self, PageError> {
         let incident = Incident::of_run(dumps, zero, story, violation).map_err(PageError)?;
         let scopes = ScopeNames::new(["default", "shards"], ["default"]);
-        Ok(Self(Player::new(Box::new(incident), scopes, true)))
+        Ok(Self(Player::new(incident, scopes)))
     }
 
     /// Serves the page until the program ends, on `address` or else on a free port of loopback.

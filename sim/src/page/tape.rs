@@ -6,21 +6,19 @@ use std::iter;
 
 use ordu_console::Timeline;
 use ordu_core::flight::{Dump, ReplayError};
-use ordu_core::{ConfigError, Input, Node, Output, Scope, Time, ViewChange};
+use ordu_core::{ConfigError, Input, Node, NodeId, Output, Scope, Time, ViewChange};
 
 use crate::base::silent_panics::catch;
-use crate::page::inference::Evidence;
 
 /// The number of parts between checkpoints. A seek replays at most one part.
 const PARTS: usize = 16;
 
 /// The inputs of a dump on wall time, with checkpoints. Times are milliseconds since 1970.
 pub(super) struct Tape {
-    pub(super) dump: Dump,
+    dump: Dump,
     /// Each input with its wall time and its time on the clock of the node. There is at least one.
     inputs: Vec<(u64, Time, Input)>,
     checkpoints: Vec<Checkpoint>,
-    pub(super) evidence: Evidence,
     /// The supervisors and registries that have a mode, a child or a name at any time.
     pub(super) scopes: BTreeSet<ScopeUse>,
     /// The message of the panic at which the dump ends. Its input is not in `inputs`.
@@ -56,7 +54,6 @@ impl Tape {
             *time = zero.map_or(*time, |zero| at.since(zero).as_millis() as u64);
         }
         let node = dump.initial_node().map_err(|error| reason(&error))?;
-        let mut evidence = Evidence::new(&dump.config, &node, inputs[0].0);
         let mut scopes: BTreeSet<ScopeUse> =
             dump.config.modes.keys().copied().map(ScopeUse::Supervisor).collect();
         scopes.extend(node.children().map(|(scope, ..)| ScopeUse::Supervisor(scope)));
@@ -69,7 +66,6 @@ impl Tape {
                 checkpoints.push(Checkpoint { node, timeline, done: cursor.done });
                 for entry in part {
                     let outputs = cursor.handle(entry);
-                    evidence.record(entry.0, &entry.2, &outputs);
                     scopes.extend(outputs.iter().filter_map(changed_scope));
                 }
             }
@@ -88,13 +84,16 @@ impl Tape {
             }
         };
         inputs.truncate(cursor.done);
-        evidence.finish();
-        Ok(Self { dump, inputs, checkpoints, evidence, scopes, panic })
+        Ok(Self { dump, inputs, checkpoints, scopes, panic })
+    }
+
+    pub(super) fn node(&self) -> &NodeId {
+        &self.dump.config.id
     }
 
     /// Returns the times of the first and the last input.
     pub(super) fn range(&self) -> (u64, u64) {
-        (self.evidence.start, self.evidence.end)
+        (self.inputs[0].0, self.inputs[self.inputs.len() - 1].0)
     }
 
     /// Returns the node after all inputs up to `time`. Continues `cursor` if that is quicker.

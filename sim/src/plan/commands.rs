@@ -49,10 +49,6 @@ impl ClientRequest {
                 let change = if *adds { VoterChange::Add } else { VoterChange::Remove };
                 Command::ChangeVoters { change: change(voter.id()) }
             }
-            Self::Cordon { node, cordon } => {
-                Command::SetCordon { node: node.id(), cordon: *cordon }
-            }
-            Self::PauseMoves { is_paused } => Command::PauseMoves { scope, is_paused: *is_paused },
             Self::Publish { .. }
             | Self::CallName { .. }
             | Self::CallChild { .. }

@@ -45,50 +45,31 @@ pub(crate) trait Tier {
 
 /// The progress of a plan on a [`Tier`].
 pub(crate) struct Interpreter {
-    /// The time from which the steps count.
-    zero: Time,
-    /// The number of steps that have had their turn.
-    done: usize,
     /// The partitions in force. Only these can be restored.
     cuts: Vec<Topology>,
 }
 
 impl Interpreter {
-    /// Begins `plan` now, on a cluster that has formed.
-    pub(crate) fn begin(plan: &Plan, tier: &mut impl Tier) -> Self {
-        tier.inject(&Fault::SetNetwork(plan.setup.network.clone()));
-        Self { zero: tier.now(), done: 0, cuts: Vec::new() }
-    }
-
     /// Executes all of `plan` and its ending. Returns the machines that must converge.
     pub(crate) async fn run(
         plan: &Plan,
         tier: &mut impl Tier,
     ) -> Result<BTreeSet<Host>, Violation> {
-        let mut interpreter = Self::begin(plan, tier);
-        let last_ms = plan.steps.last().map_or(0, |step| step.at_ms);
-        interpreter.run_until(plan.ends_ms.max(last_ms), plan, tier).await?;
-        Ok(interpreter.end(plan, tier))
-    }
-
-    /// Executes the further steps up to the time `ms`, including those at that time.
-    pub(crate) async fn run_until(
-        &mut self,
-        ms: u64,
-        plan: &Plan,
-        tier: &mut impl Tier,
-    ) -> Result<(), Violation> {
-        while let Some(step) = plan.steps.get(self.done).filter(|step| step.at_ms <= ms) {
-            tier.pass_until(self.zero + Duration::from_millis(step.at_ms)).await?;
-            self.done += 1;
-            self.apply(&step.action, plan, tier);
+        tier.inject(&Fault::SetNetwork(plan.setup.network.clone()));
+        let zero = tier.now();
+        let mut interpreter = Self { cuts: Vec::new() };
+        for step in &plan.steps {
+            tier.pass_until(zero + Duration::from_millis(step.at_ms)).await?;
+            interpreter.apply(&step.action, plan, tier);
         }
-        tier.pass_until(self.zero + Duration::from_millis(ms)).await
+        let last_ms = plan.steps.last().map_or(0, |step| step.at_ms);
+        tier.pass_until(zero + Duration::from_millis(plan.ends_ms.max(last_ms))).await?;
+        Ok(interpreter.end(plan, tier))
     }
 
     fn apply(&mut self, action: &Action, plan: &Plan, tier: &mut impl Tier) {
         match action {
-            _ if obstacle(action, tier).is_some() => {}
+            _ if !is_possible(action, tier) => {}
             Action::ClientRequest { host, client_request } => tier.request(*host, client_request),
             Action::Fault(Fault::Restart(host)) => {
                 tier.inject(&Fault::Kill(*host));
@@ -146,8 +127,7 @@ impl Interpreter {
     }
 }
 
-/// Returns why `action` is impossible now.
-pub(crate) fn obstacle(action: &Action, tier: &impl Tier) -> Option<String> {
+fn is_possible(action: &Action, tier: &impl Tier) -> bool {
     let (host, allowed): (_, &[Status]) = match action {
         Action::ClientRequest { host, .. }
         | Action::Fault(Fault::Restart(host) | Fault::Pause(host)) => (host, &[Status::Up]),
@@ -156,12 +136,7 @@ pub(crate) fn obstacle(action: &Action, tier: &impl Tier) -> Option<String> {
         }
         Action::Fault(Fault::Boot(host)) => (host, &[Status::Dead]),
         Action::Fault(Fault::Thaw(host)) => (host, &[Status::Frozen]),
-        Action::Fault(_) => return None,
+        Action::Fault(_) => return true,
     };
-    match tier.status(*host) {
-        status if allowed.contains(&status) => None,
-        Status::Up => Some(format!("{host} runs")),
-        Status::Frozen => Some(format!("{host} is frozen; resume it")),
-        Status::Dead => Some(format!("{host} does not run; restart it")),
-    }
+    allowed.contains(&tier.status(*host))
 }

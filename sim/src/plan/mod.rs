@@ -18,7 +18,7 @@ mod words;
 
 use std::fmt;
 
-use ordu_core::placement::{Cordon, Placement};
+use ordu_core::placement::Placement;
 use ordu_core::{Replicas, Restart};
 use serde::{Deserialize, Serialize};
 
@@ -33,8 +33,6 @@ use crate::base::pace::Pace;
 pub(crate) use crate::plan::draw::KINDS;
 #[cfg(feature = "madsim")]
 pub(crate) use crate::plan::episode::{Episodes, FaultKind};
-#[cfg(feature = "console")]
-pub(crate) use crate::plan::tuning::Leases;
 
 pub use crate::base::catalog::UnknownName;
 pub use crate::plan::directed::Aim;
@@ -65,9 +63,6 @@ pub struct Plan {
     pub ends_ms: u64,
     /// What happens after the faults.
     pub ending: Ending,
-    /// Whether the run fails if nodes find two processes of one child.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub forbids_conflicts: bool,
 }
 
 impl Plan {
@@ -83,7 +78,6 @@ impl Plan {
             tampers_ms: 0,
             ends_ms: 0,
             ending: Ending { core: (1..=hosts).map(Host::new).collect(), others: Fate::Heal },
-            forbids_conflicts: false,
         }
     }
 
@@ -197,10 +191,6 @@ pub enum ClientRequest {
         /// The encoded message.
         payload: Vec<u8>,
     },
-    /// Sets or removes the cordon of a node.
-    Cordon { node: Host, cordon: Option<Cordon> },
-    /// Pauses or resumes rebalancing.
-    PauseMoves { is_paused: bool },
     /// Runs a client of a user's simulation once.
     Client {
         /// The number of the client, from 1.

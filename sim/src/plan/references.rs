@@ -4,7 +4,7 @@ use ordu_core::Config;
 
 use crate::base::host::Host;
 use crate::base::network::topology::Topology;
-use crate::plan::{Action, ClientRequest, Fault, Plan};
+use crate::plan::{Action, Fault, Plan};
 
 const HOSTS_MAX: u16 = 64;
 
@@ -62,9 +62,6 @@ impl Plan {
 /// leaves its list. Returns `false` if the action cannot do without such a machine.
 fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) -> bool {
     let fault = match action {
-        Action::ClientRequest { host, client_request: ClientRequest::Cordon { node, .. } } => {
-            return visit(host) && visit(node);
-        }
         Action::ClientRequest { host, .. } => return visit(host),
         Action::Fault(fault) => fault,
     };

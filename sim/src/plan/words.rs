@@ -2,10 +2,8 @@
 
 use std::fmt;
 
-use ordu_core::placement::Cordon;
-
 use crate::base::network::topology::Topology;
-use crate::plan::{Action, ChildAdmin, ClientRequest, Fault, StoreCondition};
+use crate::plan::{Action, ClientRequest, Fault, StoreCondition};
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "only Ordu's own tests have the other steps")]
 impl fmt::Display for Action {
@@ -17,19 +15,6 @@ impl fmt::Display for Action {
         match request {
             ClientRequest::Client { client, .. } => write!(f, "{host} runs client {client}"),
             ClientRequest::Leave => write!(f, "{host} leaves"),
-            ClientRequest::Cordon { node, cordon: None } => write!(f, "{host} uncordons {node}"),
-            ClientRequest::Cordon { node, cordon: Some(Cordon::Drained) } => {
-                write!(f, "{host} drains {node}")
-            }
-            ClientRequest::Cordon { node, .. } => write!(f, "{host} cordons {node}"),
-            ClientRequest::PauseMoves { is_paused: true } => write!(f, "{host} pauses moves"),
-            ClientRequest::PauseMoves { .. } => write!(f, "{host} resumes moves"),
-            ClientRequest::ChildAdmin(ChildAdmin::Restart { child }) => {
-                write!(f, "{host} restarts child/{child}")
-            }
-            ClientRequest::ChildAdmin(ChildAdmin::Release { child }) => {
-                write!(f, "{host} releases child/{child}")
-            }
             other => write!(f, "{host} requests {other:?}"),
         }
     }

@@ -8,7 +8,7 @@ use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Node, NodeId, R
 use crate::base::host::Host;
 use crate::base::shorthands::{name, scope};
 use crate::invariants::convergence::{self, Core};
-use crate::plan::{Action, ClientRequest, Ending, Fate, Plan, Profile, Step};
+use crate::plan::{Ending, Fate, Plan, Profile};
 use crate::state::requests::REQUEST_TIMEOUT;
 use crate::world::World;
 
@@ -40,7 +40,6 @@ impl Finale<'_> {
         let flaps = |host: &Host| *others == Fate::Flap && !core.contains(host);
         let flapping = hosts.iter().copied().filter(flaps).collect();
         let mut core = Core { flapping, ..Core::of(hosts) };
-        self.lift_cordons(&core);
         core.uses_digests_only = self.plan.profile == Profile::DigestsOnly;
         let since = self.world.now();
         self.wait_for_convergence(&mut core);
@@ -48,7 +47,6 @@ impl Finale<'_> {
             return;
         }
         *converged_after = Some(self.world.now().since(since));
-        self.check_conflicts();
         self.terminate_unsteady(&core);
         self.wait_for_convergence(&mut core);
         if core.flapping.is_empty() {
@@ -61,34 +59,6 @@ impl Finale<'_> {
             self.world.assert_replays(host);
         }
         self.check_leave(&mut core);
-    }
-
-    /// Reverts what operators have done to the placement of children.
-    fn lift_cordons(&mut self, core: &Core) {
-        let lift = |step: &Step| match step.action {
-            Action::ClientRequest {
-                client_request: ClientRequest::Cordon { node, .. }, ..
-            } => Some(Command::SetCordon { node: node.id(), cordon: None }),
-            Action::ClientRequest { client_request: ClientRequest::PauseMoves { .. }, .. } => {
-                Some(Command::PauseMoves { scope: scope(), is_paused: false })
-            }
-            Action::ClientRequest { .. } | Action::Fault(_) => None,
-        };
-        let commands: Vec<Command> = self.plan.steps.iter().filter_map(lift).collect();
-        let Some(host) = core.first().filter(|_| !commands.is_empty()) else { return };
-        // The node must first learn what it has to revert.
-        self.world.run_for(STABLE_FOR);
-        for command in commands {
-            self.world.request(host, command);
-        }
-    }
-
-    fn check_conflicts(&self) {
-        let mut events = self.world.events().iter().filter(|_| self.plan.forbids_conflicts);
-        if let Some((at, host, event)) = events.find(|of| matches!(of.2, Event::Conflict(_))) {
-            let reason = format!("a child ran twice, as {host} found at {at}: {event:?}");
-            self.world.violate("no-conflict", reason);
-        }
     }
 
     /// Runs the world until the core has converged. Nodes that leave are removed from the core. If

@@ -106,26 +106,18 @@ pub(crate) fn command() -> Command {
         Command::new("list").about("Prints the profiles, networks, promises and marks").arg(json),
     ];
     let command = Command::new("ordu-sim").subcommand_required(true).after_help(EXIT_CODES);
-    command.subcommands(commands).subcommands(page_commands())
+    command.subcommands(commands).subcommands(cfg!(feature = "console").then(open_command))
 }
 
-fn page_commands() -> impl Iterator<Item = Command> {
+fn open_command() -> Command {
     let listen = option::<std::net::SocketAddr>("listen", "An address of loopback");
     let scope = |name, help| option::<String>(name, help).action(ArgAction::Append);
-    let play = Command::new("play").about("Serves a page on which you cause faults").args([
-        option::<u64>("seed", "The seed").default_value("1"),
-        option::<u16>("nodes", "The number of nodes, at most 9").default_value("5"),
-        option::<u16>("children", "The number of children, at most 1000").default_value("40"),
-        option::<String>("mode", "eventual, minority or exclusive").default_value("eventual"),
-        listen.clone(),
-    ]);
-    let open = Command::new("open").about("Serves a page that replays flight dumps").args([
+    Command::new("open").about("Serves a page that replays flight dumps").args([
         Arg::new("dumps").required(true).num_args(1..).value_parser(value_parser!(PathBuf)),
         scope("supervisor", "The name of a supervisor, of which a dump has only the hash"),
         scope("registry", "The name of a registry, of which a dump has only the hash"),
         listen,
-    ]);
-    [play, open].into_iter().filter(|_| cfg!(feature = "console"))
+    ])
 }
 
 /// Parses a number of minutes, which may be fractional.

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         "shrink" => run::shrink(args, &args.value::<PathBuf>("file")),
         "list" => list::list(args),
         #[cfg(feature = "console")]
-        "play" | "open" => page::serve(command, args),
+        "open" => page::open(args),
         _ => unreachable!("the parser knows no other command"),
     };
     match result {
