@@ -31,13 +31,13 @@
 //! step, every fault is available, and thousands of clusters take minutes. It does not cover the
 //! shell: tasks, mailboxes, timers, sockets and cryptography.
 //!
-//! With the feature `madsim` and `--cfg madsim`, the module `shell` runs the same kind of plans
-//! with complete nodes, on both transports and a simulated runtime. It checks the same promises by
-//! what users and processes observe. Its network and clocks support fewer faults; the module lists
-//! the gaps. This command runs two hundred seeds of five minutes:
+//! With the feature `madsim` and `--cfg madsim`, the module `kit` runs complete nodes with real
+//! processes, on both transports and a simulated runtime. It checks what users and processes
+//! observe. Its network and clocks support fewer faults; the module `shell` lists the gaps. This
+//! command runs two hundred seeds of five minutes with Ordu's own test processes:
 //!
 //! ```text
-//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test shell plans:: -- --nocapture
+//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test shell stress::
 //! ```
 //!
 //! `ORDU_SEED_BASE` sets the first seed, and `ORDU_SEED` selects a single seed.

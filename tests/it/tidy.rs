@@ -34,11 +34,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 
 /// The files that may read clocks and spawn tasks directly: the runtimes, and the time limit of a
 /// soak (`--minutes`). Simulation results do not depend on the speed of the machine.
-const RUNTIME_FILES: &[&str] = &[
-    "transport-tcp/src/runtime.rs",
-    "ordu/src/builder/test/clock.rs",
-    "sim/src/search/soak.rs",
-];
+const RUNTIME_FILES: &[&str] =
+    &["transport-tcp/src/runtime.rs", "ordu/src/builder/test/clock.rs", "sim/src/search/soak.rs"];
 
 /// Clocks that only a runtime may read. Other code asks the runtime for the time.
 const CLOCKS: &[&str] = &["std::time::Instant", "Instant::now", "SystemTime"];

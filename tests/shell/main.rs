@@ -16,10 +16,10 @@ mod kit;
 mod mail;
 mod moves;
 mod own_shell;
-mod plans;
 #[path = "../../examples/embedding/tests/planted/mod.rs"]
 mod planted;
 mod releases;
 mod replays;
 mod rules;
 mod runtime;
+mod stress;

@@ -3,6 +3,7 @@
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -47,17 +48,58 @@ impl Testbed {
     }
 }
 
+/// What the clients of one machine share with the run.
+#[derive(Default)]
+pub(super) struct ClientMachine {
+    freezes: AtomicUsize,
+    /// Each running client, and each leave, holds a clone.
+    work: Arc<()>,
+}
+
+impl ClientMachine {
+    pub(super) fn count_freeze(&self) {
+        self.freezes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Makes the machine busy until the result is dropped.
+    pub(super) fn begin_work(&self) -> Arc<()> {
+        Arc::clone(&self.work)
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        1 < Arc::strong_count(&self.work)
+    }
+}
+
 /// One run of a client. It freezes and dies with its machine.
 pub struct Client {
+    host: Host,
     node: Node,
+    machine: Arc<ClientMachine>,
     seed: u64,
     random: Mutex<Random>,
     values: SharedValues,
 }
 
 impl Client {
-    pub(super) fn new(node: Node, seed: u64, values: SharedValues) -> Self {
-        Self { node, seed, random: Mutex::new(Random::new(seed)), values }
+    pub(super) fn new(
+        host: Host,
+        node: Node,
+        machine: Arc<ClientMachine>,
+        seed: u64,
+        values: SharedValues,
+    ) -> Self {
+        Self { host, node, machine, seed, random: Mutex::new(Random::new(seed)), values }
+    }
+
+    /// Returns the machine.
+    pub fn host(&self) -> Host {
+        self.host
+    }
+
+    /// Returns how often the machine has frozen. A freeze can delay a reply beyond its deadline.
+    pub fn freezes(&self) -> usize {
+        self.machine.freezes.load(Ordering::Relaxed)
     }
 
     /// Returns the node of this machine, which gives the ordinary handles.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::kit::history::seconds;
 use crate::kit::moment::Moment;
 use crate::kit::oracle::{self, Case, Finding};
+use crate::kit::views;
 
 const EVENTUALLY_WITHIN: Duration = Duration::from_secs(120);
 const ONE_PER_SIDE_WITHIN: Duration = Duration::from_secs(20);
@@ -149,6 +150,19 @@ pub fn at_most_one() -> Expectation {
         Some((a, b, child)) => Err(format!("{a} and {b} both run {child}")),
         None => Ok(()),
     })
+}
+
+/// Expects that the nodes [`eventually`] agree, and show what really runs.
+///
+/// * Each node sees exactly the running nodes as alive.
+/// * All nodes show the same names and children, in the registry and the supervisor `default`.
+///   Lookups, counts and subscriptions agree.
+/// * Each process that they show runs, and they show each running process of a child. Of a function
+///   or an unsupervised process, the check knows only whether its node runs.
+///
+/// A child that keeps failing or ending can fail this check.
+pub fn consistent_views() -> Expectation {
+    eventually("consistent_views()", views::check)
 }
 
 /// Expects `holds` to return `Ok` every 50 ms. A failure is reported under `label`. A panic counts

@@ -45,13 +45,14 @@ mod release;
 mod runner;
 mod simulation;
 mod summary;
+mod views;
 mod witness;
 
 pub use crate::kit::client::{Client, Testbed};
 pub use crate::kit::counterexample::Counterexample;
 pub use crate::kit::expectation::{
-    Expectation, always, at_most_one, at_most_one_per_side, eventually, exactly_once, linearizable,
-    lossless_merges,
+    Expectation, always, at_most_one, at_most_one_per_side, consistent_views, eventually,
+    exactly_once, linearizable, lossless_merges,
 };
 pub use crate::kit::moment::Moment;
 pub use crate::kit::random_fault::RandomFault;

@@ -24,6 +24,8 @@ use crate::shell::Cluster;
 /// fails the expectation.
 pub struct Moment<'a> {
     pub(super) cluster: &'a Cluster,
+    /// The machines that are cut off for good.
+    pub(super) isolated: &'a [Host],
     pub(super) witness: &'a Witness,
     pub(super) store: &'a MemoryStore,
     pub(super) values: &'a SharedValues,
@@ -35,6 +37,13 @@ impl Moment<'_> {
     /// Returns the time since the clients and the faults have begun.
     pub fn now(&self) -> Time {
         self.witness.now()
+    }
+
+    /// Returns the nodes that run, also frozen ones. Omits those that a run under
+    /// [stress](crate::kit::Simulation::stress) has cut off for good.
+    pub fn nodes(&self) -> BTreeMap<Host, Node> {
+        let hosts = self.cluster.up().into_iter().filter(|host| !self.isolated.contains(host));
+        hosts.filter_map(|host| Some((host, self.cluster.started(host)?))).collect()
     }
 
     /// Returns the committed state of each entity of the kind `P`, by key.

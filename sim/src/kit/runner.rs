@@ -3,21 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use ordu::simulation::idle_node;
 use ordu::store::{self, MemoryStore};
 use ordu::{Node, NodeBuilder};
-use ordu_core::Time;
+use ordu_core::{Random, Time};
 
 use crate::base::host::{Host, N1};
 use crate::base::locks::locked;
 use crate::base::network::Network;
 use crate::base::silent_panics;
 use crate::base::verdict::{Class, Violation};
-use crate::kit::client::{Client, SharedValues, Testbed};
+use crate::kit::client::{Client, ClientMachine, SharedValues, Testbed};
 use crate::kit::expectation::{Expectation, MomentCheck};
 use crate::kit::history::{History, Tick};
 use crate::kit::moment::Moment;
@@ -25,13 +25,14 @@ use crate::kit::oracle::Case;
 use crate::kit::release::Release;
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
-use crate::plan::{ClientRequest, Fault, Plan, StoreCondition};
+use crate::plan::{ClientRequest, Fault, Plan, StoreCondition, zone_label};
 use crate::shell::simulation::simulate_quietly;
 use crate::shell::{Cluster, Log, MadsimRuntime, Medium};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the nodes may take to find each other, and the clients to end after the repair.
 const PATIENCE: Duration = Duration::from_secs(120);
+const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a repaired cluster must stay as expected.
 const STABLE_FOR: Duration = Duration::from_secs(10);
 /// The time of the way to the store, and of the way back.
@@ -39,8 +40,8 @@ const STORE_DELAY: Duration = Duration::from_millis(2);
 /// A few shards on each node keep a run short.
 const SHARDS: u32 = 6;
 
-pub(super) type ClientCode =
-    Arc<dyn Fn(Client) -> LocalBoxFuture<'static, Result<(), Box<dyn Error>>> + Send + Sync>;
+pub(super) type ClientCode<C = Client> =
+    Arc<dyn Fn(C) -> LocalBoxFuture<'static, Result<(), Box<dyn Error>>> + Send + Sync>;
 
 /// All that a user has put into a simulation, apart from its plans.
 #[derive(Clone, Default)]
@@ -49,6 +50,9 @@ pub(super) struct Program {
     /// Each client with the first release that has it.
     pub(super) clients: Vec<(usize, ClientCode)>,
     pub(super) expectations: Vec<Expectation>,
+    pub(super) final_check: Option<ClientCode<Vec<Client>>>,
+    pub(super) medium: Medium,
+    pub(super) has_stress: bool,
 }
 
 /// What remains of one run.
@@ -124,15 +128,23 @@ struct KitRun<'a> {
     returning: BTreeSet<Host>,
     /// The largest offset that a wall clock has had.
     wall_offset_ms: i64,
-    /// Each running client holds a clone.
-    clients: Arc<()>,
+    machines: BTreeMap<Host, Arc<ClientMachine>>,
+    /// The machines that are cut off for good.
+    isolated: Vec<Host>,
 }
 
 impl<'a> KitRun<'a> {
     fn new(program: &'a Program, plan: &Plan, log: &Log, fixtures: &'a Fixtures) -> Self {
         let (shared, releases) = (fixtures.clone(), program.releases.clone());
-        let describe = move |host, builder| shared.install(&releases, host, builder);
-        let mut cluster = Cluster::boot(log, Medium::Mem, plan.setup.hosts, describe);
+        let tuning = program.has_stress.then_some(plan.setup.tuning);
+        let describe = move |host, mut builder: NodeBuilder| {
+            if let Some(tuning) = tuning {
+                let (key, zone) = zone_label(host);
+                builder = builder.label(key, zone).configure(|config| tuning.configure(config));
+            }
+            shared.install(&releases, host, builder)
+        };
+        let mut cluster = Cluster::boot(log, program.medium, plan.setup.hosts, describe);
         cluster.inject(&Fault::SetNetwork(Network::lan()));
         let invariants =
             program.expectations.iter().filter_map(|of| Some((of.label(), of.invariant()?)));
@@ -144,7 +156,8 @@ impl<'a> KitRun<'a> {
             invariants: invariants.collect(),
             returning: BTreeSet::new(),
             wall_offset_ms: 0,
-            clients: Arc::default(),
+            machines: plan.hosts().map(|host| (host, Arc::default())).collect(),
+            isolated: Vec::new(),
         }
     }
 
@@ -152,28 +165,73 @@ impl<'a> KitRun<'a> {
     async fn execute(&mut self, plan: &Plan) -> Result<Tick, Violation> {
         self.cluster.wait_converged(PATIENCE).await;
         self.fixtures.witness.set_zero(self.now());
-        Interpreter::run(plan, self).await?;
+        let core = Vec::from_iter(Interpreter::run(plan, self).await?);
         let repaired =
             self.fixtures.witness.read(|history| history.notes.last().map(|note| note.0));
         // A node may still be leaving.
-        self.returning.extend(plan.hosts());
-        self.settle().await.map(|()| repaired.unwrap_or_default())
+        self.returning.extend(&core);
+        let program = self.program;
+        if let Some(code) = &program.final_check {
+            self.settle(&core, &[]).await?;
+            self.run_final_check(Arc::clone(code), &core, plan.seed).await?;
+        }
+        self.settle(&core, &program.expectations).await?;
+        Ok(repaired.unwrap_or_default())
     }
 
-    /// Waits until the cluster is whole, the clients have ended, and all goals hold for a while.
-    async fn settle(&mut self) -> Result<(), Violation> {
-        let (program, repaired) = (self.program, self.now());
-        let goals = program.expectations.iter().filter_map(|of| Some((of.label(), of.goal()?)));
+    async fn run_final_check(
+        &mut self,
+        code: ClientCode<Vec<Client>>,
+        core: &[Host],
+        seed: u64,
+    ) -> Result<(), Violation> {
+        let Some(&first) = core.first() else { return Ok(()) };
+        let mut random = Random::new(seed);
+        let clients =
+            Vec::from_iter(core.iter().filter_map(|&host| self.client(host, random.draw())));
+        let (sender, result) = mpsc::channel();
+        let witness = self.fixtures.witness.clone();
+        self.cluster.spawn_on(first, async move {
+            madsim::task::spawn_local(async move {
+                _ = sender
+                    .send(witness.follow(code(clients)).await.map_err(|error| error.to_string()));
+            });
+        });
+        let deadline = self.now() + FINAL_CHECK_TIMEOUT;
+        let reason = loop {
+            self.pass_until(self.now() + CHECK_INTERVAL).await?;
+            match result.try_recv() {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(reason)) => break reason,
+                Err(_) if self.now() < deadline => {}
+                Err(_) => break format!("it has not ended after {FINAL_CHECK_TIMEOUT:?}"),
+            }
+        };
+        Err(Violation::new(Class::Liveness, "finally()", reason, self.fixtures.witness.now()))
+    }
+
+    /// Waits until `core` is whole, its clients have ended, and all goals hold for a while.
+    async fn settle(
+        &mut self,
+        core: &[Host],
+        expectations: &[Expectation],
+    ) -> Result<(), Violation> {
+        let repaired = self.now();
+        let goals = expectations.iter().filter_map(|of| Some((of.label(), of.goal()?)));
         let (mut goals, mut since) = (Vec::from_iter(goals), repaired);
         while self.now() < since + STABLE_FOR {
             self.pass_until(self.now() + 5 * CHECK_INTERVAL).await?;
             let (now, moment) = (self.now(), self.moment());
             let mut failures = Vec::new();
-            if !self.cluster.know_each_other() {
+            if !self.cluster.know_each_other(core) {
                 failures.push(("\"the cluster heals\"", "some nodes stay apart".into(), PATIENCE));
             }
-            if 1 < Arc::strong_count(&self.clients) {
-                failures.push(("\"clients end\"", "a client still runs".into(), PATIENCE));
+            if core.iter().any(|host| self.machines[host].is_busy()) {
+                failures.push((
+                    "\"clients end\"",
+                    "a client or a leave still runs".into(),
+                    PATIENCE,
+                ));
             }
             for (label, (check, limit)) in &mut goals {
                 failures.extend(evaluate(check, &moment).err().map(|why| (*label, why, *limit)));
@@ -191,7 +249,7 @@ impl<'a> KitRun<'a> {
 
     fn moment(&self) -> Moment<'_> {
         let Self { cluster, fixtures: Fixtures { witness, store, values, .. }, reader, .. } = self;
-        Moment { cluster, witness, store, values, reader }
+        Moment { cluster, isolated: &self.isolated, witness, store, values, reader }
     }
 
     fn check(&mut self) -> Result<(), Violation> {
@@ -214,7 +272,9 @@ impl<'a> KitRun<'a> {
     fn leave(&self, host: Host) {
         if let Some(node) = self.cluster.started(host) {
             let witness = self.fixtures.witness.clone();
+            let running = self.machines[&host].begin_work();
             self.cluster.spawn_on(host, async move {
+                let _running = running;
                 if let Err(error) = node.leave().await {
                     witness.note(format!("the leave of {host} fails: {error}"));
                 }
@@ -222,13 +282,18 @@ impl<'a> KitRun<'a> {
         }
     }
 
+    fn client(&self, host: Host, seed: u64) -> Option<Client> {
+        let node = self.cluster.started(host)?;
+        let machine = Arc::clone(&self.machines[&host]);
+        Some(Client::new(host, node, machine, seed, self.fixtures.values.clone()))
+    }
+
     fn run_client(&self, host: Host, number: usize, seed: u64) {
         let (since, code) = self.program.clients[number - 1].clone();
         let has_client =
             locked(&self.fixtures.conditions).running.get(&host).is_some_and(|of| since <= *of);
-        let Some(node) = self.cluster.started(host).filter(|_| has_client) else { return };
-        let client = Client::new(node, seed, self.fixtures.values.clone());
-        let (witness, running) = (self.fixtures.witness.clone(), Arc::clone(&self.clients));
+        let Some(client) = self.client(host, seed).filter(|_| has_client) else { return };
+        let (witness, running) = (self.fixtures.witness.clone(), self.machines[&host].begin_work());
         self.cluster.spawn_on(host, async move {
             madsim::task::spawn_local(async move {
                 let result = witness.follow(code(client)).await;
@@ -288,6 +353,7 @@ impl Tier for KitRun<'_> {
                     self.leave(host);
                 }
             }
+            Fault::Pause(host) => self.machines[&host].count_freeze(),
             Fault::Boot(host) => drop(self.returning.remove(&host)),
             Fault::WallOffset(_, ms) => self.wall_offset_ms = self.wall_offset_ms.max(ms),
             _ => {}
@@ -315,6 +381,8 @@ impl Tier for KitRun<'_> {
     }
 
     fn isolate(&mut self, core: &[Host], others: &[Host]) {
+        self.fixtures.witness.note(format!("{others:?} stay cut off"));
+        self.isolated = others.to_vec();
         self.cluster.partition(core, others);
     }
 }

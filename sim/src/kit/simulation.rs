@@ -22,13 +22,16 @@ use crate::kit::release::Release;
 use crate::kit::runner::{Program, Trial};
 use crate::kit::summary::Summary;
 use crate::kit::witness::Witness;
-use crate::plan::{Action, ClientRequest, Fault, Plan, Step};
+use crate::plan::{Action, ClientRequest, Fault, Plan, Step, stress};
 use crate::run::Report;
 use crate::search::failure::Failure;
 use crate::search::shrink::shrink_with;
+use crate::shell::Medium;
 use crate::shell::simulation::first_difference;
 
 const SHRINK_RUNS: usize = 300;
+/// The number of seeds that run twice under stress.
+const STRESS_REPEATS: usize = 20;
 /// The most runs of one client in a plan.
 const RUNS_MAX: u64 = 10_000;
 
@@ -60,7 +63,11 @@ impl Simulation {
         let expectations =
             vec![linearizable(), exactly_once(), lossless_merges(), at_most_one_per_side()];
         Self {
-            program: Program { releases: vec![Release::default()], clients: vec![], expectations },
+            program: Program {
+                releases: vec![Release::default()],
+                expectations,
+                ..Program::default()
+            },
             machines,
             seeds: 20,
             duration: Duration::from_secs(60),
@@ -130,6 +137,41 @@ impl Simulation {
             }),
         ));
         self
+    }
+
+    /// Runs `check` once the repaired cluster is whole and all clients have ended. It gets a client
+    /// of each running node, and replaces an earlier check.
+    ///
+    /// An error fails the simulation, and so does a check that takes more than ten minutes. The
+    /// time limits of [`eventually`](crate::kit::eventually) begin after it.
+    pub fn finally(
+        mut self,
+        check: impl AsyncFn(Vec<Client>) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
+    ) -> Self {
+        let check = Arc::new(check);
+        self.program.final_check = Some(Arc::new(move |clients| {
+            let check = Arc::clone(&check);
+            Box::pin(async move { check(clients).await })
+        }));
+        self
+    }
+
+    /// Selects the transport. Default: [`Medium::Mem`]. On [`Medium::Tcp`], loss only delays data,
+    /// and [`Fault::BreakSession`] has no effect.
+    pub fn medium(mut self, medium: Medium) -> Self {
+        self.program.medium = medium;
+        self
+    }
+
+    /// Replaces the random [faults](Self::faults) by those with which Ordu tests itself.
+    ///
+    /// Each run draws its network, its timeouts, small limits such as that of children on a node,
+    /// and how many of the machines beyond three it uses. Nodes have the label `zone`, `0` or `1`.
+    /// They also crash together, in loops and during a leave, and some stay dead or cut off after
+    /// the repair. Clocks and the store do not fail. The first 20 seeds run twice.
+    pub fn stress(mut self) -> Self {
+        self.program.has_stress = true;
+        self.faults([])
     }
 
     /// Begins the next release, with all kinds, settings and clients so far. A later kind replaces
@@ -223,12 +265,13 @@ impl Simulation {
     #[track_caller]
     pub fn check(&self) -> Result<Summary, Box<Counterexample>> {
         assert!(0 < self.seeds, "a simulation needs a seed");
+        let repeats = if self.program.has_stress { STRESS_REPEATS } else { 1 };
         let mut summary = Summary::default();
         for seed in seeds(self.seeds) {
             let plan = self.plan(seed);
             let trial = self.trial(&plan);
             let is_telling = trial.violation.as_ref().map(|of| of.class == Class::NonDeterminism);
-            if is_telling.map_or(summary.runs() == 0, |is_telling| !is_telling) {
+            if is_telling.map_or(summary.runs() < repeats, |is_telling| !is_telling) {
                 self.repeat(&plan, &trial)?;
             }
             if let Some(failure) = Failure::of(&plan, &report(&trial), "") {
@@ -301,7 +344,7 @@ impl Simulation {
         assert!(2 <= self.machines, "a simulation needs at least 2 machines");
         assert!(!self.intervals.is_empty(), "a simulation needs a client");
         let mut random = Random::new(seed ^ 0x0072_6163_6b65);
-        let mut plan = Plan { ends_ms: ms(self.duration), ..Plan::new(seed, self.machines) };
+        let mut plan = self.plan_without_clients(seed);
         for (client, interval) in (1..).zip(&self.intervals) {
             let runs = plan.ends_ms / ms(*interval).max(1);
             assert!(
@@ -311,7 +354,7 @@ impl Simulation {
             let gap = |random: &mut Random| 1 + random.below(2 * ms(*interval).max(1));
             let mut at_ms = gap(&mut random);
             while at_ms < plan.ends_ms {
-                let host = Host::new(1 + random.below(self.machines.into()) as u16);
+                let host = Host::new(1 + random.below(plan.setup.hosts.into()) as u16);
                 let client_request = ClientRequest::Client { client, seed: random.draw() };
                 plan.steps.push(Step::request(at_ms, host, client_request));
                 at_ms += gap(&mut random);
@@ -334,6 +377,16 @@ impl Simulation {
         plan.steps.sort_by_key(|step| step.at_ms);
         plan.check().unwrap_or_else(|wrong| panic!("invalid simulation: {wrong}"));
         plan
+    }
+
+    fn plan_without_clients(&self, seed: u64) -> Plan {
+        let ends_ms = ms(self.duration);
+        if !self.program.has_stress {
+            return Plan { ends_ms, ..Plan::new(seed, self.machines) };
+        }
+        // The two transports get different plans from one seed.
+        let variant = seed.wrapping_mul(2) + u64::from(self.program.medium == Medium::Tcp);
+        Plan { seed, ..stress::draw(variant, self.machines, ends_ms) }
     }
 
     fn supports(&self, action: &Action) -> bool {

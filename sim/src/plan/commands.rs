@@ -52,7 +52,6 @@ impl ClientRequest {
             Self::Publish { .. }
             | Self::CallName { .. }
             | Self::CallChild { .. }
-            | Self::Message { .. }
             | Self::Client { .. } => return None,
         };
         Some((command, 0))

@@ -37,7 +37,7 @@ const KEYS: u64 = 3;
 const VALUES: u64 = 1_000;
 
 /// The kinds of children, with the weight of each.
-pub(crate) const KINDS: [(&str, usize); 9] = [
+const KINDS: [(&str, usize); 9] = [
     ("counter", 6),
     ("ok", 4),
     ("slow-start", 1),
@@ -265,7 +265,7 @@ impl PlanBuilder {
 }
 
 /// Draws the requests of the users of `hosts` machines, until `until_ms`.
-pub(super) fn draw_requests(hosts: u16, until_ms: u64, random: &mut Random) -> Vec<Step> {
+fn draw_requests(hosts: u16, until_ms: u64, random: &mut Random) -> Vec<Step> {
     let gap_ms = log_uniform(REQUEST_GAP_MS, random);
     let mut clients = Clients { population: log_uniform((3, 50), random), ..Clients::default() };
     let (mut steps, mut at_ms) = (Vec::new(), 0);
@@ -419,7 +419,7 @@ impl Clients {
     }
 }
 
-pub(super) fn contended(random: &mut Random) -> String {
+fn contended(random: &mut Random) -> String {
     format!("name-{}", random.below(CONTENDED_NAMES))
 }
 

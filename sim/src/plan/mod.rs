@@ -11,7 +11,8 @@ mod episode;
 pub(crate) mod interpreter;
 mod profile;
 mod references;
-mod runtime;
+#[cfg(feature = "madsim")]
+pub(crate) mod stress;
 mod systematic;
 mod tuning;
 mod words;
@@ -29,8 +30,6 @@ use crate::base::network::tampering::TamperedMessage;
 use crate::base::network::topology::Topology;
 use crate::base::pace::Pace;
 
-#[cfg(feature = "madsim")]
-pub(crate) use crate::plan::draw::KINDS;
 #[cfg(feature = "madsim")]
 pub(crate) use crate::plan::episode::{Episodes, FaultKind};
 
@@ -89,14 +88,6 @@ impl Plan {
     /// Returns the plan that `seed` draws. The same seed always draws the same plan.
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
         draw::draw(seed, profile)
-    }
-
-    /// Returns the plan that `seed` draws for complete nodes on a simulated runtime.
-    ///
-    /// Such a run takes five minutes, and has only faults that the runtime and its network support.
-    /// The plan differs from that of [`draw`](Self::draw), but the promises are the same.
-    pub fn draw_for_runtime(seed: u64) -> Self {
-        runtime::draw(seed)
     }
 }
 
@@ -184,12 +175,6 @@ pub enum ClientRequest {
         voter: Host,
         /// Whether the voter is added. Otherwise it is removed.
         adds: bool,
-    },
-    /// Sends an arbitrary message to the process that holds a name.
-    Message {
-        name: String,
-        /// The encoded message.
-        payload: Vec<u8>,
     },
     /// Runs a client of a user's simulation once.
     Client {

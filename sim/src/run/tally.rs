@@ -25,8 +25,7 @@ pub struct Tally {
     pub conflicts: u64,
     /// The number of answered requests and messages, and of monitors that have ended.
     pub answers: u64,
-    /// The number of messages that tampering could have hit. In a run with real nodes, the number
-    /// of messages that processes received from users.
+    /// The number of messages that tampering could have hit.
     #[serde(default)]
     pub messages: u64,
     /// The longest time that a core took to converge, in milliseconds.

@@ -72,11 +72,11 @@ impl PlanRun {
     }
 
     /// Calls a process, and monitors it from then on.
-    fn call(&mut self, host: Host, target: Target, payload: &[u8]) {
+    fn call(&mut self, host: Host, target: Target) {
         if let Some(process) = self.world.view(host).process(&target) {
             self.world.monitor(host, &process);
         }
-        self.world.begin_call(host, target, Blob::from(payload));
+        self.world.begin_call(host, target, Blob::from("1"));
     }
 
     #[allow(clippy::wildcard_enum_match_arm, reason = "no other command needs care")]
@@ -165,15 +165,10 @@ impl Tier for PlanRun {
     fn request(&mut self, host: Host, request: &ClientRequest) {
         match request {
             ClientRequest::Publish { group } => drop(self.world.publish(host, group, "1")),
-            ClientRequest::CallName { name } => {
-                self.call(host, self.world.target(host, name), b"1")
-            }
-            ClientRequest::Message { name, payload } => {
-                self.call(host, self.world.target(host, name), payload);
-            }
+            ClientRequest::CallName { name } => self.call(host, self.world.target(host, name)),
             ClientRequest::CallChild { child } => {
                 let Some(child) = self.child(*child) else { return };
-                self.call(host, Target::Child(scope(), child), b"1");
+                self.call(host, Target::Child(scope(), child));
             }
             _ => {
                 let Some((command, number)) = request.command(host, self) else { return };

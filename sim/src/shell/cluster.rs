@@ -9,8 +9,8 @@ use std::time::Duration;
 use madsim::net::NetSim;
 use ordu::config::{Runtime, Transport};
 use ordu::inspect::MemberStatus;
-use ordu::registry::NameEvent;
-use ordu::{Event, Node, NodeBuilder, Secret, Time};
+use ordu::registry::{Holder, NameEvent};
+use ordu::{Name, Node, NodeBuilder, Secret, Time};
 use ordu_core::Address;
 use ordu_transport_mem::{Config as MemConfig, Hub, Mem};
 use ordu_transport_tcp::{Config as TcpConfig, Tcp};
@@ -25,11 +25,12 @@ use crate::shell::runtime::MadsimRuntime;
 use crate::shell::simulation::Log;
 
 /// The transport between the nodes of a [`Cluster`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Medium {
     /// The TCP transport with a secret, on the simulated network. A cut link delays data.
     Tcp,
     /// The in-memory transport. A cut link loses data.
+    #[default]
     Mem,
 }
 
@@ -59,7 +60,6 @@ pub struct Cluster {
 struct Site {
     hub: Option<Hub>,
     describe: Box<Describe>,
-    listener: Box<ReportListener>,
     machines: Mutex<Machines>,
     log: Log,
 }
@@ -70,21 +70,13 @@ struct Machines {
     nodes: BTreeMap<Host, Node>,
     /// The nodes that have stopped by themselves, until the cluster notices that.
     stopped: BTreeSet<Host>,
+    /// The names that follow from the events of each node since its start.
+    names: BTreeMap<Host, BTreeMap<Name, Holder>>,
     wall_offsets_ms: BTreeMap<Host, Arc<AtomicI64>>,
 }
 
 /// Completes the configuration of a node, such as its kinds and timeouts.
 type Describe = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
-
-type ReportListener = dyn Fn(Host, &NodeReport) + Send + Sync;
-
-#[derive(Debug)]
-pub(crate) enum NodeReport {
-    Event(Event),
-    /// A name of the registry `default` changed.
-    Name(NameEvent),
-    Stopped,
-}
 
 impl Cluster {
     const NAME: &'static str = "simulated";
@@ -104,17 +96,6 @@ impl Cluster {
         hosts: u16,
         describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Self {
-        Self::boot_with_listener(log, medium, hosts, describe, |_, _| {})
-    }
-
-    /// Boots a cluster as [`boot`](Self::boot) does. `listener` receives the reports of all nodes.
-    pub(crate) fn boot_with_listener(
-        log: &Log,
-        medium: Medium,
-        hosts: u16,
-        describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
-        listener: impl Fn(Host, &NodeReport) + Send + Sync + 'static,
-    ) -> Self {
         let runtime = MadsimRuntime::current();
         let hub = match medium {
             Medium::Tcp => None,
@@ -124,11 +105,16 @@ impl Cluster {
                 Some(Hub::new(u64::from_le_bytes(seed)))
             }
         };
-        let (describe, listener, log) = (Box::new(describe), Box::new(listener), log.clone());
+        let site = Site {
+            hub,
+            describe: Box::new(describe),
+            machines: Mutex::default(),
+            log: log.clone(),
+        };
         let mut cluster = Self {
             lab: Lab::default(),
             runtime,
-            site: Arc::new(Site { hub, describe, listener, machines: Mutex::default(), log }),
+            site: Arc::new(site),
             up: (1..=hosts).map(Host::new).collect(),
             frozen: BTreeSet::new(),
             links: Links::new(Network::lan()),
@@ -164,6 +150,11 @@ impl Cluster {
     /// started.
     pub(crate) fn started(&self, host: Host) -> Option<Node> {
         locked(&self.site.machines).nodes.get(&host).cloned()
+    }
+
+    /// Returns the registry `default`, as a subscriber on `host` has followed it from the start.
+    pub(crate) fn subscribed_names(&self, host: Host) -> BTreeMap<Name, Holder> {
+        locked(&self.site.machines).names.get(&host).cloned().unwrap_or_default()
     }
 
     /// Runs `task` on `host`, until that machine dies.
@@ -242,7 +233,7 @@ impl Cluster {
     pub async fn wait_converged(&self, within: Duration) {
         let first = *self.up.first().expect("at least one node runs");
         self.until("the cluster to converge", within, async || {
-            self.know_each_other()
+            self.know_each_other(&self.up())
                 && match self.node(first).wait_converged().timeout(within).await {
                     Ok(()) => true,
                     Err(error) => {
@@ -263,15 +254,15 @@ impl Cluster {
         members.map(|member| (member.node.to_string(), member.status)).collect()
     }
 
-    /// Returns whether each running node sees all running nodes as alive.
-    pub(crate) fn know_each_other(&self) -> bool {
+    /// Returns whether each of `hosts` sees all of them as alive.
+    pub(crate) fn know_each_other(&self, hosts: &[Host]) -> bool {
         let started = |host: &Host| self.started(*host).is_some();
         let knows_all = |&host: &Host| {
             let members = self.members(host);
             let alive = |peer: &Host| members.get(&peer.to_string()) == Some(&MemberStatus::Alive);
-            self.up.iter().all(alive)
+            hosts.iter().all(alive)
         };
-        self.up.iter().all(started) && self.up.iter().all(knows_all)
+        hosts.iter().all(started) && hosts.iter().all(knows_all)
     }
 
     /// Kills `host` and everything that runs on it.
@@ -354,13 +345,12 @@ impl Cluster {
         self.apply_links();
     }
 
-    /// Causes a fault of a machine or of links. Returns `false` if this tier or its medium lacks
-    /// the fault.
+    /// Causes a fault of a machine or of links. Only logs one that madsim or the medium lacks.
     ///
     /// Of a network, only the delay, the jitter and the loss apply. On [`Medium::Tcp`] loss only
     /// adds delay. On [`Medium::Mem`] every frame has the longest delay, and loss removes frames.
     #[allow(clippy::wildcard_enum_match_arm, reason = "madsim lacks the other faults")]
-    pub(crate) fn inject(&mut self, fault: &Fault) -> bool {
+    pub(crate) fn inject(&mut self, fault: &Fault) {
         self.note(fault);
         let hosts = self.lab.hosts().last().map_or(0, |host| host.number());
         match fault {
@@ -383,9 +373,15 @@ impl Cluster {
                 let offsets = &mut locked(&self.site.machines).wall_offsets_ms;
                 offsets.entry(*host).or_default().store(*ms, Ordering::Relaxed);
             }
-            Fault::Cut(shape) => shape.cuts(hosts).iter().for_each(|of| self.links.cut(of.0, of.1)),
+            Fault::Cut(shape) => {
+                for (from, to) in shape.cuts(hosts) {
+                    self.links.cut(from, to);
+                }
+            }
             Fault::Restore(shape) => {
-                shape.cuts(hosts).iter().for_each(|of| self.links.remove_cut(of.0, of.1));
+                for (from, to) in shape.cuts(hosts) {
+                    self.links.remove_cut(from, to);
+                }
             }
             Fault::Heal(a, b) => self.links.remove_cuts(*a, *b),
             Fault::SetNetwork(network) => {
@@ -399,13 +395,12 @@ impl Cluster {
                 }
             }
             Fault::BreakSession(a, b) => {
-                let Some(hub) = &self.site.hub else { return false };
+                let Some(hub) = &self.site.hub else { return };
                 hub.sever(&a.id(), &b.id());
             }
-            _ => return false,
+            _ => return,
         }
         self.apply_links();
-        true
     }
 
     fn apply_links(&mut self) {
@@ -456,16 +451,14 @@ impl Site {
         runtime.spawn(Box::pin(async move {
             while let Some(change) = names.next().await {
                 site.log.note(format_args!("{host} names: {change:?}"));
-                (site.listener)(host, &NodeReport::Name(change));
+                apply(change, locked(&site.machines).names.entry(host).or_default());
             }
         }));
         while let Some(event) = events.next().await {
             let event = event.expect("a listener that only logs is never too slow");
             self.log.note(format_args!("{host} {event:?}"));
-            (self.listener)(host, &NodeReport::Event(event));
         }
         self.log.note(format_args!("{host} has stopped: {:?}", node.wait_stopped().await));
-        (self.listener)(host, &NodeReport::Stopped);
         locked(&self.machines).stopped.insert(host);
     }
 
@@ -487,5 +480,16 @@ impl Site {
         Arc::new(
             Mem::bind(hub, runtime, config).expect("the previous incarnation has left the hub"),
         )
+    }
+}
+
+fn apply(event: NameEvent, known: &mut BTreeMap<Name, Holder>) {
+    match event {
+        NameEvent::Snapshot { names, .. } => *known = names.into_iter().collect(),
+        NameEvent::Registered { name, found }
+        | NameEvent::Moved { name, found, .. }
+        | NameEvent::Updated { name, found } => drop(known.insert(name, found)),
+        NameEvent::Freed { name, .. } => drop(known.remove(&name)),
+        other => unreachable!("unknown event {other:?}"),
     }
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use ordu::config::Rule;
 use ordu::{Process, SupervisorConfig, Turn};
 use ordu_sim::kit::{
-    RandomFault, Simulation, always, at_most_one, at_most_one_per_side, eventually, lossless_merges,
+    RandomFault, Simulation, always, at_most_one, at_most_one_per_side, consistent_views,
+    eventually, lossless_merges,
 };
 use ordu_sim::plan::Fault;
 use ordu_sim::{Class, N1, N2, N3, Topology};
@@ -385,4 +386,48 @@ fn open_shows_the_failure_and_its_calls_in_the_page() {
     for part in ["loses a message", "calls child cart/7: add(item: ", "a cut begins"] {
         assert!(page.contains(part), "{part:?} is not in {page}");
     }
+}
+
+#[test]
+fn final_check_sees_all_nodes_and_fails_by_an_error_or_by_hanging() {
+    let simulation =
+        || Simulation::new(2).client(SECOND, async |_| Ok(())).duration(Duration::ZERO);
+    let failing = simulation().finally(async |clients| match clients.len() {
+        2 => Err("both nodes are wrong".into()),
+        _ => Ok(()),
+    });
+    assert_fails(failing, Class::Liveness, "both nodes are wrong");
+    let hanging = simulation().finally(async |clients| {
+        clients[0].sleep(601 * SECOND).await;
+        Ok(())
+    });
+    assert_fails(hanging, Class::Liveness, "has not ended after 600s");
+}
+
+#[test]
+fn process_that_no_node_shows_breaks_consistent_views() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Hanging;
+
+    #[ordu::process(kind = "hanging")]
+    impl Hanging {
+        #[ordu(stop)]
+        async fn stop(&mut self) {
+            std::future::pending().await
+        }
+    }
+
+    let simulation =
+        Simulation::new(2).kind::<Hanging>(|_| ()).client(SECOND / 2, async |client| {
+            let supervisor = client.node().supervisor("default");
+            let child = supervisor.start_fn("hanging", ()).grace(60 * SECOND).await?;
+            child.terminate().await?;
+            Ok(())
+        });
+    let simulation = simulation.duration(2 * SECOND).faults([]);
+    assert_fails(
+        simulation.expect(consistent_views().within(5 * SECOND)),
+        Class::Liveness,
+        "runs a hanging",
+    );
 }

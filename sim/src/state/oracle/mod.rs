@@ -38,7 +38,7 @@ impl Oracle {
 
     /// Returns whether a reply of the node on `host` binds the other nodes. They never learn what
     /// an isolated node promises.
-    pub(crate) fn is_binding(&self, host: Host, answered: &Answered) -> bool {
+    fn is_binding(&self, host: Host, answered: &Answered) -> bool {
         let promises = matches!(answered.reply, Reply::Start(_) | Reply::Write(_));
         !(promises && self.isolated.contains(&host))
     }
