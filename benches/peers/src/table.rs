@@ -65,3 +65,25 @@ fn number(value: f64) -> String {
     }
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_contains_factors_of_other_projects() {
+        let row = |work: &str, value| Row {
+            work: work.into(),
+            value,
+            unit: "/s".into(),
+            target: "more".into(),
+        };
+        let peers = Peers::from([("calls", [Some(2_469_134.0), Some(50.0), None])]);
+        let table = table(vec![row("calls", 1_234_567.0), row("names", 999.94)], &peers);
+        let expected = [
+            "| calls | 1,234,567 /s | more | 2,469,134 (0.50 ×) | 50.00 (24691.34 ×) |  |",
+            "| names | 999.94 /s | more |  |  |  |",
+        ];
+        assert_eq!(Vec::from_iter(table.lines().skip(2)), expected);
+    }
+}

@@ -73,3 +73,19 @@ fn tour_rejects_port_in_use() {
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(run(&["--port", "65532"]).status.code(), Some(2));
 }
+
+#[test]
+fn tour_rejects_invalid_arguments() {
+    for (arguments, named) in [
+        (&["--jsno"][..], "--jsno"),
+        (&["--dumps"], "--dumps"),
+        (&["a", "second"], "second"),
+        (&["--port", "0"], "65531"),
+        (&["--port", "x"], "--port"),
+    ] {
+        let output = run(arguments);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{errors}");
+        assert!(errors.contains(named), "{errors}");
+    }
+}

@@ -136,4 +136,19 @@ mod tests {
         assert_ne!(one, hash(&[(2, N1, Input::Flush), (2, N2, Input::Tick)]));
         assert_ne!(one, hash(&[(1, N2, Input::Flush), (1, N1, Input::Tick)]));
     }
+
+    #[test]
+    fn tail_contains_only_the_last_events() {
+        let mut trace = Trace::new(0, None);
+        for ms in 0..1_000 {
+            trace.record(
+                Time::from_millis(ms),
+                Some(N1),
+                TraceEvent::Input(Cow::Owned(Input::Tick)),
+            );
+        }
+        let shown = trace.to_string();
+        assert_eq!(shown.lines().count(), TAIL_MAX + 1);
+        assert!(shown.lines().last().unwrap().contains("0.999000s  n1 <- Tick"), "{shown}");
+    }
 }

@@ -152,3 +152,19 @@ impl Drop for Timeline {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{N1, N2, N3};
+
+    #[test]
+    fn simultaneous_events_keep_their_order() {
+        let mut timeline = Timeline::new(0, None);
+        for (ms, host) in [(2, N3), (1, N2), (1, N1), (3, N1)] {
+            timeline.plan_at(Time::from_millis(ms), host, Event::Resume);
+        }
+        let due = std::iter::from_fn(|| timeline.advance(None, Time::from_millis(2))).flatten();
+        assert_eq!(Vec::from_iter(due.map(|event| event.host)), [N2, N1, N3]);
+    }
+}

@@ -85,3 +85,18 @@ fn temporary_child_does_not_fail_over() {
         world.run_until_converged(CONVERGENCE);
     }
 }
+
+/// A node crashes while a child starts on it. The child starts on another node.
+#[test]
+fn starting_child_fails_over_with_its_node() {
+    for mut world in clusters(5, 3) {
+        let requests = [(); 12].map(|()| world.request(N1, start_command(spec("slow-start"))));
+        world.run_for(secs(1));
+        world.kill(N3);
+        for request in requests {
+            let child = await_start(&mut world, request).child;
+            assert_ne!(home(&world, child), N3);
+        }
+        world.run_until_converged(CONVERGENCE);
+    }
+}

@@ -100,3 +100,22 @@ fn rollout_gives_way_while_the_new_code_accepts_no_children() {
         assert_intact(&world, &children);
     }
 }
+
+#[test]
+fn child_without_a_member_is_reported_at_once() {
+    for seed in seeds(4) {
+        let mut world =
+            World::builder(seed, 3).unsupported(N1, "counter").unsupported(N2, "counter").joined();
+        let child = world.start_child(N1, named("counter", "new")).unwrap().child;
+        world.kill(N3);
+        world.run_for(LONG);
+        let is_stranded =
+            |(.., event): &&(_, _, Event)| matches!(event, Event::ChildStranded { .. });
+        assert_eq!(world.events().iter().filter(is_stranded).count(), 1);
+        assert_eq!(world.node(N1).unwrap().stranded(scope()), [child]);
+        let began = world.now();
+        let refusal = world.start_child(N2, named("counter", "new")).unwrap_err();
+        assert!(matches!(refusal, StartChildError::NoEligibleMember { .. }), "{refusal}");
+        assert_eq!(world.now(), began);
+    }
+}

@@ -134,3 +134,31 @@ impl Machine for Stuck {
 fn stuck_timer_is_detected() {
     World::builder(1, 1).machines(Box::new(|_, _, _| Box::new(Stuck))).build().run_for(SHORT);
 }
+
+#[test]
+fn closed_partition_ends_session_on_both_sides() {
+    let mut world = toy_world(1, 3);
+    world.partition_closed(&[N1], &[N2]);
+    world.run_for(secs(1));
+    assert_eq!([N1, N2, N3].map(|host| Inputs::take(host).disconnects()), [1, 1, 0]);
+}
+
+#[test]
+fn restart_after_silent_crash_replaces_session() {
+    let mut world = toy_world(1, 2);
+    world.crash_machine(N1);
+    world.run_for(secs(1));
+    world.start(N1);
+    let inputs = Inputs::record(&mut world, N2, secs(1));
+    let lost = inputs.iter().position(|input| matches!(input, Input::Disconnected { .. }));
+    let found = inputs.iter().position(|input| matches!(input, Input::Connected { .. }));
+    assert!(lost.unwrap() < found.unwrap());
+}
+
+#[test]
+#[should_panic(expected = "n1 sees n2 as Some(Down)")]
+fn disconnected_members_are_detected() {
+    let mut world = World::new(1, 2);
+    split(&mut world, &[N1], &[N2]);
+    world.assert_converged();
+}

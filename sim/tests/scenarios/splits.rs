@@ -148,3 +148,73 @@ fn short_partition_keeps_names_and_children() {
         }
     }
 }
+
+/// One link between three or five nodes is cut, with or without its session. The other nodes
+/// confirm that both ends are up, so no node is down and no child starts.
+#[test]
+fn one_cut_link_starts_no_child() {
+    for seed in seeds(3) {
+        for hosts in [3, 5] {
+            for closed in [false, true] {
+                let mut world = World::new(seed, hosts);
+                start_children(&mut world, "ok", 12);
+                world.run_until_converged(CONVERGENCE);
+
+                if closed {
+                    world.partition_closed(&[N1], &[N2]);
+                } else {
+                    world.partition(&[N1], &[N2]);
+                }
+                world.run_for(Duration::from_secs(60));
+                assert_eq!(world.runs().len(), 12, "{hosts} hosts, closed {closed}");
+                let status = world.status(N1, N2);
+                assert_ne!(status, Some(MemberStatus::Down));
+
+                world.heal();
+                world.run_for(LONG);
+                world.run_until_converged(CONVERGENCE);
+                assert_eq!(world.runs().len(), 12, "{hosts} hosts, closed {closed}");
+            }
+        }
+    }
+}
+
+/// A lossy network delays the result, and does not change it.
+#[test]
+fn lossy_network_only_delays_the_result() {
+    for seed in seeds(5) {
+        let mut world = World::builder(seed, 3).network(Network::lossy()).joined();
+        let children = start_children(&mut world, "ok", 6);
+        let process = world.spawn(N2);
+        world.register_on(N2, "cart", &process, Replicas::All).unwrap();
+        world.run_until_converged(Duration::from_secs(30));
+        for child in children {
+            home(&world, child);
+        }
+        assert_eq!(world.lookup(N3, "cart").unwrap().process, process);
+    }
+}
+
+/// The network has all faults for 30 seconds, and a node crashes meanwhile. The cluster converges
+/// once the network is good again.
+#[test]
+fn cluster_survives_a_wild_network() {
+    for mut world in clusters(5, 3) {
+        start_children(&mut world, "ok", 9);
+        let cart = world.start_child(N1, named("counter", "cart")).unwrap().child;
+        world.run_until_converged(CONVERGENCE);
+
+        world.set_network(Network::wild());
+        world.run_for(Duration::from_secs(15));
+        world.kill(N2);
+        world.run_for(Duration::from_secs(5));
+        world.start(N2);
+        world.run_for(Duration::from_secs(10));
+
+        world.set_network(Network::lan());
+        world.run_for(LONG);
+        world.run_until_converged(Duration::from_secs(30));
+        home(&world, cart);
+        assert!(world.find(N3, "cart").is_some());
+    }
+}

@@ -71,3 +71,15 @@ fn hanging_start_times_out() {
         assert!(matches!(answer, Err(StartChildError::Failed { .. })), "{answer:?}");
     }
 }
+
+/// One member receives 100 starts at once.
+#[test]
+fn concurrent_starts_are_all_answered() {
+    for mut world in clusters(3, 3) {
+        let requests = [(); 100].map(|()| world.request(N2, start_command(spec("ok"))));
+        let children = requests.map(|request| await_start(&mut world, request).child);
+        assert_eq!(BTreeSet::from(children).len(), 100);
+        world.run_until_converged(CONVERGENCE);
+        assert_eq!(world.runs().len(), 100, "each child starts once");
+    }
+}

@@ -431,3 +431,28 @@ fn process_that_no_node_shows_breaks_consistent_views() {
         "runs a hanging",
     );
 }
+
+#[test]
+fn eventual_state_must_persist() {
+    let early = eventually("early", |moment| {
+        if moment.now() < ordu::Time::ZERO + 5 * SECOND {
+            Ok(())
+        } else {
+            Err("it is late".to_owned())
+        }
+    });
+    let simulation = Simulation::new(2).client(SECOND, async |_| Ok(())).duration(Duration::ZERO);
+    assert_fails(simulation.expect(early.within(SECOND)), Class::Liveness, "it is late");
+}
+
+#[test]
+#[should_panic(expected = "invalid simulation: the plan refers to n3, but has only 2 machines")]
+fn fault_on_unknown_machine_is_refused() {
+    Simulation::new(2).client(SECOND, async |_| Ok(())).at(SECOND, Fault::Kill(N3)).run();
+}
+
+#[test]
+#[should_panic(expected = "at_most_one() has no time limit")]
+fn at_most_one_refuses_a_time_limit() {
+    _ = at_most_one().within(SECOND);
+}

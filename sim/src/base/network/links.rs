@@ -76,3 +76,57 @@ impl Links {
 pub(crate) fn after(last: Time, arrival: Time) -> Time {
     arrival.max(last + Duration::from_micros(1))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{N1, N2, N3};
+
+    #[test]
+    fn one_way_cut_affects_one_direction() {
+        let mut links = Links::new(Network::lan());
+        links.cut(N1, N2);
+        assert!(links.is_cut(N1, N2));
+        assert!(!links.is_cut(N2, N1));
+        assert!(!links.can_connect(N2, N1));
+        assert!(links.can_connect(N1, N3));
+
+        links.remove_cuts(N2, N1);
+        assert!(links.can_connect(N1, N2));
+    }
+
+    #[test]
+    fn link_cut_twice_needs_both_cuts_removed() {
+        let mut links = Links::new(Network::lan());
+        links.cut(N1, N2);
+        links.cut(N1, N2);
+        links.remove_cut(N2, N1);
+        links.remove_cut(N1, N2);
+        assert!(links.is_cut(N1, N2), "one cut is left");
+        links.remove_cut(N1, N2);
+        assert!(links.can_connect(N1, N2));
+
+        // Removing a cut that does not exist has no effect on the next cut.
+        links.remove_cut(N1, N2);
+        links.cut(N1, N2);
+        assert!(links.is_cut(N1, N2));
+
+        links.cut(N1, N2);
+        links.remove_cuts(N1, N2);
+        assert!(links.can_connect(N1, N2), "all cuts are removed at once");
+        links.cut(N1, N3);
+        links.cut(N1, N3);
+        links.remove_all_cuts();
+        assert!(links.can_connect(N1, N3));
+    }
+
+    #[test]
+    fn each_direction_has_its_own_settings() {
+        let mut links = Links::new(Network::lan());
+        links.set(N1, N2, &Network::wild());
+        assert_eq!(*links.network(N1, N2), Network::wild());
+        assert_eq!(*links.network(N2, N1), Network::lan());
+        links.set_all(Network::lossy());
+        assert_eq!(*links.network(N1, N2), Network::lossy());
+    }
+}

@@ -282,4 +282,21 @@ mod tests {
         assert!(hoarded.iter().any(|after| WITHHELD_MAX - WITHHELD_MIN < *after));
         assert_eq!(Network::wild().withheld_for(&mut random), None);
     }
+
+    #[test]
+    fn network_survives_a_json_round_trip() {
+        for (name, preset) in Network::presets() {
+            let text = serde_json::to_string(&preset()).unwrap();
+            assert_eq!(serde_json::from_str::<Network>(&text).unwrap(), preset(), "{name}");
+        }
+    }
+
+    #[test]
+    fn presets_differ_in_name_and_settings() {
+        for (index, (name, preset)) in PRESETS.iter().enumerate() {
+            for (other_name, other) in &PRESETS[..index] {
+                assert!(name != other_name && preset() != other(), "{name} and {other_name}");
+            }
+        }
+    }
 }

@@ -124,4 +124,21 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn topology_survives_serialization() {
+        let topologies = vec![
+            Topology::Split { left: vec![N1], right: vec![N2, N3] },
+            Topology::Isolated,
+            Topology::Bridge { bridge: N2 },
+            Topology::Ring,
+            Topology::Line,
+            Topology::Star { centre: N4 },
+            Topology::MajoritiesRing,
+            Topology::BrokenLink { a: N1, b: N5 },
+            Topology::OneWay { from: vec![N2, N1], to: vec![] },
+        ];
+        let text = serde_json::to_string(&topologies).unwrap();
+        assert_eq!(serde_json::from_str::<Vec<Topology>>(&text).unwrap(), topologies);
+    }
 }

@@ -91,6 +91,7 @@ impl Puppet {
 
     #[ordu(merge)]
     fn merge(&mut self, other: Self) {
+        assert_ne!(other.total, 13, "planned");
         self.total += other.total;
     }
 

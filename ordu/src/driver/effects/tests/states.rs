@@ -99,3 +99,11 @@ async fn states_that_are_not_merged_are_counted() {
     sleep(SECOND).await;
     assert_eq!(harness.node.stats().totals.lost_states, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn panic_while_merging_fails_the_winner() {
+    let mut harness = Harness::running(state(7)).await;
+    harness.output(Output::Merge { number: 1, state: state(13).unwrap() });
+    let event = harness.event().await;
+    assert!(matches!(event, ProcessEvent::Exited { failure: Some(_) }), "{event:?}");
+}
