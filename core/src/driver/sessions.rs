@@ -393,3 +393,62 @@ impl Sessions {
         (!matches!(connection.phase, Phase::Unused)).then_some(connection)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::network::{address, id};
+
+    /// Returns a node that has met so many other peers. All its starts have the same run.
+    fn node(number: usize, met: usize) -> Sessions {
+        let config = Config::new(id(number), address(number));
+        let mut sessions = Sessions::new(&config, Random::new(number as u64));
+        for other in 0..met {
+            sessions.met.insert(id(2 + other), None);
+        }
+        sessions
+    }
+
+    /// Connects two nodes, which exchange a frame and part. Returns how many of them find that they
+    /// repeat a run.
+    fn meet(mut nodes: [&mut Sessions; 2]) -> usize {
+        let now = Time::ZERO;
+        let mut repeated_runs = 0;
+        let mut frames = 0;
+        for node in &mut nodes {
+            node.handle_connected(now, 0, None);
+        }
+        for side in [0, 1].repeat(5) {
+            while nodes[side].read(now, 0) {}
+            nodes[side].flush(now);
+            while let Some(output) = nodes[side].poll_output() {
+                repeated_runs += usize::from(matches!(output, SessionOutput::RepeatedRun(_)));
+                frames += usize::from(matches!(output, SessionOutput::Frame(..)));
+                if let SessionOutput::Write(_, bytes) = output {
+                    nodes[1 - side].receive(0, &bytes);
+                } else if let SessionOutput::Opened(peer) = output {
+                    nodes[side].send(&peer, Lane::Control, "frame".into());
+                }
+            }
+        }
+        for node in nodes {
+            node.handle_disconnected(now, 0);
+        }
+        assert_eq!(frames == 2, repeated_runs == 0, "only a repeated run prevents a session");
+        repeated_runs
+    }
+
+    #[test]
+    fn peer_beyond_the_limit_gets_sessions_but_its_repeated_run_is_not_noticed() {
+        for (met, noticed) in [(MET_MAX - 1, 1), (MET_MAX, 0)] {
+            let mut old = node(0, met);
+            let mut peer = node(1, 0);
+            // The second time, the peer knows the run of a node that may not remember the peer.
+            for _ in 0..2 {
+                assert_eq!(meet([&mut old, &mut peer]), 0);
+            }
+            assert_eq!(old.met.len(), MET_MAX);
+            assert_eq!(meet([&mut old, &mut node(1, 0)]), noticed);
+        }
+    }
+}

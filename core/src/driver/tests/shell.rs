@@ -443,6 +443,39 @@ fn stopping_process_gets_no_message_and_its_exit_counts_as_a_lost_state() {
 }
 
 #[test]
+fn merge_that_is_open_at_the_end_of_its_process_counts_as_a_lost_state() {
+    for is_answered in [false, true] {
+        // Two clusters each run the cart, and then meet. The older cart wins.
+        let alone = |node| Config { kinds: vec!["cart".into()], seeds: vec![], ..config(node) };
+        let mut pair = Pair::new([0, 1].map(alone));
+        for node in [0, 1] {
+            pair.run(1);
+            pair.request(node, start("cart"));
+        }
+        pair.run(1);
+        pair.ignores = |output| matches!(output, Output::Stop { .. });
+        pair.handle(1, Input::Seeds(vec![address(0)]));
+        pair.run(1);
+        let event = ProcessEvent::Stopped { state: Some("milk".into()), is_state_lost: false };
+        pair.handle(1, Input::Process { number: 1, event });
+        pair.run(1);
+        assert_eq!(pair.count(|output| matches!(output, Output::Merge { number: 1, .. })), 1);
+
+        if is_answered {
+            pair.handle(0, Input::Merged { number: 1, is_merged: true });
+        }
+        pair.handle(0, Input::Process { number: 1, event: ProcessEvent::Exited { failure: None } });
+        let losses = pair.count(|output| {
+            let Output::Event(Event::StateLost { child, reason, .. }) = output else {
+                return false;
+            };
+            child.is_some() && *reason == StateLoss::NotMerged
+        });
+        assert_eq!(losses, usize::from(!is_answered));
+    }
+}
+
+#[test]
 fn process_that_stops_without_a_request_starts_again() {
     let mut pair = Pair::with_cart();
     let event = ProcessEvent::Stopped { state: None, is_state_lost: false };
