@@ -8,20 +8,23 @@
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
+mod cluster;
+
 use std::process::Command as Program;
 use std::time::Duration;
 
-use ordu_core::hosts::{Host, Tap};
-use ordu_core::network::{Network, address, id};
+use ordu_core::hosts::Tap;
+use ordu_core::network::id;
 use ordu_core::placement::Requirement;
-use ordu_core::resolution::Precedence;
 use ordu_core::wire::message::Message;
 use ordu_core::{
-    Blob, ChildSpec, Command, Config, Input, Name, Node, NodeId, Output, ProcessEvent, ProcessId,
-    Replicas, Reply, Scope, Time,
+    Blob, ChildSpec, Command, Input, Name, Node, NodeId, Output, ProcessEvent, ProcessId, Replicas,
+    Scope, Time,
 };
 
-type Cluster = Network<Host<Counter>>;
+use crate::cluster::{request, spawn};
+
+type Cluster = cluster::Cluster<Counter>;
 
 /// The number of names, the number of children, and the number of entries in the delta.
 const COUNT: usize = 1_000;
@@ -160,31 +163,9 @@ fn start(node: Option<NodeId>) -> Command {
     Command::Start { scope: scope(), spec: ChildSpec { needs, ..ChildSpec::new("cart", "40") } }
 }
 
-/// Passes a request to a node, and handles all resulting inputs.
-fn request(cluster: &mut Cluster, node: usize, command: Command) -> Reply {
-    let reply = cluster.request(node, command);
-    cluster.deliver_all();
-    reply
-}
-
-/// Starts an unsupervised process.
-fn spawn(cluster: &mut Cluster, node: usize) -> ProcessId {
-    let reply = request(cluster, node, Command::Spawn { precedence: Precedence::default() });
-    let Reply::Spawn(Ok(process)) = reply else { panic!("{reply:?}") };
-    process
-}
-
 /// Creates a cluster, and carries out one operation.
 fn carry_out(operation: &str) {
-    let mut cluster = Network::new(0);
-    for number in 0..3 {
-        let mut config = Config::new(id(number), address(number));
-        config.kinds = vec!["cart".into()];
-        config.seeds = (0..number).map(address).collect();
-        config.tuning.starts_at_once = usize::MAX;
-        cluster.boot(number, config, Counter { left: 0, selects: |_| false });
-    }
-    cluster.run_for(Duration::from_secs(5));
+    let mut cluster = cluster::start(3, |_| Counter { left: 0, selects: |_| false });
     let holder = spawn(&mut cluster, 0);
     for number in 0..COUNT {
         request(&mut cluster, 0, register(&format!("name/{number}"), &holder));
