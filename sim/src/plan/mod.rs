@@ -128,10 +128,14 @@ impl Step {
 
 /// An action of a run.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Action {
     /// A caller sends a request to the node on a machine.
-    ClientRequest { host: Host, client_request: ClientRequest },
+    ClientRequest {
+        /// The machine of the node.
+        host: Host,
+        /// What the caller asks for.
+        client_request: ClientRequest,
+    },
     /// A fault begins or ends.
     Fault(Fault),
 }
@@ -141,37 +145,66 @@ pub enum Action {
 /// The fields `child` and `process` contain numbers that the plan assigns itself, since a child's
 /// id is known only once it has started.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ClientRequest {
     /// Starts a child.
-    Start { child: u32, kind: String, restart: Restart, name: Option<String> },
+    Start {
+        /// The child's number in the plan.
+        child: u32,
+        /// The kind of its model process.
+        kind: String,
+        /// After which ends the child starts again.
+        restart: Restart,
+        /// The name of the child, if it has one.
+        name: Option<String>,
+    },
     /// Terminates a child.
-    Terminate { child: u32 },
+    Terminate {
+        /// The child's number in the plan.
+        child: u32,
+    },
     /// Runs an unsupervised process.
-    Spawn { process: u32 },
+    Spawn {
+        /// The process's number in the plan.
+        process: u32,
+    },
     /// Registers a name for a process.
     Register {
+        /// The name, in the registry `default`.
         name: String,
+        /// The process. The step is skipped if the node does not know it.
         holder: ProcessRef,
         /// The number of nodes that must have the write before the reply.
         replicas: Replicas,
     },
     /// Unregisters a name, whichever process holds it.
-    Unregister { name: String },
+    Unregister {
+        /// The name, in the registry `default`.
+        name: String,
+    },
     /// Writes something other than a name.
     Write(RegistryWrite),
     /// Increments the counters of all members of a group.
-    Publish { group: String },
+    Publish {
+        /// The name of the group.
+        group: String,
+    },
     /// Increments the counter registered under a name.
-    CallName { name: String },
+    CallName {
+        /// The name of a child, or a registered name.
+        name: String,
+    },
     /// Increments the counter that a child runs.
-    CallChild { child: u32 },
+    CallChild {
+        /// The child's number in the plan.
+        child: u32,
+    },
     /// Sends another request about a child.
     ChildAdmin(ChildAdmin),
     /// Makes the node leave the cluster.
     Leave,
     /// Adds or removes a voter.
     ChangeVoters {
+        /// The machine of the voter.
         voter: Host,
         /// Whether the voter is added. Otherwise it is removed.
         adds: bool,
@@ -193,30 +226,53 @@ impl ClientRequest {
 
 /// A less common request about a child. `child` and `parent` are numbers in the plan.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum ChildAdmin {
     /// Starts a child once, however often and on however many nodes this is requested.
     Once {
         /// The child's number in the plan, from which its name follows.
         child: u32,
+        /// The kind of its model process.
         kind: String,
     },
     /// Starts a child that may run in one zone only.
-    InZone { child: u32, kind: String, zone: u16 },
+    InZone {
+        /// The child's number in the plan.
+        child: u32,
+        /// The kind of its model process.
+        kind: String,
+        /// The value of the label `zone`: 0 or 1.
+        zone: u16,
+    },
     /// Starts a child with a placement strategy. All such children share one placement key.
-    Placed { child: u32, kind: String, placement: Placement },
+    Placed {
+        /// The child's number in the plan.
+        child: u32,
+        /// The kind of its model process.
+        kind: String,
+        /// The strategy that chooses its node.
+        placement: Placement,
+    },
     /// Starts a child that belongs to another child.
     Nested {
+        /// The child's number in the plan.
         child: u32,
+        /// The kind of its model process.
         kind: String,
+        /// The parent's number in the plan.
         parent: u32,
         /// Whether quarantine of the child counts as a failure of the parent.
         escalates: bool,
     },
     /// Restarts the process of a child.
-    Restart { child: u32 },
+    Restart {
+        /// The child's number in the plan.
+        child: u32,
+    },
     /// Releases a child from quarantine.
-    Release { child: u32 },
+    Release {
+        /// The child's number in the plan.
+        child: u32,
+    },
 }
 
 /// The number of zones. The machines of a run are assigned to them in turn.
@@ -231,12 +287,17 @@ pub(crate) fn zone_label(host: Host) -> (&'static str, String) {
 
 /// A write other than the registration of a name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum RegistryWrite {
     /// Sets the value of a name.
-    Value { name: String, value: String },
+    Value {
+        /// The name, in the registry `default`.
+        name: String,
+        /// The text that replaces the value that the node sees.
+        value: String,
+    },
     /// Sets or removes metadata of the registry.
     Meta {
+        /// The key, in the registry `default`.
         key: String,
         /// The value, or `None` to remove the key.
         value: Option<String>,
@@ -244,9 +305,21 @@ pub enum RegistryWrite {
         replicas: Replicas,
     },
     /// Adds a process to a group.
-    JoinGroup { group: String, holder: ProcessRef, metadata: String },
+    JoinGroup {
+        /// The name of the group.
+        group: String,
+        /// The process. The step is skipped if the node does not know it.
+        holder: ProcessRef,
+        /// The text that is stored with the membership.
+        metadata: String,
+    },
     /// Removes a process from a group.
-    LeaveGroup { group: String, holder: ProcessRef },
+    LeaveGroup {
+        /// The name of the group.
+        group: String,
+        /// The process. The step is skipped if the node does not know it.
+        holder: ProcessRef,
+    },
 }
 
 /// A process that gets a name or joins a group.

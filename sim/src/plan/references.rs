@@ -102,14 +102,21 @@ fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) 
 /// An error for a plan that cannot be run.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum PlanError {
     /// The number of machines is out of range.
     #[error("invalid number of machines: {hosts}, expected 1 to {HOSTS_MAX}")]
-    Hosts { hosts: u16 },
+    Hosts {
+        /// The number of machines in the plan.
+        hosts: u16,
+    },
     /// The plan refers to a machine that does not exist.
     #[error("the plan refers to {host}, but has only {hosts} machines")]
-    UnknownHost { host: Host, hosts: u16 },
+    UnknownHost {
+        /// The missing machine.
+        host: Host,
+        /// The number of machines in the plan.
+        hosts: u16,
+    },
     /// The steps are not sorted by time.
     #[error("the steps of the plan are not sorted by time")]
     Order,

@@ -118,15 +118,29 @@ pub fn hex(hash: u64) -> String {
 /// An error while reading or writing a failure file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum FailureError {
     /// The file cannot be read.
     #[error("cannot read {path}: {source}", path = path.display())]
-    Read { path: PathBuf, source: io::Error },
+    Read {
+        /// The path of the file.
+        path: PathBuf,
+        /// The error of the operating system.
+        source: io::Error,
+    },
     /// The file can be read, but contains no valid failure or plan.
     #[error("invalid file {path}: {reason}", path = path.display())]
-    Malformed { path: PathBuf, reason: String },
+    Malformed {
+        /// The path of the file.
+        path: PathBuf,
+        /// What is wrong with its content.
+        reason: String,
+    },
     /// The file cannot be written.
     #[error("cannot write {path}: {source}", path = path.display())]
-    Write { path: PathBuf, source: io::Error },
+    Write {
+        /// The path of the file.
+        path: PathBuf,
+        /// The error of the operating system.
+        source: io::Error,
+    },
 }

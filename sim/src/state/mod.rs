@@ -2,8 +2,8 @@
 //!
 //! Each part owns its state, and knows nothing of the world, which routes between them.
 
-mod agenda;
 pub(crate) mod event;
+mod event_queue;
 pub(crate) mod hosts;
 pub(crate) mod messages;
 pub(crate) mod oracle;
@@ -30,7 +30,7 @@ use crate::base::network::tampering::Tampering;
 use crate::base::network::{Links, Network};
 use crate::base::promises::Breach;
 use crate::base::shorthands::{name, scope};
-use crate::state::agenda::Agenda;
+use crate::state::event_queue::EventQueue;
 use crate::state::hosts::{HostState, Hosts, RunningNode};
 use crate::state::messages::{FIRST_ID, MessageResult, Messages};
 use crate::state::oracle::Oracle;
@@ -51,7 +51,7 @@ pub struct WorldState {
     pub(crate) requests: Requests,
     pub(crate) messages: Messages,
     pub(crate) oracle: Oracle,
-    agenda: Agenda,
+    event_queue: EventQueue,
     events: Vec<(Time, Host, NodeEvent)>,
     deaths: Vec<(Host, Time)>,
 }
@@ -278,7 +278,7 @@ impl WorldState {
             requests: Requests::new(1),
             messages: Requests::new(FIRST_ID),
             oracle: Oracle::default(),
-            agenda: Agenda::default(),
+            event_queue: EventQueue::default(),
             events: Vec::new(),
             deaths: Vec::new(),
         }
@@ -363,12 +363,12 @@ impl WorldState {
         let Some(state) = self.hosts.get_mut(&host) else {
             self.timeline.violate("test", format!("there is no machine {host}"))
         };
-        self.agenda.touch(host);
+        self.event_queue.touch(host);
         (state, &mut self.timeline)
     }
 
-    pub(crate) fn agenda(&mut self) -> &Agenda {
-        self.agenda.refresh(&self.hosts)
+    pub(crate) fn event_queue(&mut self) -> &EventQueue {
+        self.event_queue.refresh(&self.hosts)
     }
 
     pub(crate) fn transport(&mut self) -> Transport<'_> {

@@ -197,7 +197,7 @@ impl World {
         if self.flush() {
             return true;
         }
-        let wake = self.state.agenda().first();
+        let wake = self.state.event_queue().first();
         let events = self.state.timeline.advance(wake, end);
         let has_events = events.is_some();
         if let Some(events) = events {
@@ -210,7 +210,7 @@ impl World {
 
     /// Flushes every node that has received an input. Returns whether there was one.
     fn flush(&mut self) -> bool {
-        let hosts = self.state.agenda().unflushed();
+        let hosts = self.state.event_queue().unflushed();
         for &host in &hosts {
             self.deliver_input(host, Input::Flush);
             self.state.host_mut(host).set_flushed();
@@ -221,7 +221,7 @@ impl World {
     /// Runs the due timeouts of all nodes, and the next waiting event of each slow machine.
     fn run_timeouts(&mut self) {
         let now = self.now();
-        for host in self.state.agenda().due(now) {
+        for host in self.state.event_queue().due(now) {
             let (state, timeline) = self.state.host_and_timeline(host);
             if let Some(due) = state.dequeue(now) {
                 self.execute_event(due);

@@ -9,21 +9,31 @@ use crate::base::host::Host;
 /// The machines form a circle in the order of their numbers, so the last and the first are
 /// neighbours.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the names of the fields say all")]
 pub enum Topology {
     /// No message passes between the two sides. Machines on neither side reach all others.
-    Split { left: Vec<Host>, right: Vec<Host> },
+    Split {
+        /// The machines on one side.
+        left: Vec<Host>,
+        /// The machines on the other side.
+        right: Vec<Host>,
+    },
     /// No machine reaches another.
     Isolated,
     /// The bridge reaches all machines. The others form two halves, which do not reach each other;
     /// the lower half has the lower numbers, and one machine less if their count is odd.
-    Bridge { bridge: Host },
+    Bridge {
+        /// The machine between the halves.
+        bridge: Host,
+    },
     /// Each machine reaches only its two neighbours.
     Ring,
     /// Like [`Ring`](Self::Ring), without the link between the first and the last machine.
     Line,
     /// Each machine reaches only the centre, and the centre reaches all.
-    Star { centre: Host },
+    Star {
+        /// The machine with a link to each other one.
+        centre: Host,
+    },
     /// Each machine receives from a majority that includes itself, and no two from the same one.
     ///
     /// The majority consists of the nearest neighbours. If it is even, it has one more machine
@@ -32,9 +42,19 @@ pub enum Topology {
     /// Source: the partition of the same name in Jepsen.
     MajoritiesRing,
     /// One link is cut.
-    BrokenLink { a: Host, b: Host },
+    BrokenLink {
+        /// One end of the link.
+        a: Host,
+        /// The other end.
+        b: Host,
+    },
     /// No message passes from one side to the other; the opposite direction works.
-    OneWay { from: Vec<Host>, to: Vec<Host> },
+    OneWay {
+        /// The machines whose messages are lost.
+        from: Vec<Host>,
+        /// The machines that do not receive these messages.
+        to: Vec<Host>,
+    },
 }
 
 impl Topology {

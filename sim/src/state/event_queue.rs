@@ -8,7 +8,7 @@ use crate::base::host::Host;
 use crate::state::hosts::{Hosts, RunningNode};
 
 #[derive(Default)]
-pub(crate) struct Agenda {
+pub(crate) struct EventQueue {
     /// The machines that may have changed since the last [`Self::refresh`].
     touched: BTreeSet<Host>,
     done_at: BTreeMap<Host, Time>,
@@ -16,7 +16,7 @@ pub(crate) struct Agenda {
     unflushed: BTreeSet<Host>,
 }
 
-impl Agenda {
+impl EventQueue {
     pub(crate) fn touch(&mut self, host: Host) {
         self.touched.insert(host);
     }
