@@ -119,7 +119,8 @@ mod tests {
     fn rate_change_keeps_the_reading_and_timers_fire_at_the_first_due_moment() {
         let mut random = Random::new(3);
         let mut clock = Clock::new(Time::from_millis(5), 0);
-        let (mut now, mut last) = (Time::ZERO, Time::ZERO);
+        let mut now = Time::ZERO;
+        let mut last = Time::ZERO;
         for _ in 0..1_000 {
             now = now + Duration::from_micros(random.below(3_000_000));
             let before = clock.local(now);

@@ -28,6 +28,7 @@ pub fn named(kind: &str, text: &str) -> ChildSpec {
 
 /// Returns the command that registers `process` under the name `text`.
 pub fn register(text: &str, process: &ProcessId, replicas: Replicas) -> Command {
-    let (name, process) = (name(text), process.clone());
+    let name = name(text);
+    let process = process.clone();
     Command::Register { scope: scope(), name, process, value: Blob::default(), replicas }
 }

@@ -40,7 +40,8 @@ pub struct Violation {
 
 impl Violation {
     pub(crate) fn new(class: Class, promise: &str, reason: impl ToString, at: Time) -> Self {
-        let (promise, reason) = (promise.to_owned(), reason.to_string());
+        let promise = promise.to_owned();
+        let reason = reason.to_string();
         Self { class, promise, reason, at_us: at.as_micros() }
     }
 

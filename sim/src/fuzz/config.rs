@@ -118,11 +118,13 @@ fn expected(config: &Config) -> Result<(), ConfigError> {
     }
     let Config { failure_timeout, forget_after, heartbeat_interval, .. } = *config;
     if ns(failure_timeout) < 3 * ns(heartbeat_interval) {
-        let (value, min) = (failure_timeout, min(heartbeat_interval, 3));
+        let value = failure_timeout;
+        let min = min(heartbeat_interval, 3);
         return Err(ConfigError::TooShort { what: "failure_timeout", value, min });
     }
     if ns(forget_after) < 4 * ns(failure_timeout) {
-        let (value, min) = (forget_after, min(failure_timeout, 4));
+        let value = forget_after;
+        let min = min(failure_timeout, 4);
         return Err(ConfigError::TooShort { what: "forget_after", value, min });
     }
     Ok(())

@@ -107,7 +107,8 @@ impl DeltaScenario {
             assert_eq!(encode(&honest), encode(self.follower.copy()), "the copy has changed");
         }
         let copy = &mut self.untrusted_copy;
-        let (head, shown) = (copy.head(), copy.journal().clone());
+        let head = copy.head();
+        let shown = copy.journal().clone();
         let is_refetching = copy.refetching().is_some();
         let applied = copy.apply(delta);
         self.run.accepted_forgeries += u32::from(applied.is_ok());
@@ -125,7 +126,8 @@ impl DeltaScenario {
 
     fn random_delta(&self, bytes: &mut Bytes<'_>) -> Delta {
         let [from, to, until, floor] = std::array::from_fn(|_| bytes.boundary_number());
-        let (member_id, silence_ms) = (self.member_id.clone(), bytes.boundary_number());
+        let member_id = self.member_id.clone();
+        let silence_ms = bytes.boundary_number();
         let entries = (0..bytes.byte() % 4).map(|_| entry(bytes)).collect();
         Delta { member_id, from, to, until, floor, silence_ms, entries }
     }
@@ -207,7 +209,7 @@ fn change(delta: &mut Delta, bytes: &mut Bytes<'_>) {
         4 => delta.from = delta.from.wrapping_add(1),
         5 => delta.to = delta.to.wrapping_sub(1),
         6 => delta.until = delta.until.wrapping_add(u64::from(bytes.byte())),
-        7 => (delta.from, delta.to) = (delta.to, delta.from),
+        7 => std::mem::swap(&mut delta.from, &mut delta.to),
         8 => drop(delta.entries.pop()),
         9 => delta.entries.push(entry(bytes)),
         10 if length > 0 => delta.entries[bytes.below(length)].step = bytes.boundary_number(),
@@ -219,7 +221,8 @@ fn change(delta: &mut Delta, bytes: &mut Bytes<'_>) {
 }
 
 fn entry(bytes: &mut Bytes<'_>) -> DeltaEntry {
-    let (step, key) = (bytes.boundary_number(), key(bytes.byte()));
+    let step = bytes.boundary_number();
+    let key = key(bytes.byte());
     let written = match bytes.byte() % 3 {
         0 => Written::Deleted(bytes.byte()),
         _ => Written::Value(value(bytes)),

@@ -53,7 +53,9 @@ impl Follower {
     /// Creates an empty journal of `member_id` and an empty copy.
     pub(crate) fn new(member_id: MemberId) -> Self {
         let history = BTreeMap::from([(0, VisibleEntries::new())]);
-        let (owner, copy, seen) = (Journal::new(), JournalCopy::new(), BTreeMap::new());
+        let owner = Journal::new();
+        let copy = JournalCopy::new();
+        let seen = BTreeMap::new();
         Self { member_id, owner, history, copy, seen, sent: Vec::new() }
     }
 
@@ -111,7 +113,8 @@ impl Follower {
     /// Applies `delta`, which the owner sent or could have sent, and checks that the copy shows a
     /// state that the owner had.
     pub(crate) fn deliver(&mut self, delta: Delta) {
-        let (head, fingerprint) = (self.copy.head(), self.copy.journal().fingerprint());
+        let head = self.copy.head();
+        let fingerprint = self.copy.journal().fingerprint();
         match self.copy.apply(delta).expect("deltas of a journal are valid") {
             Applied::Known | Applied::Staged(_) | Applied::Missing(_) => {
                 let now = (self.copy.head(), self.copy.journal().fingerprint());

@@ -73,7 +73,8 @@ impl Scenario {
             scenario.handle(at, RouterInput::Joined(member_id(at, 1)));
             for of in 0..2 {
                 scenario.handle(at, member(of, Some((1, MemberStatus::Alive))));
-                let (process, metadata) = (process(of, 1, 1), Some(Blob::default()));
+                let process = process(of, 1, 1);
+                let metadata = Some(Blob::default());
                 let (scope, group) = group();
                 let change = ViewChange::Group { scope, group, process, metadata };
                 scenario.handle(at, RouterInput::View(change));
@@ -138,8 +139,10 @@ impl Scenario {
 
     fn request(&mut self, at: usize, kind: u8, bytes: &mut Bytes<'_>) {
         self.tags += 1;
-        let (tag, to) = (self.tags, bytes.byte());
-        let (counter, number) = (u64::from((to >> 1) & 1) + 1, u64::from(to >> 2) % PROCESSES);
+        let tag = self.tags;
+        let to = bytes.byte();
+        let counter = u64::from((to >> 1) & 1) + 1;
+        let number = u64::from(to >> 2) % PROCESSES;
         let process = process(usize::from(to & 1), counter, number);
         let payload = Blob::from(tag.to_le_bytes());
         self.nodes[at].open.insert(tag);
@@ -195,7 +198,8 @@ impl Scenario {
     /// Passes an input to a node, and carries out the outputs.
     fn handle(&mut self, at: usize, input: RouterInput<u64>) {
         let is_tick = matches!(input, RouterInput::Tick);
-        let (mut outputs, mut must_disconnect) = (0, false);
+        let mut outputs = 0;
+        let mut must_disconnect = false;
         self.nodes[at].router.handle(self.now, input);
         while let Some(output) = self.nodes[at].router.poll_output() {
             outputs += 1;

@@ -110,7 +110,8 @@ impl FuzzCluster {
             0 => self.pass_time(bytes.byte()),
             1..=4 => self.take_in_flight(step % 16, bytes),
             5 => {
-                let (from, to) = (bytes.below(NODES), bytes.below(NODES));
+                let from = bytes.below(NODES);
+                let to = bytes.below(NODES);
                 let length = usize::from(bytes.byte());
                 let frame = bytes.take(length).to_vec();
                 self.deliver(&FrameInFlight { from, to, frame });

@@ -59,7 +59,8 @@ pub fn spec(bytes: &[u8], one_in: u64) -> SpecRun {
     if wire.len() <= FRAME_BYTES_MAX {
         assert_eq!(decode(&wire).as_ref(), Ok(&spec), "an encoded value changed after decoding");
     }
-    let (bytes, max) = (wire.len(), SPEC_BYTES_MAX);
+    let bytes = wire.len();
+    let max = SPEC_BYTES_MAX;
     if max < bytes {
         let error = RequestError::TooLarge { what: "specification".into(), bytes, max };
         SingleNode::new().check_refused(&spec, error.into());

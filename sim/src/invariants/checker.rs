@@ -210,8 +210,10 @@ impl Checker {
     ) {
         let running = world.running(host);
         let Some(node) = running.machine().node() else { return };
-        let (incarnation, now) = (world.timeline.incarnation(host), world.now());
-        let (config, view) = (world.host(host).config(), running.router().view());
+        let incarnation = world.timeline.incarnation(host);
+        let now = world.now();
+        let config = world.host(host).config();
+        let view = running.router().view();
         let context = NodeContext { host, incarnation, now, config, node, view };
         self.check_each(world, |invariant| check(invariant, &context));
     }

@@ -46,7 +46,8 @@ impl ProcessLeases {
         start: &Start,
         may_forget: impl Fn(Time) -> bool,
     ) {
-        let (child, number) = ((start.scope, start.child), start.number);
+        let child = (start.scope, start.child);
+        let number = start.number;
         let Some(Lease { token, until }) = start.lease else {
             world.violate("S18", format!("{host} starts child {} without a lease", child.1));
         };
@@ -74,7 +75,8 @@ impl ProcessLeases {
                 continue;
             }
             if held.has_expired || held.until <= local {
-                let (child, token) = (held.child.1, held.token);
+                let child = held.child.1;
+                let token = held.token;
                 world.violate("S21", format!("{host} renews the expired lease {token} of {child}"));
             }
             held.until = held.until.max(until);
@@ -88,7 +90,9 @@ impl ProcessLeases {
         for (&(other, _), held) in self.held.iter().filter(|(_, held)| held.child == child) {
             let local = local_time(world, other);
             if other != host && !held.has_expired && local < held.until {
-                let (child, token, left) = (child.1, held.token, held.until.since(local));
+                let child = child.1;
+                let token = held.token;
+                let left = held.until.since(local);
                 let other = format!("{other}, which has {left:?} left under token {token}");
                 world.violate("S19", format!("child {child} runs on {host} and on {other}"));
             }

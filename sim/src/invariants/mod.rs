@@ -150,7 +150,8 @@ impl<T: Default> PerIncarnation<T> {
     fn of(&mut self, context: &NodeContext<'_>) -> &mut T {
         let (incarnation, record) = self.0.entry(context.host).or_default();
         if *incarnation != context.incarnation {
-            (*incarnation, *record) = (context.incarnation, T::default());
+            *incarnation = context.incarnation;
+            *record = T::default();
         }
         record
     }

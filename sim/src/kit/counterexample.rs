@@ -25,7 +25,8 @@ pub struct Counterexample {
 impl Counterexample {
     /// `plan` is what has remained of `drawn`, and `story` what happens in it.
     pub(crate) fn new(drawn: &Plan, plan: Plan, violation: Violation, story: Vec<String>) -> Self {
-        let (seed, steps_before) = (drawn.seed, drawn.steps.len());
+        let seed = drawn.seed;
+        let steps_before = drawn.steps.len();
         Self {
             seed,
             steps_before,
@@ -61,8 +62,8 @@ impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, steps_before, violation, plan, story, replay, has_page } = self;
         writeln!(f, "{} fails on seed {seed}: {}\n", violation.promise, violation.reason)?;
-        let (steps, hosts) =
-            (plan.steps.len(), Vec::from_iter(plan.hosts().map(String::from)).join(", "));
+        let steps = plan.steps.len();
+        let hosts = Vec::from_iter(plan.hosts().map(String::from)).join(", ");
         writeln!(
             f,
             "The shortest schedule found has {steps} of {steps_before} steps, on {hosts}:"

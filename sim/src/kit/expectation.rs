@@ -127,7 +127,8 @@ pub fn at_most_one_per_side() -> Expectation {
 fn one_per_side(limit: Duration) -> MomentCheck {
     let mut since = BTreeMap::new();
     Box::new(move |moment| {
-        let (now, pairs) = (moment.now(), moment.duplicates().into_iter());
+        let now = moment.now();
+        let pairs = moment.duplicates().into_iter();
         let pairs = pairs.filter(|(a, b, _)| moment.cluster.is_linked(*a, *b));
         since =
             pairs.map(|pair| (pair.clone(), since.get(&pair).copied().unwrap_or(now))).collect();

@@ -147,7 +147,9 @@ impl CallRecord {
 
 impl ChildRecord {
     pub(super) fn describe(&self) -> String {
-        self.name.as_ref().map_or_else(|| format!("a {}", self.kind), |of| format!("child {of}"))
+        self.name
+            .as_ref()
+            .map_or_else(|| format!("a {}", self.kind), |name| format!("child {name}"))
     }
 }
 
@@ -178,7 +180,8 @@ impl History {
         for ((kind, key), turns) in self.entities() {
             let mut last = None;
             for turn in turns.iter().filter(|turn| matches!(turn.work, Work::Start { .. })) {
-                let has_moved = last.replace(&turn.process).is_some_and(|of| *of != turn.process);
+                let has_moved =
+                    last.replace(&turn.process).is_some_and(|process| *process != turn.process);
                 starts.push((
                     turn.began,
                     format!("{kind} {key} wakes on {}", turn.host),
@@ -239,8 +242,8 @@ pub(super) fn show_state(state: Option<&Blob>) -> String {
 
 pub(super) fn show_message(message: &Blob) -> String {
     let Some((method, arguments)) = parts_of(message) else { return "a message".to_owned() };
-    let (method, arguments) =
-        (if method.is_empty() { "receive" } else { &method }, show(&arguments));
+    let method = if method.is_empty() { "receive" } else { &method };
+    let arguments = show(&arguments);
     let fields = arguments.strip_prefix('{').and_then(|fields| fields.strip_suffix('}'));
     format!("{method}({})", fields.unwrap_or(&arguments))
 }

@@ -60,7 +60,7 @@ impl Moment<'_> {
 
     /// Returns the machine of each process that runs the child `name`, also of a frozen one.
     pub fn running(&self, name: &str) -> Vec<Host> {
-        self.live(|of| is_named(of, name).then_some(of.host))
+        self.live(|process| is_named(process, name).then_some(process.host))
     }
 
     /// Returns the state of the child `name` after its last message.
@@ -69,7 +69,7 @@ impl Moment<'_> {
     ///
     /// Fails unless exactly one process with a state runs the child.
     pub fn child<P: Process>(&self, name: &str) -> Result<P, String> {
-        match &self.live(|of| of.state.clone().filter(|_| is_named(of, name)))[..] {
+        match &self.live(|process| process.state.clone().filter(|_| is_named(process, name)))[..] {
             [state] => Ok(self.decode(state)),
             states => Err(format!("{} processes run {name:?} with a state", states.len())),
         }
@@ -83,21 +83,23 @@ impl Moment<'_> {
     /// Returns each pair of machines that are not frozen and run the same child, with that child in
     /// words.
     pub(super) fn duplicates(&self) -> Vec<(Host, Host, String)> {
-        let is_up = |of: &ChildRecord| self.cluster.status(of.host) == Status::Up;
+        let is_up = |process: &ChildRecord| self.cluster.status(process.host) == Status::Up;
         let mut children = BTreeMap::<(Scope, ChildId), Vec<Host>>::new();
         let mut pairs = Vec::new();
-        self.live(|of| {
-            let hosts = Some(children.entry(of.child).or_default()).filter(|_| is_up(of))?;
-            pairs.extend(hosts.iter().map(|other| (*other, of.host, of.describe())));
-            hosts.push(of.host);
+        self.live(|process| {
+            let hosts =
+                Some(children.entry(process.child).or_default()).filter(|_| is_up(process))?;
+            pairs.extend(hosts.iter().map(|other| (*other, process.host, process.describe())));
+            hosts.push(process.host);
             None::<()>
         });
         pairs
     }
 
     fn live<T>(&self, select: impl FnMut(&ChildRecord) -> Option<T>) -> Vec<T> {
-        let lives =
-            |of: &&ChildRecord| !of.has_ended && self.cluster.status(of.host) != Status::Dead;
+        let lives = |process: &&ChildRecord| {
+            !process.has_ended && self.cluster.status(process.host) != Status::Dead
+        };
         self.witness
             .read(|history| history.processes.iter().filter(lives).filter_map(select).collect())
     }

@@ -85,8 +85,8 @@ struct Conditions {
 
 impl Program {
     pub(super) fn run(&self, plan: &Plan, witness: &Witness) -> Trial {
-        let (log, fixtures) =
-            (Log::default(), Fixtures { witness: witness.clone(), ..Fixtures::default() });
+        let log = Log::default();
+        let fixtures = Fixtures { witness: witness.clone(), ..Fixtures::default() };
         let ended = simulate_quietly(plan.seed, &log, async || {
             let mut run = KitRun::new(self, plan, &log, &fixtures);
             let ended = run.execute(plan).await;
@@ -107,8 +107,9 @@ impl Program {
         let case = Case { history, releases: &self.releases, repaired, unjudged_merges };
         for expectation in &self.expectations {
             let found = expectation.judge(case);
-            found
-                .map_err(|of| Violation::new(of.class, expectation.label(), of.reason, of.at.at))?;
+            found.map_err(|finding| {
+                Violation::new(finding.class, expectation.label(), finding.reason, finding.at.at)
+            })?;
         }
         Ok(unjudged_merges.load(Relaxed))
     }
@@ -135,7 +136,8 @@ struct KitRun<'a> {
 
 impl<'a> KitRun<'a> {
     fn new(program: &'a Program, plan: &Plan, log: &Log, fixtures: &'a Fixtures) -> Self {
-        let (shared, releases) = (fixtures.clone(), program.releases.clone());
+        let shared = fixtures.clone();
+        let releases = program.releases.clone();
         let tuning = program.has_stress.then_some(plan.setup.tuning);
         let describe = move |host, mut builder: NodeBuilder| {
             if let Some(tuning) = tuning {
@@ -146,8 +148,10 @@ impl<'a> KitRun<'a> {
         };
         let mut cluster = Cluster::boot(log, program.medium, plan.setup.hosts, describe);
         cluster.inject(&Fault::SetNetwork(Network::lan()));
-        let invariants =
-            program.expectations.iter().filter_map(|of| Some((of.label(), of.invariant()?)));
+        let invariants = program
+            .expectations
+            .iter()
+            .filter_map(|expectation| Some((expectation.label(), expectation.invariant()?)));
         Self {
             program,
             cluster,
@@ -217,11 +221,15 @@ impl<'a> KitRun<'a> {
         expectations: &[Expectation],
     ) -> Result<(), Violation> {
         let repaired = self.now();
-        let goals = expectations.iter().filter_map(|of| Some((of.label(), of.goal()?)));
-        let (mut goals, mut since) = (Vec::from_iter(goals), repaired);
+        let goals = expectations
+            .iter()
+            .filter_map(|expectation| Some((expectation.label(), expectation.goal()?)));
+        let mut goals = Vec::from_iter(goals);
+        let mut since = repaired;
         while self.now() < since + STABLE_FOR {
             self.pass_until(self.now() + 5 * CHECK_INTERVAL).await?;
-            let (now, moment) = (self.now(), self.moment());
+            let now = self.now();
+            let moment = self.moment();
             let mut failures = Vec::new();
             if !self.cluster.know_each_other(core) {
                 failures.push(("\"the cluster heals\"", "some nodes stay apart".into(), PATIENCE));
@@ -290,10 +298,13 @@ impl<'a> KitRun<'a> {
 
     fn run_client(&self, host: Host, number: usize, seed: u64) {
         let (since, code) = self.program.clients[number - 1].clone();
-        let has_client =
-            locked(&self.fixtures.conditions).running.get(&host).is_some_and(|of| since <= *of);
+        let has_client = locked(&self.fixtures.conditions)
+            .running
+            .get(&host)
+            .is_some_and(|release| since <= *release);
         let Some(client) = self.client(host, seed).filter(|_| has_client) else { return };
-        let (witness, running) = (self.fixtures.witness.clone(), self.machines[&host].begin_work());
+        let witness = self.fixtures.witness.clone();
+        let running = self.machines[&host].begin_work();
         self.cluster.spawn_on(host, async move {
             madsim::task::spawn_local(async move {
                 let result = witness.follow(code(client)).await;
@@ -392,9 +403,11 @@ impl Fixtures {
     fn install(&self, releases: &[Release], host: Host, mut builder: NodeBuilder) -> NodeBuilder {
         let number = locked(&self.conditions).releases.get(&host).copied().unwrap_or(1);
         locked(&self.conditions).running.insert(host, number);
-        let (release, observer) = (&releases[number - 1], self.witness.of_node(host, number));
+        let release = &releases[number - 1];
+        let observer = self.witness.of_node(host, number);
         if release.has_entities {
-            let (conditions, observer) = (Arc::clone(&self.conditions), Arc::clone(&observer));
+            let conditions = Arc::clone(&self.conditions);
+            let observer = Arc::clone(&observer);
             let next_fault = move || {
                 let conditions = &mut *locked(&conditions);
                 // A start fails without its store, which is the same as a later start.

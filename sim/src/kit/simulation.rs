@@ -127,7 +127,8 @@ impl Simulation {
         interval: Duration,
         client: impl AsyncFn(Client) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Self {
-        let (since, client) = (self.program.releases.len(), Arc::new(client));
+        let since = self.program.releases.len();
+        let client = Arc::new(client);
         self.intervals.push(interval);
         self.program.clients.push((
             since,
@@ -270,7 +271,8 @@ impl Simulation {
         for seed in seeds(self.seeds) {
             let plan = self.plan(seed);
             let trial = self.trial(&plan);
-            let is_telling = trial.violation.as_ref().map(|of| of.class == Class::NonDeterminism);
+            let is_telling =
+                trial.violation.as_ref().map(|violation| violation.class == Class::NonDeterminism);
             if is_telling.map_or(summary.runs() < repeats, |is_telling| !is_telling) {
                 self.repeat(&plan, &trial)?;
             }
@@ -364,7 +366,8 @@ impl Simulation {
         let every_ms = ms(self.fault_interval).max(1);
         let faults = random_fault::draw(&self.random_faults, every_ms, &plan, &mut random);
         let deploys = self.draw_deploys(&plan, &mut random);
-        plan.steps.extend(faults.into_iter().chain(deploys).filter(|of| of.at_ms < plan.ends_ms));
+        plan.steps
+            .extend(faults.into_iter().chain(deploys).filter(|step| step.at_ms < plan.ends_ms));
         for step in &self.scheduled_faults {
             assert!(step.at_ms < plan.ends_ms, "\"{}\" comes after the end", step.action);
             assert!(
@@ -420,7 +423,8 @@ impl Simulation {
         let back =
             Some(last - 1).filter(|_| 1 < last && self.may_roll_back && random.below(2) == 0);
         let waves = Vec::from_iter((2..=last).chain(back));
-        let deploys = waves.iter().flat_map(|of| plan.hosts().map(|host| Fault::Deploy(host, *of)));
+        let deploys =
+            waves.iter().flat_map(|release| plan.hosts().map(|host| Fault::Deploy(host, *release)));
         let slot_ms = plan.ends_ms / (waves.len() as u64 * u64::from(self.machines) + 2);
         let step = |(slot, fault): (u64, Fault)| {
             Step::fault(slot * slot_ms + random.below(slot_ms.max(1)), fault)

@@ -57,7 +57,7 @@ impl Summary {
     pub(super) fn add(&mut self, trial: &Trial) {
         let history = &trial.history;
         let answered =
-            history.calls.iter().filter(|of| matches!(of.outcome, Some((_, Ok(_))))).count();
+            history.calls.iter().filter(|call| matches!(call.outcome, Some((_, Ok(_))))).count();
         let failed = history.calls.len() - answered;
         let restarts = history.starts().iter().filter(|(.., is_again)| *is_again).count();
         self.runs += 1;

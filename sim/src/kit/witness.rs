@@ -55,7 +55,8 @@ pub(super) struct NodeWitness {
 
 impl Witness {
     pub(super) fn of_node(&self, host: Host, release: usize) -> Arc<NodeWitness> {
-        let (has_started, recorder) = (AtomicBool::new(false), Mutex::default());
+        let has_started = AtomicBool::new(false);
+        let recorder = Mutex::default();
         Arc::new(NodeWitness { witness: self.clone(), host, release, has_started, recorder })
     }
 
@@ -76,7 +77,8 @@ impl Witness {
 
     /// Runs a client, so that its calls have one caller.
     pub(super) async fn follow<T>(&self, client: impl Future<Output = T>) -> T {
-        let (mut client, number) = (pin!(client), locked(&self.0).add(Topic::Client));
+        let mut client = pin!(client);
+        let number = locked(&self.0).add(Topic::Client);
         poll_fn(|context| {
             locked(&self.0).current = Some(number);
             let poll = client.as_mut().poll(context);
@@ -121,7 +123,10 @@ impl Witness {
 
     pub(super) fn dumps(&self) -> Vec<Dump> {
         let recorders = locked(&self.0).recorders.take().unwrap_or_default();
-        recorders.iter().filter_map(|of| of.dump(DumpReason::Demand, None).ok()).collect()
+        recorders
+            .iter()
+            .filter_map(|recorder| recorder.dump(DumpReason::Demand, None).ok())
+            .collect()
     }
 }
 
@@ -140,23 +145,56 @@ impl Testimony {
         self.activities.len() - 1
     }
 
+    /// Adds a process, with the lineage of the state from which it starts.
+    fn add_process(&mut self, mut process: ChildRecord) -> Topic {
+        if let Some(state) = &process.state {
+            process.lineage = self.lineage_of(process.child, state, None);
+        }
+        self.history.processes.push(process);
+        Topic::Process(self.history.processes.len() - 1)
+    }
+
+    fn add_turn(&mut self, turn: TurnRecord) -> Topic {
+        let History { turns, processes, .. } = &mut self.history;
+        if let Some(child) = processes.iter_mut().rfind(|child| child.id == turn.process) {
+            child.lineage.push(turns.len());
+        }
+        turns.push(turn);
+        Topic::Turn(turns.len() - 1)
+    }
+
+    /// Returns what makes the next call. If that is a turn, adds the call to it.
+    fn attribute_next_call(&mut self) -> Caller {
+        match self.current.map(|number| (number, self.activities[number])) {
+            Some((number, Topic::Client)) => Caller::Client(number),
+            Some((_, Topic::Turn(turn))) => {
+                self.history.turns[turn].calls.push(self.history.calls.len());
+                Caller::Turn(turn)
+            }
+            Some(_) | None => Caller::Task,
+        }
+    }
+
     /// Returns the turns that have made `state` in a process of `child` other than `not`.
     fn lineage_of(&self, child: (Scope, ChildId), state: &Blob, not: Option<usize>) -> Vec<usize> {
-        let (hash, processes) = (hash64(state), self.history.processes.iter().enumerate());
-        let mut others = processes.rev().filter(|(at, of)| of.child == child && Some(*at) != not);
-        let found = others.find_map(|(_, of)| {
-            let (_, length) = of.versions.iter().rfind(|(known, _)| *known == hash)?;
-            Some(of.lineage[..*length].to_vec())
+        let hash = hash64(state);
+        let processes = self.history.processes.iter().enumerate();
+        let mut others =
+            processes.rev().filter(|(at, process)| process.child == child && Some(*at) != not);
+        let found = others.find_map(|(_, process)| {
+            let (_, length) = process.versions.iter().rfind(|(known, _)| *known == hash)?;
+            Some(process.lineage[..*length].to_vec())
         });
         found.unwrap_or_default()
     }
 
     fn handle_state(&mut self, number: usize, state: Option<Blob>) {
-        let (process, merges) = (&mut self.history.processes[number], &mut self.history.merges);
-        if let Some(merge) = merges.last_mut().filter(|of| of.winner == number) {
+        let process = &mut self.history.processes[number];
+        let merges = &mut self.history.merges;
+        if let Some(merge) = merges.last_mut().filter(|merge| merge.winner == number) {
             merge.result = merge.result.take().or(state.clone());
         }
-        process.versions.extend(state.iter().map(|of| (hash64(of), process.lineage.len())));
+        process.versions.extend(state.iter().map(|state| (hash64(state), process.lineage.len())));
         process.state = state;
     }
 
@@ -180,50 +218,57 @@ impl NodeWitness {
 
 impl Observer for NodeWitness {
     fn begin(&self, activity: Activity) -> usize {
-        let (testimony, host, release) = (&mut *locked(&self.witness.0), self.host, self.release);
+        let testimony = &mut *locked(&self.witness.0);
+        let host = self.host;
+        let release = self.release;
         let began = testimony.tick();
         let subject = match activity {
             Activity::Process { id, kind, child, name, args, state } => {
-                let lineage = state.as_ref().map(|state| testimony.lineage_of(child, state, None));
-                let (lineage, versions) = (lineage.unwrap_or_default(), Vec::new());
-                let processes = &mut testimony.history.processes;
-                #[rustfmt::skip]
-                processes.push(ChildRecord {
-                    began, host, release, id, kind, child, name, args, state, lineage, versions,
+                testimony.add_process(ChildRecord {
+                    began,
+                    host,
+                    release,
+                    id,
+                    kind,
+                    child,
+                    name,
+                    args,
+                    state,
+                    lineage: Vec::new(),
+                    versions: Vec::new(),
                     has_ended: false,
-                });
-                Topic::Process(processes.len() - 1)
+                })
             }
-            Activity::Turn { process, kind, key, work, cause } => {
-                let History { turns, processes, .. } = &mut testimony.history;
-                if let Some(child) = processes.iter_mut().rfind(|of| of.id == process) {
-                    child.lineage.push(turns.len());
-                }
-                let entity = key.map(|key| (kind.to_owned(), key));
-                let (readings, calls, reply, staged) = <_>::default();
-                #[rustfmt::skip]
-                turns.push(TurnRecord {
-                    began, host, release, process, entity, work, cause, readings, calls, reply,
-                    staged, has_committed: false,
-                });
-                Topic::Turn(turns.len() - 1)
-            }
+            Activity::Turn { process, kind, key, work, cause } => testimony.add_turn(TurnRecord {
+                began,
+                host,
+                release,
+                process,
+                entity: key.map(|key| (kind.to_owned(), key)),
+                work,
+                cause,
+                readings: Vec::new(),
+                calls: Vec::new(),
+                reply: None,
+                staged: None,
+                has_committed: false,
+            }),
             Activity::Call { to, entity, message, id, is_send } => {
-                let History { turns, calls, .. } = &mut testimony.history;
-                let caller = match testimony.current.map(|of| (of, testimony.activities[of])) {
-                    Some((number, Topic::Client)) => Caller::Client(number),
-                    Some((_, Topic::Turn(turn))) => {
-                        turns[turn].calls.push(calls.len());
-                        Caller::Turn(turn)
-                    }
-                    Some(_) | None => Caller::Task,
-                };
-                let (requests, reply, outcome) = <_>::default();
-                #[rustfmt::skip]
-                calls.push(CallRecord {
-                    began, host, caller, to, entity, message, id, is_send, requests, reply, outcome,
+                let caller = testimony.attribute_next_call();
+                testimony.history.calls.push(CallRecord {
+                    began,
+                    host,
+                    caller,
+                    to,
+                    entity,
+                    message,
+                    id,
+                    is_send,
+                    requests: Vec::new(),
+                    reply: None,
+                    outcome: None,
                 });
-                Topic::Call(calls.len() - 1)
+                Topic::Call(testimony.history.calls.len() - 1)
             }
         };
         testimony.add(subject)
@@ -235,7 +280,8 @@ impl Observer for NodeWitness {
 
     fn note(&self, activity: Option<usize>, fact: Fact) {
         let testimony = &mut *locked(&self.witness.0);
-        let (now, activity) = (testimony.tick(), activity.or(testimony.current));
+        let now = testimony.tick();
+        let activity = activity.or(testimony.current);
         let History { turns, calls, processes, .. } = &mut testimony.history;
         match (activity.map(|number| testimony.activities[number]), fact) {
             (_, Fact::Undecodable(what)) => {
@@ -263,11 +309,13 @@ impl Observer for NodeWitness {
                     testimony.mistake.get_or_insert(("\"all calls are valid\"", reason));
                 }
             }
-            (Some(Topic::Process(of)), Fact::State(state)) => testimony.handle_state(of, state),
-            (Some(Topic::Process(of)), Fact::Merged(loser)) => {
-                testimony.handle_merge(now, of, loser)
+            (Some(Topic::Process(process)), Fact::State(state)) => {
+                testimony.handle_state(process, state)
             }
-            (Some(Topic::Process(of)), Fact::Ended) => processes[of].has_ended = true,
+            (Some(Topic::Process(process)), Fact::Merged(loser)) => {
+                testimony.handle_merge(now, process, loser)
+            }
+            (Some(Topic::Process(process)), Fact::Ended) => processes[process].has_ended = true,
             (_, _) => {}
         }
     }

@@ -75,7 +75,8 @@ impl Incident {
     fn new(mut tapes: Vec<Tape>) -> Result<Self, String> {
         tapes.sort_by_key(|tape| (tape.node().clone(), tape.range()));
         let first = tapes.first().ok_or("there is no dump")?;
-        let (observer, (_, now)) = (first.node().clone(), first.range());
+        let observer = first.node().clone();
+        let (_, now) = first.range();
         let mut incident = Self { tapes, observer, now, shown: None, story: vec![], failure: None };
         incident.go_to(now).map_err(|error| error.message)?;
         Ok(incident)
@@ -151,7 +152,9 @@ impl Incident {
             snapshot.events = events.into();
         }
 
-        let (node, now, tape) = (&self.observer, self.now, &self.tapes[self.tape_at(self.now)]);
+        let node = &self.observer;
+        let now = self.now;
+        let tape = &self.tapes[self.tape_at(self.now)];
         let (start, end) = tape.range();
         if let Some(panic) = tape.panic.as_ref().filter(|_| end <= now) {
             add_problem(snapshot, Severity::Error, "panic", format!("{node} panicked: {panic}"));

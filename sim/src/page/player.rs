@@ -175,7 +175,8 @@ impl Source for Playback {
         without: Option<NodeId>,
     ) -> Result<Plan, ApiError> {
         self.ask(move |player| {
-            let (supervisor, without) = (supervisor.as_deref(), without.as_ref());
+            let supervisor = supervisor.as_deref();
+            let without = without.as_ref();
             convert::plan(player.machine()?, &player.scopes, supervisor, without)
         })
         .await

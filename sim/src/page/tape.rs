@@ -62,7 +62,8 @@ impl Tape {
         let mut checkpoints = Vec::new();
         let replayed = catch(|| {
             for part in inputs.chunks(inputs.len().div_ceil(PARTS)) {
-                let (node, timeline) = (Dump::save_node(&cursor.node), cursor.timeline.clone());
+                let node = Dump::save_node(&cursor.node);
+                let timeline = cursor.timeline.clone();
                 checkpoints.push(Checkpoint { node, timeline, done: cursor.done });
                 for entry in part {
                     let outputs = cursor.handle(entry);

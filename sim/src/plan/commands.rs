@@ -68,11 +68,13 @@ impl ChildAdmin {
                 (child, ChildSpec { needs: vec![need], ..spec(kind) })
             }
             Self::Placed { child, kind, placement } => {
-                let (placement, placement_key) = (placement.clone(), Some(Blob::from("kin")));
+                let placement = placement.clone();
+                let placement_key = Some(Blob::from("kin"));
                 (child, ChildSpec { placement, placement_key, ..spec(kind) })
             }
             Self::Nested { child, kind, parent, escalates } => {
-                let (parent, escalates) = (Some(known.child(*parent)?), *escalates);
+                let parent = Some(known.child(*parent)?);
+                let escalates = *escalates;
                 (child, ChildSpec { parent, escalates, ..spec(kind) })
             }
             Self::Restart { child } => {
@@ -92,15 +94,18 @@ impl RegistryWrite {
         Some(match self {
             Self::Value { name: text, value } => {
                 let (process, expected) = known.holder(host, text)?;
-                let (name, value) = (name(text), Blob::from(value.as_str()));
+                let name = name(text);
+                let value = Blob::from(value.as_str());
                 Command::Update { scope, name, process, expected, value }
             }
             Self::Meta { key, value, replicas } => {
-                let (key, value) = (name(key), value.as_deref().map(Blob::from));
+                let key = name(key);
+                let value = value.as_deref().map(Blob::from);
                 Command::WriteMeta { scope, key, value, replicas: *replicas }
             }
             Self::JoinGroup { group, holder, metadata } => {
-                let (group, metadata) = (name(group), Blob::from(metadata.as_str()));
+                let group = name(group);
+                let metadata = Blob::from(metadata.as_str());
                 let process = known.process(host, *holder)?;
                 Command::JoinGroup { scope, group, process, metadata, replicas: Replicas::One }
             }

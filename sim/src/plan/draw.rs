@@ -136,7 +136,8 @@ fn draw_leases(hosts: u16, random: &mut Random) -> Leases {
 /// Draws a link with a random subset of faults.
 fn draw_network(random: &mut Random) -> Network {
     let preset = |random: &mut Random| one_of(Network::presets(), random).1();
-    let (a, b) = (preset(random), preset(random));
+    let a = preset(random);
+    let b = preset(random);
     let loss = if happens(500, random) { random.below(400) } else { 0 };
     let repeat = if happens(500, random) { random.below(500) } else { 0 };
     Network {
@@ -180,11 +181,13 @@ impl PlanBuilder {
     /// Draws bursts in which several nodes terminate, start and call one named child.
     fn draw_generations(&mut self) {
         let gap_ms = log_uniform(BURST_GAP_MS, &mut self.random);
-        let (mut at_ms, mut child) = (0, RECREATED_FROM);
+        let mut at_ms = 0;
+        let mut child = RECREATED_FROM;
         let mut started = [const { Vec::new() }; RECREATED.len()];
         while at_ms < FAULTS_MS {
             let place = one_of(&[0, 0, 1, 2], &mut self.random);
-            let ((name, kind, restart), started) = (RECREATED[place], &mut started[place]);
+            let (name, kind, restart) = RECREATED[place];
+            let started = &mut started[place];
             for _ in 0..2 + self.random.below(4) {
                 let client_request = match self.random.below(4) {
                     0 if !started.is_empty() => {
@@ -210,8 +213,10 @@ impl PlanBuilder {
         for pair in 0..self.random.below(6) as u32 {
             let began_ms = self.random.below(FAULTS_MS - 10);
             for process in [0, 1].map(|place| RECREATED_FROM + 2 * pair + place) {
-                let (host, at_ms) = (self.draw_host(), began_ms + self.random.below(10));
-                let (name, holder) = (format!("rival-{pair}"), ProcessRef::Process(process));
+                let host = self.draw_host();
+                let at_ms = began_ms + self.random.below(10);
+                let name = format!("rival-{pair}");
+                let holder = ProcessRef::Process(process);
                 let register =
                     ClientRequest::Register { name, holder, replicas: Replicas::default() };
                 self.steps.push(Step::request(at_ms, host, ClientRequest::Spawn { process }));
@@ -228,7 +233,8 @@ impl PlanBuilder {
         let gap_ms = log_uniform(CHANGE_GAP_MS, &mut self.random);
         let mut at_ms = self.random.below(2 * gap_ms);
         while at_ms < FAULTS_MS {
-            let (host, voter) = (self.draw_host(), self.draw_host());
+            let host = self.draw_host();
+            let voter = self.draw_host();
             let client_request =
                 ClientRequest::ChangeVoters { voter, adds: happens(550, &mut self.random) };
             self.steps.push(Step::request(at_ms, host, client_request));
@@ -268,9 +274,11 @@ impl PlanBuilder {
 fn draw_requests(hosts: u16, until_ms: u64, random: &mut Random) -> Vec<Step> {
     let gap_ms = log_uniform(REQUEST_GAP_MS, random);
     let mut clients = Clients { population: log_uniform((3, 50), random), ..Clients::default() };
-    let (mut steps, mut at_ms) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut at_ms = 0;
     while at_ms < until_ms {
-        let (host, client_request) = (host_below(hosts, random), clients.draw(random));
+        let host = host_below(hosts, random);
+        let client_request = clients.draw(random);
         steps.push(Step::request(at_ms, host, client_request));
         at_ms += 1 + random.below(2 * gap_ms);
     }
@@ -339,7 +347,8 @@ impl Clients {
             }
             (4, _, Some(parent)) => {
                 let kind = draw_kind(random).to_owned();
-                let (child, escalates) = (self.next_child(), random.below(2) == 0);
+                let child = self.next_child();
+                let escalates = random.below(2) == 0;
                 ChildAdmin::Nested { child, kind, parent, escalates }
             }
             (3..=4, _, _) => {
@@ -392,7 +401,8 @@ impl Clients {
                 RegistryWrite::Meta { key, value, replicas: draw_replicas(random) }
             }
             2 => {
-                let (group, metadata) = (group(random), value(random));
+                let group = group(random);
+                let metadata = value(random);
                 RegistryWrite::JoinGroup { group, holder: self.holder(random)?, metadata }
             }
             _ => RegistryWrite::LeaveGroup { group: group(random), holder: self.holder(random)? },

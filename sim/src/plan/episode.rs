@@ -169,7 +169,8 @@ impl Episodes {
             FaultKind::WallStep => {
                 let far = log_uniform((600, 40_000_000_000), random).cast_signed();
                 let offset_ms = if happens(500, random) { far } else { -far };
-                let (step, back) = (Fault::WallOffset(host, offset_ms), Fault::WallOffset(host, 0));
+                let step = Fault::WallOffset(host, offset_ms);
+                let back = Fault::WallOffset(host, 0);
                 self.pair(at_ms, log_uniform((100, 20_000), random), step, back);
             }
             FaultKind::Gain => {
@@ -178,7 +179,8 @@ impl Episodes {
             FaultKind::Slow => {
                 let times = u32::try_from(log_uniform((5, 100), random)).expect("value in range");
                 let length = self.length((1_000, 30_000), random);
-                let (slow, full) = (Pace::slowed(times), Pace::full());
+                let slow = Pace::slowed(times);
+                let full = Pace::full();
                 self.pair(at_ms, length, Fault::SetPace(host, slow), Fault::SetPace(host, full));
             }
             FaultKind::ChildCrash => {

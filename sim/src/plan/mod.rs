@@ -67,7 +67,8 @@ pub struct Plan {
 impl Plan {
     /// Returns a plan without steps, for `hosts` machines on a LAN with the default configuration.
     pub fn new(seed: u64, hosts: u16) -> Self {
-        let (network, tuning) = (Network::lan(), Tuning::usual());
+        let network = Network::lan();
+        let tuning = Tuning::usual();
         Self {
             seed,
             profile: Profile::Full,
@@ -419,7 +420,8 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, profile, setup: Setup { hosts, .. }, .. } = self;
         let faults = self.steps.iter().filter(|of| matches!(of.action, Action::Fault(_))).count();
-        let (requests, seconds) = (self.steps.len() - faults, self.ends_ms / 1_000);
+        let requests = self.steps.len() - faults;
+        let seconds = self.ends_ms / 1_000;
         let Ending { core, others } = &self.ending;
         write!(
             f,

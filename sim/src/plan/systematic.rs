@@ -81,7 +81,8 @@ impl Protocol {
         match self {
             Self::Start => after_two_starts(&[start(0, N3, 3, None)]),
             Self::Register => {
-                let (name, holder) = (|| "alias".to_owned(), ProcessRef::Process(1));
+                let name = || "alias".to_owned();
+                let holder = ProcessRef::Process(1);
                 let replicas = Replicas::Majority;
                 vec![
                     ask(0, N1, ClientRequest::Spawn { process: 1 }),
@@ -117,7 +118,8 @@ impl Protocol {
             }
             Self::OneMove => {
                 // A named child has the same place on the ring for all seeds.
-                let (child, kind) = (8, "counter".to_owned());
+                let child = 8;
+                let kind = "counter".to_owned();
                 vec![
                     ask(6_000, N1, ClientRequest::ChildAdmin(ChildAdmin::Once { child, kind })),
                     ask(6_500, N1, ClientRequest::CallChild { child }),

@@ -35,7 +35,8 @@ impl fmt::Display for Fault {
             Self::Restore(shape) => write!(f, "a cut ends: {shape}"),
             Self::Heal(a, b) => write!(f, "the link between {a} and {b} heals"),
             Self::SetNetwork(of) => {
-                let (delay, loss) = (of.delay + of.jitter, of.loss_per_mille);
+                let delay = of.delay + of.jitter;
+                let loss = of.loss_per_mille;
                 write!(f, "all links take up to {delay:?}, and lose {loss} of 1,000 frames")
             }
             Self::ResetNetwork => f.write_str("all links have their first quality again"),

@@ -173,7 +173,8 @@ impl Finale<'_> {
         // By now the node has sent its announcement, and no peer has received it.
         self.world.run_for(Duration::from_micros(100));
         if self.world.reply(leave).is_none() {
-            let (scope, name) = (scope(), name(LATE_NAME));
+            let scope = scope();
+            let name = name(LATE_NAME);
             self.world.request(host, Command::Unregister { scope, name, process });
         }
         // Without pushes, the announcement waits for the next digest.

@@ -54,8 +54,10 @@ pub fn run(plan: &Plan) -> Report {
 /// Runs `plan` twice, and returns the report of the first run. If the runs differ, the verdict is a
 /// failure of the class [`NonDeterminism`](Class::NonDeterminism).
 pub fn replay(plan: &Plan) -> Report {
-    let (first, second) = (run(plan), run(plan));
-    let (a, b) = (first.trace_hash, second.trace_hash);
+    let first = run(plan);
+    let second = run(plan);
+    let a = first.trace_hash;
+    let b = second.trace_hash;
     if a == b {
         return first;
     }
@@ -84,7 +86,8 @@ pub fn run_traced(plan: &Plan, mut file: impl Write) -> io::Result<Report> {
 
 /// Runs `plan`, and passes its trace to `listener`. Also returns the final world.
 pub(crate) fn run_watched(plan: &Plan, listener: Option<Listener>) -> (Report, World) {
-    let (mut run, mut converged_after) = (PlanRun::new(plan, listener), None);
+    let mut run = PlanRun::new(plan, listener);
+    let mut converged_after = None;
     let outcome = silent_panics::catch(|| {
         run.form_cluster(plan);
         let core = at_once(Interpreter::run(plan, &mut run));

@@ -60,7 +60,8 @@ impl PlanRun {
         if let Some(leases) = tuning.leases {
             world.set_disk_latency(Duration::from_millis(leases.disk_ms));
         }
-        let (children, processes) = (BTreeMap::new(), BTreeMap::new());
+        let children = BTreeMap::new();
+        let processes = BTreeMap::new();
         Self { world, children, processes, starts: Vec::new(), tampers: None }
     }
 

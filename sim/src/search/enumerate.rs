@@ -42,7 +42,8 @@ mod tests {
     fn protocol_plans_are_complete_and_valid() {
         for protocol in Protocol::ALL {
             assert_eq!(protocol.to_string().parse(), Ok(protocol));
-            let (singles, pairs) = (protocol.plans(0, false), protocol.plans(0, true));
+            let singles = protocol.plans(0, false);
+            let pairs = protocol.plans(0, true);
             assert!(singles.len() >= 6 * 4, "{protocol} has {} plans", singles.len());
             let messages = singles.len() / 6;
             let both = 36 * messages * (messages - 1) / 2;

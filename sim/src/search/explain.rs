@@ -156,7 +156,8 @@ impl DiagramWriter {
             }
             Output::Start(start) if self.is_child(start.child) => {
                 self.processes.insert((host, start.number), format!("child {}", start.child));
-                let (number, reason) = (start.number, start.reason);
+                let number = start.number;
+                let reason = start.reason;
                 Some(format!("starts process {number}: {reason:?}"))
             }
             Output::Stop { number, reason, .. } => {
@@ -191,7 +192,8 @@ impl DiagramWriter {
             Output::Event(Event::Conflict(conflict))
                 if self.is_claim_of_subject(&conflict.claim_key) =>
             {
-                let (winner, loser) = (&conflict.winner.process, &conflict.loser.process);
+                let winner = &conflict.winner.process;
+                let loser = &conflict.loser.process;
                 Some(format!("reports a conflict: {winner} wins, {loser} stops"))
             }
             Output::Reply { request_id, reply: Reply::Start(Ok(started)) }

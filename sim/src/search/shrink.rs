@@ -71,7 +71,8 @@ impl Shrinking<'_> {
             if let Some(found) = Failure::of(&plan, &(self.run)(&plan), &self.best.commit)
                 && found.violation.breaks_same_promise(&self.best.violation)
             {
-                let (seed, steps_before) = (self.best.seed, self.best.steps_before);
+                let seed = self.best.seed;
+                let steps_before = self.best.steps_before;
                 self.best = Failure { seed, steps_before, ..found };
                 return true;
             }
@@ -133,7 +134,8 @@ impl Shrinking<'_> {
     fn shorten_gaps(&mut self) {
         for most_ms in [15_000, 5_000, 1_000] {
             let shorten = |plan: &mut Plan| {
-                let (mut taken_ms, mut last_ms) = (0, 0);
+                let mut taken_ms = 0;
+                let mut last_ms = 0;
                 for step in &mut plan.steps {
                     taken_ms += (step.at_ms - last_ms).saturating_sub(most_ms);
                     last_ms = step.at_ms;

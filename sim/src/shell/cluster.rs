@@ -404,7 +404,8 @@ impl Cluster {
     }
 
     fn apply_links(&mut self) {
-        let (hosts, net) = (self.lab.hosts(), NetSim::current());
+        let hosts = self.lab.hosts();
+        let net = NetSim::current();
         // A heal of the hub also resets the delays and losses.
         self.site.hub.iter().for_each(Hub::heal);
         for (from, to) in pairs(&hosts, &hosts) {
@@ -444,7 +445,8 @@ impl Site {
         let node = node.unwrap_or_else(|error| panic!("{host} failed to start: {error:?}"));
 
         // There was no `await` since the start, so no event was missed.
-        let (mut events, names) = (node.events(), node.registry("default").subscribe());
+        let mut events = node.events();
+        let names = node.registry("default").subscribe();
         let mut names = names.expect("every node has the default registry");
         locked(&self.machines).nodes.insert(host, node.clone());
         let site = Arc::clone(&self);
@@ -468,7 +470,9 @@ impl Site {
         name: Host,
         on: &Arc<MadsimRuntime>,
     ) -> Arc<dyn Transport> {
-        let (node, listen, runtime) = (name.id(), Lab::address(host), Arc::clone(on));
+        let node = name.id();
+        let listen = Lab::address(host);
+        let runtime = Arc::clone(on);
         let Some(hub) = &self.hub else {
             let mut config = TcpConfig::new(Cluster::NAME, node, listen);
             config.secret = Some(Secret::from_bytes(Cluster::SECRET).expect("valid secret"));

@@ -45,7 +45,8 @@ impl Log {
 
     /// Adds the next random number and the time, which depend on every earlier draw and sleep.
     fn end(&self) {
-        let (draw, time) = (rand::thread_rng().next_u64(), TimeHandle::current().elapsed());
+        let draw = rand::thread_rng().next_u64();
+        let time = TimeHandle::current().elapsed();
         self.note(format_args!("the simulation ends after {time:?}, with the draw {draw:016x}"));
     }
 }
@@ -80,7 +81,8 @@ pub fn simulate<F: Future<Output: Send>>(
 /// the seed does not determine everything in `body`, and the message contains the first difference.
 pub fn replay<F: Future<Output: Send>>(seed: u64, body: impl Fn(Log) -> F + Sync) -> F::Output {
     let run = || simulate(seed, async |log: Log| (body(log.clone()).await, log));
-    let ((output, first), (_, second)) = (run(), run());
+    let (output, first) = run();
+    let (_, second) = run();
     if let Some((a, b)) = first_difference(&first.written(), &second.written()) {
         panic!("two runs differ:\n{a}\n{b}\nreplay with: {}", replay_command(seed));
     }

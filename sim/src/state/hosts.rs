@@ -298,7 +298,8 @@ impl HostState {
 
     /// Counts a timeout. Returns whether the router is due, and whether the node is.
     pub(crate) fn begin_timeout(&mut self, timeline: &Timeline) -> (bool, bool) {
-        let (host, now) = (self.host, timeline.now());
+        let host = self.host;
+        let now = timeline.now();
         let local = self.clock.local(now);
         let running = self.running();
         let (at, wakes) = running.timeout_count;
@@ -321,7 +322,8 @@ impl HostState {
         children: usize,
         timeline: &mut Timeline,
     ) -> Vec<Output> {
-        let (host, now) = (self.host, timeline.now());
+        let host = self.host;
+        let now = timeline.now();
         let local = self.clock.local(now);
         timeline.record(host, TraceEvent::Input(Cow::Borrowed(input)));
         let running = self.running();

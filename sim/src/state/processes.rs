@@ -44,7 +44,8 @@ impl Run {
         supervised: Option<(ChildId, StartReason)>,
         now: Time,
     ) -> Self {
-        let ((child, reason), kind) = (supervised.unzip(), kind.to_owned());
+        let (child, reason) = supervised.unzip();
+        let kind = kind.to_owned();
         Self { host, number, child, kind, reason, started: now, stop: None, ended: None }
     }
 
@@ -113,7 +114,8 @@ impl Processes {
             let reason = format!("{host} starts process {number}, which is already live");
             timeline.violate("S17", reason);
         }
-        let (child, mut on_host) = (start.child, self.live.range((host, 0)..=(host, u64::MAX)));
+        let child = start.child;
+        let mut on_host = self.live.range((host, 0)..=(host, u64::MAX));
         let is_twin = |of: &Process| of.start.as_ref().is_some_and(|other| other.child == child);
         if let Some(((_, twin), _)) = on_host.find(|(_, process)| is_twin(process)) {
             let reason = format!("child {child} starts twice on {host}, as {twin} and {number}");
@@ -169,7 +171,8 @@ impl Processes {
 
     /// Ends a process as if it had exited by itself. Fails the test unless it runs.
     pub(crate) fn exit(&mut self, id: &ProcessId, failure: Option<&str>, timeline: &mut Timeline) {
-        let (Some(host), number) = (Host::of(id.node()), id.number) else {
+        let number = id.number;
+        let Some(host) = Host::of(id.node()) else {
             timeline.violate("test", format!("{id} does not run on a machine of this world"));
         };
         let process = self.live.get_mut(&(host, number));

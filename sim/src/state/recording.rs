@@ -52,7 +52,8 @@ impl Recording {
             return Ok(());
         }
         let dump = self.dump(node)?;
-        let (mut lived, mut is_same) = (self.outputs.iter(), true);
+        let mut lived = self.outputs.iter();
+        let mut is_same = true;
         let replayed = dump.replay_with(|_, _, outputs| {
             // A machine that wraps a node may drop some of its outputs.
             let mut again = outputs.iter().map(hash_of);

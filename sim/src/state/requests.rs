@@ -52,7 +52,9 @@ pub(crate) struct Answered<Q = Command, R = Reply> {
 impl<Q: Clone + fmt::Debug, R: Clone + fmt::Debug> Requests<Q, R> {
     /// Creates an empty set. Its ids start at `first`.
     pub(crate) fn new(first: u64) -> Self {
-        let (open, deadlines, replies) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let open = BTreeMap::new();
+        let deadlines = BTreeSet::new();
+        let replies = BTreeMap::new();
         Self { next: first, open, deadlines, replies }
     }
 

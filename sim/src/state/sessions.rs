@@ -253,7 +253,8 @@ impl Transport<'_> {
 
     /// Sends an envelope of a node. Without a session it is lost, as with a real transport.
     pub(crate) fn send_envelope(&mut self, host: Host, to: &NodeId, envelope: &Envelope) {
-        let (frame, lane) = (wire::encode_frame(envelope), envelope.message.lane());
+        let frame = wire::encode_frame(envelope);
+        let lane = envelope.message.lane();
         let Some((peer, session)) = self.session_with(host, to, &frame) else { return };
         self.sessions.sent_bytes += frame.len() as u64;
         let copy = || Event::Frame { session, from: host, lane, frame: frame.clone() };
@@ -270,7 +271,8 @@ impl Transport<'_> {
             return;
         }
         if let Some(after) = self.links.network(host, peer).withheld_for(self.timeline.random()) {
-            let (at, event) = (self.timeline.now() + after, Event::Withheld { from: host, frame });
+            let at = self.timeline.now() + after;
+            let event = Event::Withheld { from: host, frame };
             self.timeline.schedule(at, ScheduledEvent { host: peer, incarnation: None, event });
         }
     }
@@ -317,7 +319,8 @@ impl Transport<'_> {
             let current = self.sessions.between_mut(host, peer).expect("the session exists");
             let arrival =
                 current.arrival(peer, (host, lane), self.timeline.now() + trip, network.in_order);
-            let (session, frame) = (current.number, frame.to_vec());
+            let session = current.number;
+            let frame = frame.to_vec();
             self.timeline.plan_at(arrival, peer, Event::Frame { session, from: host, lane, frame });
         }
         true
@@ -368,7 +371,8 @@ impl Transport<'_> {
     /// Tells `host` that its session with `peer` has ended, after the news of its opening.
     fn close_at(&mut self, at: Time, host: Host, peer: Host) {
         let session = self.sessions.between(host, peer).expect("the session exists");
-        let (session, at) = (session.number, after(session.opened[&host], at));
+        let at = after(session.opened[&host], at);
+        let session = session.number;
         self.timeline.plan_at(at, host, Event::Closed { session, peer });
     }
 

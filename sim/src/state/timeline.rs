@@ -147,7 +147,8 @@ impl Timeline {
 impl Drop for Timeline {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let (seed, again) = (self.seed, replay_command(self.seed));
+            let seed = self.seed;
+            let again = replay_command(self.seed);
             eprintln!("seed {seed} at {}; replay with: {again}\n{}", self.now, self.trace);
         }
     }

@@ -133,7 +133,8 @@ impl WorldBuilder {
         let all: Vec<Host> = (1..=self.hosts).map(Host::new).collect();
         let hosts =
             all.iter().map(|&host| (host, self.host(host, &all, timeline.random()))).collect();
-        let (links, processes) = (Links::new(self.network), Processes::new(self.behaviours));
+        let links = Links::new(self.network);
+        let processes = Processes::new(self.behaviours);
         let state = WorldState::new(timeline, hosts, links, processes);
         let mut world = World { state, checker: Checker::new(), maker: self.maker };
         for host in all {

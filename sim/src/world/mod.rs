@@ -241,7 +241,8 @@ impl World {
     ///
     /// Drops the event if the node has ended or restarted since it was planned.
     fn dispatch_event(&mut self, due: ScheduledEvent) {
-        let (host, now) = (due.host, self.now());
+        let host = due.host;
+        let now = self.now();
         let is_old = due.incarnation.is_some_and(|of| of != self.timeline.incarnation(host));
         if is_old || self.host(host).node().is_none() {
             return;
@@ -325,7 +326,8 @@ impl World {
             return;
         }
         if wire::plane_of(frame) == Plane::Data {
-            let (from, frame) = (from.id(), Blob::from(frame));
+            let from = from.id();
+            let frame = Blob::from(frame);
             return self.route(host, RouterInput::Frame { from, frame });
         }
         match wire::decode_frame(frame) {

@@ -150,8 +150,11 @@ impl World {
         expected: &str,
         value: &str,
     ) -> Result<CausalToken, WriteError> {
-        let (scope, name, process) = (scope(), name(text), process.clone());
-        let (expected, value) = (Blob::from(expected), Blob::from(value));
+        let scope = scope();
+        let name = name(text);
+        let process = process.clone();
+        let expected = Blob::from(expected);
+        let value = Blob::from(value);
         answer!(self, host, Command::Update { scope, name, process, expected, value } => Write)
     }
 
@@ -164,7 +167,9 @@ impl World {
         value: Option<&str>,
         replicas: Replicas,
     ) -> Result<(), WriteError> {
-        let (scope, key, value) = (scope(), name(key), value.map(Blob::from));
+        let scope = scope();
+        let key = name(key);
+        let value = value.map(Blob::from);
         let command = Command::WriteMeta { scope, key, value, replicas };
         answer!(self, host, command => Write).map(drop)
     }
@@ -190,8 +195,11 @@ impl World {
         process: &ProcessId,
         metadata: &str,
     ) -> Result<(), WriteError> {
-        let (group, process, metadata) = (name(text), process.clone(), Blob::from(metadata));
-        let (scope, replicas) = (scope(), Replicas::One);
+        let group = name(text);
+        let process = process.clone();
+        let metadata = Blob::from(metadata);
+        let scope = scope();
+        let replicas = Replicas::One;
         let command = Command::JoinGroup { scope, group, process, metadata, replicas };
         answer!(self, host, command => Write).map(drop)
     }
@@ -203,7 +211,8 @@ impl World {
         text: &str,
         process: &ProcessId,
     ) -> Result<(), WriteError> {
-        let (group, process) = (name(text), process.clone());
+        let group = name(text);
+        let process = process.clone();
         let command = Command::LeaveGroup { scope: scope(), group, process };
         answer!(self, host, command => Write).map(drop)
     }
@@ -273,7 +282,9 @@ impl World {
         text: &str,
         payload: &str,
     ) -> Result<Published, CallError> {
-        let (scope, group, payload) = (scope(), name(text), Blob::from(payload));
+        let scope = scope();
+        let group = name(text);
+        let payload = Blob::from(payload);
         self.send_at_once(host, |tag| RouterInput::Publish { tag, scope, group, payload })
     }
 

@@ -104,7 +104,9 @@ impl Byzantine {
 fn forged_delta(member_id: &MemberId, from: u64, to: u64) -> Delta {
     let written = Written::Value(Blob::from("a lie"));
     let entry = DeltaEntry { step: 1, key: Blob::from("\u{7f}lie"), written };
-    let (member_id, until, entries) = (member_id.clone(), to, vec![entry]);
+    let member_id = member_id.clone();
+    let until = to;
+    let entries = vec![entry];
     Delta { member_id, from, to, until, floor: 0, silence_ms: 0, entries }
 }
 
@@ -114,7 +116,11 @@ fn digest(of: &MemberId, head: u64, floor: u64) -> Message {
 }
 
 fn heartbeat_row(of: &MemberId, counter: u64) -> Message {
-    let (member_id, age_ms, head, link, silent_ms) = (of.key(), 0, 0, Link::Open, 0);
+    let member_id = of.key();
+    let age_ms = 0;
+    let head = 0;
+    let link = Link::Open;
+    let silent_ms = 0;
     let heartbeat_row = HeartbeatRow { member_id, counter, age_ms, head, link, silent_ms };
     Message::Heartbeat(Heartbeat { rows: vec![heartbeat_row], is_table: true })
 }

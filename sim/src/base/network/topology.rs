@@ -98,7 +98,8 @@ impl Topology {
 
 /// Returns the number of steps from `from` forward to `to` on a ring of `hosts` machines.
 fn steps_between(from: Host, to: Host, hosts: u16) -> u16 {
-    let (from, to) = (u32::from(from.number()), u32::from(to.number()));
+    let from = u32::from(from.number());
+    let to = u32::from(to.number());
     let steps = (to + u32::from(hosts) - from) % u32::from(hosts);
     u16::try_from(steps).expect("fewer steps than machines")
 }

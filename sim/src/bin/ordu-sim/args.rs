@@ -57,7 +57,8 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
 pub(crate) fn command() -> Command {
     let path = option::<PathBuf>;
     let file = Arg::new("file").help("A plan or a failure").value_parser(value_parser!(PathBuf));
-    let (seed, json) = (option::<u64>("seed", "The seed"), flag("json", "Prints JSON"));
+    let seed = option::<u64>("seed", "The seed");
+    let json = flag("json", "Prints JSON");
     let profile = option::<ProfileChoice>("profile", "`any`, `directed`, or a profile of `list`");
     let profile = profile.default_value("any");
     let jobs = option::<NonZeroUsize>("jobs", "The number of parallel runs");

@@ -15,7 +15,8 @@ pub(crate) fn list(args: &Args) -> Outcome {
     let networks = Vec::from_iter(Network::presets().iter().map(|(name, _)| *name));
     let marks = || Mark::ALL.iter().map(|mark| (mark.name().to_owned(), mark.about()));
     let row = |(name, about): (String, &str)| format!("  {name:20} {about}\n");
-    let (mut text, mut listed) = (String::from("profiles\n"), Vec::new());
+    let mut text = String::from("profiles\n");
+    let mut listed = Vec::new();
     text.extend(profiles().map(row));
     text += &format!("\nnetworks\n  {}\n\npromises\n", networks.join("\n  "));
     for Promise { id, statement, documented_in, class } in promises() {

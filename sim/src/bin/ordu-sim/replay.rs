@@ -30,7 +30,8 @@ pub(crate) fn replay(args: &Args, path: &Path) -> Outcome {
         trace(&plan, file)?;
     }
     keep(args, path)?;
-    let (violation, hash) = (report.verdict.violation(), hex(report.trace_hash));
+    let violation = report.verdict.violation();
+    let hash = hex(report.trace_hash);
     let class = violation.map(|violation| violation.class);
     let is_same = Failure::read(path).ok().map(|failure| hash == failure.trace_hash);
     let before = match is_same {
@@ -62,7 +63,9 @@ fn replay_dump(args: &Args, path: &Path, dump: &Dump) -> Outcome {
         (_, Err(_)) | (None, Ok(_)) => Some(Class::Panic),
     };
     keep(args, path)?;
-    let (node, inputs, reason) = (&dump.config.id, dump.count, format!("{:?}", dump.reason));
+    let node = &dump.config.id;
+    let inputs = dump.count;
+    let reason = format!("{:?}", dump.reason);
     let hash = dump.state_hash.map_or("none because of a panic".to_owned(), hex);
     let outcome = if panicked { "panicked".to_owned() } else { verdict_name(class) };
     let text = format!("{inputs} inputs of {node}, dumped on {reason}, state {hash}: {outcome}");

@@ -21,9 +21,11 @@ pub(crate) fn run(args: &Args) -> Outcome {
         Some(path) => trace(&plan, path)?,
         None => ordu_sim::run(&plan),
     };
-    let (violation, file) = (report.verdict.violation(), save_failure(&plan, &report, args)?);
+    let violation = report.verdict.violation();
+    let file = save_failure(&plan, &report, args)?;
     let class = violation.map(|violation| violation.class);
-    let (verdict, hash) = (verdict_name(class), hex(report.trace_hash));
+    let verdict = verdict_name(class);
+    let hash = hex(report.trace_hash);
     let mut text = format!("{plan}\n{verdict}, trace {hash}\n");
     if let Some((violation, file)) = violation.zip(file.as_ref()) {
         text += &format!("{violation}\n{}\n{}", report.tail, replay_hint(file));
@@ -58,7 +60,8 @@ pub(crate) fn shrink(args: &Args, path: &Path) -> Outcome {
     let failure = failure.ok_or(CommandError::Usage("the plan passes, so it cannot shrink"))?;
     let small = ordu_sim::shrink::shrink(&failure);
     let file = small.write(path.parent().unwrap_or(Path::new(".")))?;
-    let (before, after) = (plan.steps.len(), small.plan.steps.len());
+    let before = plan.steps.len();
+    let after = small.plan.steps.len();
     let text = format!("shrunk from {before} to {after} steps: {}", file.display());
     print(args, json!({ "file": file, "steps_before": before, "steps": after }), &text)
 }

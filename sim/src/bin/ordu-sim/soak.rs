@@ -26,7 +26,9 @@ const SAVE_EVERY: u64 = 200;
 
 /// Runs many seeds, writes files for the first failures, and prints the totals.
 pub(crate) fn soak(args: &Args) -> Outcome {
-    let (commit, seeds, saved) = (commit(), args.value("seeds"), args.path("summary"));
+    let commit = commit();
+    let seeds = args.value("seeds");
+    let saved = args.path("summary");
     let base = args.get("base-seed").unwrap_or_else(|| base_seed(&commit));
     let orders = SoakOptions {
         seeds: base..base.saturating_add(seeds),
@@ -103,8 +105,10 @@ pub(crate) fn enumerate(args: &Args) -> Outcome {
     for protocol in args.get("protocol").map_or(Protocol::ALL.to_vec(), |one| vec![one]) {
         let plans = protocol.plans(args.get("seed").unwrap_or(0), args.has("pairs"));
         let summary = run_all(&plans, args.jobs());
-        let (runs, failures) = (summary.tally.runs, summary.failures.len());
-        let (rate, mut files) = (summary.seeds_per_second(), Vec::new());
+        let runs = summary.tally.runs;
+        let failures = summary.failures.len();
+        let rate = summary.seeds_per_second();
+        let mut files = Vec::new();
         let mut text =
             format!("{protocol:10} {runs} runs, {failures} failed, {rate:.1} per second\n");
         for (&place, violation) in summary.failures.iter().take(FAILURES_PER_PROTOCOL) {
@@ -132,15 +136,18 @@ fn first_class(summary: &SoakSummary) -> Option<Class> {
 
 /// Returns JUnit XML with one test case for each failed seed, and one for all seeds that passed.
 fn junit(summary: &SoakSummary) -> String {
-    let (failed, seconds) = (summary.failures.len() as u64, summary.wall_ms as f64 / 1_000.0);
-    let (tests, passed) = (failed + 1, summary.tally.runs.saturating_sub(failed));
+    let failed = summary.failures.len() as u64;
+    let seconds = summary.wall_ms as f64 / 1_000.0;
+    let tests = failed + 1;
+    let passed = summary.tally.runs.saturating_sub(failed);
     let mut xml = format!(
         r#"<testsuite name="ordu-sim soak" tests="{tests}" failures="{failed}" time="{seconds:.3}">
   <testcase classname="ordu-sim" name="{passed} seeds that passed"/>
 "#
     );
     for (seed, violation) in &summary.failures {
-        let (class, promise) = (violation.class, escape(&violation.promise));
+        let class = violation.class;
+        let promise = escape(&violation.promise);
         let text = escape(violation.to_string());
         xml += &format!(
             r#"  <testcase classname="ordu-sim" name="seed {seed}">

@@ -15,7 +15,8 @@ impl FuzzCluster {
         let spawn = Command::Spawn { precedence: Precedence::default() };
         let command = self.command(index, bytes).unwrap_or(spawn);
         self.request_ids += 1;
-        let (request_id, timeout) = (self.request_ids, TIMEOUT);
+        let request_id = self.request_ids;
+        let timeout = TIMEOUT;
         if !self.members[index].has_stopped {
             let request = Request { deadline: self.now + timeout, command: command.clone() };
             self.members[index].requests.insert(request_id, request);
@@ -25,10 +26,12 @@ impl FuzzCluster {
 
     /// Returns `None` if the bytes choose no command, or one that lacks its child or process.
     fn command(&self, index: usize, bytes: &mut Bytes<'_>) -> Option<Command> {
-        let (scope, replicas) = (Scope::named("default"), Replicas::One);
+        let scope = Scope::named("default");
+        let replicas = Replicas::One;
         let name = Name::new([b'a' + bytes.byte() % 8].as_slice()).expect("valid name");
         let known = Vec::from_iter(self.members.iter().flat_map(|member| member.known.clone()));
-        let (children, payload) = (&self.members[index].children, Blob::from([7; 3].as_slice()));
+        let children = &self.members[index].children;
+        let payload = Blob::from([7; 3].as_slice());
         Some(match bytes.byte() % 12 {
             0..=2 => {
                 let name = bytes.byte().is_multiple_of(2).then_some(name);
@@ -41,7 +44,8 @@ impl FuzzCluster {
             3 => Command::Terminate { scope, child: bytes.pick(children)? },
             4 | 5 => {
                 let all = [Replicas::One, Replicas::Two, Replicas::Majority, Replicas::All];
-                let (process, replicas) = (bytes.pick(&known)?, bytes.pick(&all)?);
+                let process = bytes.pick(&known)?;
+                let replicas = bytes.pick(&all)?;
                 Command::Register { scope, name, process, value: payload, replicas }
             }
             6 => Command::Unregister { scope, name, process: bytes.pick(&known)? },
@@ -57,16 +61,19 @@ impl FuzzCluster {
                 }
                 (2, Some(process)) => Command::LeaveGroup { scope, group: name, process },
                 (4, Some(process)) => {
-                    let (expected, value) = (payload, Blob::from([bytes.byte()].as_slice()));
+                    let expected = payload;
+                    let value = Blob::from([bytes.byte()].as_slice());
                     Command::Update { scope, name, process, expected, value }
                 }
                 (5, _) => {
-                    let (key, value) = (name, Blob::from([bytes.byte()].as_slice()));
+                    let key = name;
+                    let value = Blob::from([bytes.byte()].as_slice());
                     let value = Some(value).filter(|value| !value[0].is_multiple_of(4));
                     Command::WriteMeta { scope, key, value, replicas }
                 }
                 (6, _) => {
-                    let (node, at_once) = (id(bytes.below(NODES)), bytes.byte().is_multiple_of(2));
+                    let node = id(bytes.below(NODES));
+                    let at_once = bytes.byte().is_multiple_of(2);
                     Command::Evict { node, at_once }
                 }
                 (7, _) => {

@@ -72,7 +72,8 @@ impl Invariant for RingDecidesPlacement {
             // The child ended within the same input, together with its parent.
             return Ok(());
         }
-        let (owner, child) = (self.owner(context, start), start.child);
+        let owner = self.owner(context, start);
+        let child = start.child;
         // A node that was granted the lease may replace an owner that was not.
         if owner == Some(context.host.id()) || start.lease.is_some() {
             return Ok(());

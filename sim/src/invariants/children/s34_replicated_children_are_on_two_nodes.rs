@@ -89,7 +89,8 @@ impl Invariant for ReplicatedChildrenAreOnTwoNodes {
             *head = context.head(&delta.member_id).max(*head);
         }
         if let Input::Request { request_id, .. } = input {
-            let (requests, head) = (self.end_requests.of(context), own_head(context));
+            let requests = self.end_requests.of(context);
+            let head = own_head(context);
             if requests.get(request_id).is_some_and(|(_, before)| head == *before) {
                 requests.remove(request_id);
             }

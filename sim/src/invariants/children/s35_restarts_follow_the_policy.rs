@@ -50,8 +50,10 @@ impl Invariant for RestartsFollowThePolicy {
             node.failed.extend(generation.filter(|_| *reason == StopReason::Escalated));
         }
         let Output::Start(start) = output else { return Ok(()) };
-        let (host, child, generation, reason) =
-            (context.host, start.child, start.generation, start.reason);
+        let host = context.host;
+        let child = start.child;
+        let generation = start.generation;
+        let reason = start.reason;
         let generations = context.node.generations(start.scope, child).into_iter();
         self.restarts.extend(generations.map(|(generation, spec)| (generation, spec.restart)));
         let has_succeeded = node.succeeded.contains(&generation);

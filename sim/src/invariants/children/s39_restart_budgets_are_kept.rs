@@ -48,7 +48,8 @@ impl Invariant for RestartBudgetsAreKept {
         if failures.len() <= usize::from(budget.failures) {
             return Ok(());
         }
-        let (count, child) = (failures.len(), start.child);
+        let count = failures.len();
+        let child = start.child;
         Err(format!("{} restarts child {child} after {count} failures", context.host))
     }
 }

@@ -26,7 +26,8 @@ impl Invariant for MaxChildrenIsRespected {
         let Output::Start(start) = output else { return Ok(()) };
         let running = self.running.of(context);
         running.insert(start.number);
-        let (host, here) = (context.host, running.len());
+        let host = context.host;
+        let here = running.len();
         let Some(most) = context.config.max_children.filter(|most| *most < here) else {
             return Ok(());
         };

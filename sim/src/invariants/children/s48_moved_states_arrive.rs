@@ -76,7 +76,8 @@ impl MovedStatesArrive {
     }
 
     fn check_start(&mut self, context: &NodeContext<'_>, start: &Start) -> CheckResult {
-        let (host, child) = (context.host, start.child);
+        let host = context.host;
+        let child = start.child;
         if let Some(state) = &start.state {
             if !self.left.contains(&(child, hash64(state))) {
                 return Err(format!("{host} starts {child} from a state that no process has left"));
@@ -113,7 +114,8 @@ impl NodeRecord {
         } else {
             reason != StateLoss::TimedOut || has_waited
         };
-        let (host, child) = (context.host, run.child.1);
+        let host = context.host;
+        let child = run.child.1;
         has_cause.then_some(()).ok_or_else(|| format!("{host} discards {child} early: {reason}"))
     }
 }
@@ -141,7 +143,8 @@ impl Invariant for MovedStatesArrive {
     }
 
     fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
-        let (host, key) = (context.host, (context.host, context.incarnation));
+        let host = context.host;
+        let key = (context.host, context.incarnation);
         let node = self.nodes.entry(key).or_default();
         if let Output::Start(start) = output {
             let child = (start.scope, start.child);

@@ -28,7 +28,8 @@ impl Invariant for OneWritePerVersion {
             };
             let hash = hash64_seeded(&entry.key, value);
             if *writes.entry(version).or_insert(hash) != hash {
-                let (host, member_id) = (context.host, &delta.member_id);
+                let host = context.host;
+                let member_id = &delta.member_id;
                 return Err(format!(
                     "{host} sends a second, other write {version} of {member_id:?}"
                 ));

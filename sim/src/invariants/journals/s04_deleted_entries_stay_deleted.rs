@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn returned_entry_is_detected() {
-        let (a, b) = (Blob::from("a"), Blob::from("b"));
+        let a = Blob::from("a");
+        let b = Blob::from("b");
         let mut journal = Journal::new();
         let _ = journal.put(a.clone(), Blob::from("1"));
         let _ = journal.put(b.clone(), Blob::from("2"));

@@ -146,7 +146,8 @@ impl Invariant for LeavesAreAcknowledged {
         let counts = &*self.counts.of(context);
         let is_deaf = |node: &&NodeId| counts.get(*node).is_some_and(MessageCounts::lack_acks);
         let Some(node) = unaware.iter().find(is_deaf) else { return Ok(()) };
-        let (me, messages) = (context.host, counts[node].messages);
+        let me = context.host;
+        let messages = counts[node].messages;
         Err(format!("{node} knew of the leave of {me}, which waited for {messages} messages"))
     }
 }

@@ -27,7 +27,8 @@ impl IncarnationsAreUnique {
         if *member_id.node() != context.host.id() {
             return Err(format!("{} joins as another node, {member_id:?}", context.host));
         }
-        let (host, now) = (context.host, context.incarnation);
+        let host = context.host;
+        let now = context.incarnation;
         let Some(before) = self.started.insert(member_id.clone(), now) else { return Ok(()) };
         Err(format!("start {now} of {host} reuses {member_id:?} of start {before}"))
     }
@@ -39,7 +40,8 @@ impl Invariant for IncarnationsAreUnique {
             return self.handle_joined(context, member_id);
         }
         let Output::Send { envelope, .. } = output else { return Ok(()) };
-        let (incarnation, heartbeat) = (envelope.incarnation, envelope.heartbeat);
+        let incarnation = envelope.incarnation;
+        let heartbeat = envelope.heartbeat;
         let last_heartbeat = &mut self.progress.of(context).last_heartbeat;
         match last_heartbeat.replace((incarnation, heartbeat)) {
             Some((same, before)) if same == incarnation && heartbeat < before => {

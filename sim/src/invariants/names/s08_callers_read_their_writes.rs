@@ -52,7 +52,8 @@ impl CallersReadTheirWrites {
         if registration.is_from_earlier_step && (holder.is_some() || !is_up) {
             return Ok(());
         }
-        let (name, process) = (&registration.key.1, &registration.process);
+        let name = &registration.key.1;
+        let process = &registration.process;
         Err(format!("{} gives {process} the name {name}, but shows {holder:?}", context.host))
     }
 
@@ -82,7 +83,8 @@ impl Invariant for CallersReadTheirWrites {
         let Input::Request { request_id, command, .. } = input else { return Ok(()) };
         let request = (context.host, *request_id);
         if let Command::Register { scope, name, process, .. } = command {
-            let (key, process) = ((*scope, name.clone()), process.clone());
+            let key = (*scope, name.clone());
+            let process = process.clone();
             let removal = (key.clone(), process.clone());
             let may_be_gone = self.removals.values().any(|other| *other == removal);
             let registration =
@@ -128,7 +130,8 @@ impl Invariant for CallersReadTheirWrites {
         }
         self.names.remove(&request);
         let scope = self.starts.remove(&request);
-        let (Reply::Start(Ok(started)), Some(scope)) = (reply, scope) else { return Ok(()) };
+        let Reply::Start(Ok(started)) = reply else { return Ok(()) };
+        let Some(scope) = scope else { return Ok(()) };
         let view = context.view.children.get(&(scope, started.child));
         let process = view.and_then(|view| view.process.as_ref());
         // The input that reported the start may also have ended the child.
@@ -138,7 +141,8 @@ impl Invariant for CallersReadTheirWrites {
         if process == Some(&started.process) || has_exited || has_ended() {
             return Ok(());
         }
-        let (child, by) = (started.child, &started.process);
+        let child = started.child;
+        let by = &started.process;
         Err(format!("{host} reports that {by} runs {child}, but shows {view:?}"))
     }
 

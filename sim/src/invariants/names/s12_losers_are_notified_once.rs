@@ -32,7 +32,8 @@ impl LosersAreNotifiedOnce {
 
     /// Returns whether `loser` lost to `winner`, directly or through other processes.
     fn has_lost_to(&self, loser: &ProcessId, winner: &ProcessId) -> bool {
-        let (mut next, mut seen) = (vec![loser], BTreeSet::new());
+        let mut next = vec![loser];
+        let mut seen = BTreeSet::new();
         while let Some(process) = next.pop() {
             if process == winner {
                 return true;
@@ -79,7 +80,9 @@ mod tests {
             member_id: MemberId::new(host.id(), Incarnation { counter: 1, nonce: 1 }),
             number: 1,
         };
-        let (a, b, c) = (process(N1), process(N2), process(N3));
+        let a = process(N1);
+        let b = process(N2);
+        let c = process(N3);
         let mut losers = LosersAreNotifiedOnce::default();
         assert!(losers.notify(a.clone(), &b).unwrap_err().contains("never was"));
         losers.known.extend([a.clone(), b.clone(), c.clone()]);

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn excess_traffic_is_detected() {
-        let (mut idle, at) = (IdleTraffic::new(Time::ZERO), Time::from_millis);
+        let mut idle = IdleTraffic::new(Time::ZERO);
+        let at = Time::from_millis;
         idle.bytes.insert((N1, N2.id()), 5_000);
         assert_eq!(idle.check(at(10_000)), Ok(()));
         assert!(idle.check(at(9_000)).unwrap_err().contains("5000 bytes"));

@@ -44,7 +44,8 @@ pub(crate) fn audit(world: &WorldState) -> CheckResult {
         if let Some((table, size, most)) = causes.excess(&node.tables()) {
             return Err(format!("{host} has {size} {table}, over the limit of {most}"));
         }
-        let (size, most) = (world.running(host).router().open(), world.messages.open_on(host));
+        let size = world.running(host).router().open();
+        let most = world.messages.open_on(host);
         if most < size {
             return Err(format!("{host} has {size} open calls and monitors, its users {most}"));
         }

@@ -62,7 +62,8 @@ impl Invariant for MessagesAreBounded {
         let most = most_sends(peers, self.events, faults) + late;
         let loud = self.sends.iter().find(|(_, sends)| most * PARTS_PER_MESSAGE < **sends);
         if let Some((host, sends)) = loud {
-            let (sends, events) = (sends / PARTS_PER_MESSAGE, self.events);
+            let sends = sends / PARTS_PER_MESSAGE;
+            let events = self.events;
             return Err(format!(
                 "{host} sent {sends} messages for {events} events, {faults} faults"
             ));

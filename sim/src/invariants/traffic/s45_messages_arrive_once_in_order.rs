@@ -104,11 +104,13 @@ mod tests {
     /// Sends the messages `sent` to a process on another node. Returns for each message of
     /// `arrived` whether the process can receive it next.
     fn check(sent: &[&str], arrived: &[&str]) -> Vec<bool> {
-        let (mut invariant, view) = (MessagesArriveOnceInOrder::default(), ReadView::default());
+        let mut invariant = MessagesArriveOnceInOrder::default();
+        let view = ReadView::default();
         let member_id = MemberId::new(N2.id(), Incarnation { counter: 1, nonce: 1 });
         let to = Target::Process(ProcessId { member_id: member_id.clone(), number: 7 });
         for text in sent {
-            let (to, payload) = (to.clone(), Blob::from(text));
+            let to = to.clone();
+            let payload = Blob::from(text);
             invariant.record(N1, &view, &RouterInput::Send { tag: 1, to, payload });
         }
         let frame = RouterInput::Frame { from: N1.id(), frame: Blob::default() };

@@ -69,15 +69,18 @@ fn effects<'a>(
     entity: &EntityId,
     turns: &[&'a TurnRecord],
 ) -> Result<Vec<Effect<'a>>, Finding> {
-    let (calls, mut wakes, mut effects) = (case.history.calls_to(entity), BTreeMap::new(), vec![]);
+    let calls = case.history.calls_to(entity);
+    let mut wakes = BTreeMap::new();
+    let mut effects = vec![];
     // A caller receives the reply of the turn that has committed, or else that of a late one.
     let mut answering = BTreeMap::<_, (_, Tick)>::new();
     for turn in turns.iter().filter(|turn| turn.message().is_some()) {
         // A call with an id can get the reply of an earlier call, after its own turn was refused.
-        let has_twin = || turns.iter().any(|of| of.has_committed && of.message() == turn.message());
+        let has_twin =
+            || turns.iter().any(|other| other.has_committed && other.message() == turn.message());
         let call = calls
             .get(&turn.cause)
-            .filter(|of| of.id.is_none() || turn.has_committed || !has_twin());
+            .filter(|call| call.id.is_none() || turn.has_committed || !has_twin());
         let received = call.and_then(|call| call.reply.as_ref());
         if let Some((_, reply)) = received.filter(|(at, _)| turn.began < *at) {
             let rank = ((turn.has_committed, turn.reply.as_ref() == Some(reply)), turn.began);
@@ -102,14 +105,14 @@ fn effects<'a>(
                 span: (began.order, returned.order),
             });
         } else if turn.has_committed {
-            let (reply, span) = (turn.reply.as_ref(), (turn.began.order, i64::MAX));
+            let reply = turn.reply.as_ref();
+            let span = (turn.began.order, i64::MAX);
             effects.push(Effect { turn, wake, reply, span });
         }
         if let Some(call) = call.filter(|_| turn.has_committed)
-            && call
-                .outcome
-                .as_ref()
-                .is_some_and(|of| of.1.as_ref().is_err_and(|of| of.is_safe_to_retry()))
+            && call.outcome.as_ref().is_some_and(|(_, result)| {
+                result.as_ref().is_err_and(|error| error.is_safe_to_retry())
+            })
         {
             let claim = "a call has failed as safe to retry, but has taken effect:";
             let lines = [call.describe(), turn.describe()];
@@ -126,13 +129,15 @@ fn explain(case: Case<'_>, entity: &EntityId, effects: &[Effect<'_>]) -> Finding
         let mut sequence = Sequence::new(case, entity, effects);
         (0..effects.len()).find_map(|number| Some((number, sequence.apply(number).err()?)))
     };
-    let (first, (kind, key)) = (first_contradiction(), entity);
+    let first = first_contradiction();
+    let (kind, key) = entity;
     let other = (0..3).map(|_| first_contradiction()).find(|other| *other != first);
     let found = [&first, other.as_ref().unwrap_or(&None)];
     let earliest = found.into_iter().flatten().map(|(number, _)| *number).min();
     let last = earliest.unwrap_or(effects.len() - 1);
     let shown = &effects[last.saturating_sub(TURNS_SHOWN - 1)..=last];
-    let (at, lines) = (effects[last].turn.began, shown.iter().map(|of| of.turn.describe()));
+    let at = effects[last].turn.began;
+    let lines = shown.iter().map(|effect| effect.turn.describe());
     let says = |found: &Option<(usize, String)>| match found {
         Some((number, text)) if *number == last => text.clone(),
         Some(_) | None => "it does the same".to_owned(),
@@ -184,7 +189,8 @@ impl<'a> Sequence<'a> {
     /// Repeats an effect. Returns a clause about the difference, if there is one.
     fn apply(&mut self, number: usize) -> Result<(), String> {
         let Effect { turn, wake, reply, .. } = self.effects[number];
-        let (name, place) = (self.entity.1.clone(), (turn.host, turn.release, &turn.process));
+        let name = self.entity.1.clone();
+        let place = (turn.host, turn.release, &turn.process);
         let new = || Some((Replica::new(self.case, (&self.entity.0, name), place)?, false));
         let Some((replica, is_awake)) = self.replicas.entry(turn.release).or_insert_with(new)
         else {
@@ -219,14 +225,17 @@ impl<'a> Sequence<'a> {
         if !stays_absent && !matches!(turn.work, Work::Delete) {
             let own = replica.state()?;
             if !is_same_state(own.as_ref(), turn.state()) {
-                let (own, real) = (show_state(own.as_ref()), show_state(turn.state()));
+                let own = show_state(own.as_ref());
+                let real = show_state(turn.state());
                 return Err(format!("the last turn leaves {own}, not {real}"));
             }
         }
         self.state = turn.state();
         let stays_awake = self.state.is_some() && !matches!(turn.work, Work::Stop);
         for (release, replica) in &mut self.replicas {
-            replica.iter_mut().for_each(|of| of.1 = stays_awake && *release == turn.release);
+            if let Some((_, is_awake)) = replica {
+                *is_awake = stays_awake && *release == turn.release;
+            }
         }
         Ok(())
     }
@@ -250,9 +259,13 @@ impl Search<'_> {
             if RETREATS_MAX < self.retreats {
                 return None;
             }
-            (self.sequence, self.position) = (Sequence::new(case, entity, effects), None);
+            self.sequence = Sequence::new(case, entity, effects);
+            self.position = None;
             let path = Vec::from_iter(successors(from.last, |write| self.writes[*write].1));
-            path.iter().rev().try_for_each(|of| self.sequence.apply(self.writes[*of].0)).ok()?;
+            path.iter()
+                .rev()
+                .try_for_each(|write| self.sequence.apply(self.writes[*write].0))
+                .ok()?;
             self.position = Some(from.last);
         }
         if effects[number].turn.staged.is_none() {

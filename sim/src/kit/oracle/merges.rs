@@ -18,8 +18,10 @@ pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
 
 /// Returns `false` if the merge or one of its turns cannot be repeated.
 fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
-    let (history, [(ours, _), (theirs, _)]) = (case.history, &merge.sides);
-    let (winner, Some(result)) = (&history.processes[merge.winner], &merge.result) else {
+    let history = case.history;
+    let [(ours, _), (theirs, _)] = &merge.sides;
+    let winner = &history.processes[merge.winner];
+    let Some(result) = &merge.result else {
         return Ok(false);
     };
     let name = winner.name.clone().unwrap_or_else(|| Name::new("child").expect("valid name"));
@@ -27,9 +29,10 @@ fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
     let Some(replica) = Replica::new(case, (winner.kind, name), place) else { return Ok(false) };
     let mut bench = Bench { history, merge, replica, args: &winner.args, is_judged: true };
 
-    let [own, other, merged] = [ours, theirs, result].map(|of| show_state(Some(of)));
+    let [own, other, merged] = [ours, theirs, result].map(|state| show_state(Some(state)));
     let text = format!("on {}: the states {own} and {other} merge into {merged}", winner.host);
-    let (merging, child) = (line(merge.at, text), winner.describe());
+    let merging = line(merge.at, text);
+    let child = winner.describe();
     if !bench.is_sequential(result)
         && let Some(lost) = [0, 1].into_iter().find_map(|side| bench.lost_turn(side))
     {
@@ -70,17 +73,19 @@ impl<'a> Bench<'a> {
     /// Returns whether one process that handles the messages of both sides reaches `result`.
     fn is_sequential(&mut self, result: &Blob) -> bool {
         let [(ours, our_turns), (theirs, _)] = &self.merge.sides;
-        let (only_ours, only_theirs) = (self.own_turns(0), self.own_turns(1));
+        let only_ours = self.own_turns(0);
+        let only_theirs = self.own_turns(1);
         let mut all = [&our_turns[..], &only_theirs].concat();
         all.sort_unstable();
         let orders = [(Some(ours), only_theirs), (Some(theirs), only_ours), (None, all)];
         orders.iter().any(|(state, turns)| {
-            self.after(*state, turns).is_ok_and(|of| is_same_state(Some(&of), Some(result)))
+            self.after(*state, turns).is_ok_and(|state| is_same_state(Some(&state), Some(result)))
         })
     }
 
     fn lost_turn(&mut self, side: usize) -> Option<&'a TurnRecord> {
-        let (own, state) = (self.own_turns(side), self.after(None, &[]));
+        let own = self.own_turns(side);
+        let state = self.after(None, &[]);
         let mut state = self.judge(state)?;
         for &turn in &self.merge.sides[side].1 {
             let next = self.after(Some(&state), &[turn]);
@@ -104,7 +109,8 @@ impl<'a> Bench<'a> {
             0 => self.merged(state, other),
             _ => self.merged(other, state),
         });
-        let (without, with) = (without?, with?);
+        let without = without?;
+        let with = with?;
         let is_unchanged = |state: &Blob| is_same_state(Some(state), Some(&without));
         Ok(is_unchanged(&with) && !is_unchanged(&self.after(Some(&without), &[turn])?))
     }
@@ -116,7 +122,8 @@ impl<'a> Bench<'a> {
     }
 
     fn own_turns(&self, side: usize) -> Vec<usize> {
-        let (own, other) = (&self.merge.sides[side].1, &self.merge.sides[1 - side].1);
+        let own = &self.merge.sides[side].1;
+        let other = &self.merge.sides[1 - side].1;
         own.iter().copied().filter(|turn| !other.contains(turn)).collect()
     }
 

@@ -22,7 +22,8 @@ fn check_repetitions(
     entity: &EntityId,
     turns: &[&TurnRecord],
 ) -> Result<(), Finding> {
-    let (calls, mut state) = (case.history.calls_to(entity), None);
+    let calls = case.history.calls_to(entity);
+    let mut state = None;
     let mut earlier = BTreeMap::<&Blob, Vec<(&CallRecord, &TurnRecord)>>::new();
     for &turn in turns.iter().filter(|turn| turn.has_committed) {
         let has_changed = !is_same_state(std::mem::replace(&mut state, turn.state()), turn.state());
@@ -47,7 +48,8 @@ fn is_repetition(case: Case<'_>, a: &CallRecord, b: &CallRecord) -> bool {
     match (first.caller, second.caller) {
         _ if first.began == second.began => true,
         (Caller::Turn(a), Caller::Turn(b)) if a != b => {
-            let (a, b) = (&case.history.turns[a], &case.history.turns[b]);
+            let a = &case.history.turns[a];
+            let b = &case.history.turns[b];
             let is_rerun = (&a.entity, a.cause) == (&b.entity, b.cause) && a.cause.is_some();
             is_rerun && !(a.has_committed && b.has_committed)
         }
@@ -64,13 +66,11 @@ fn check_sends(
 ) -> Result<(), Finding> {
     let mut sends = BTreeMap::<_, Vec<(&CallRecord, &TurnRecord)>>::new();
     for call in case.history.calls.iter().filter(|call| call.is_send) {
-        let (Caller::Turn(turn), Some(entity), Some((_, Ok(_)))) =
-            (call.caller, &call.entity, &call.outcome)
-        else {
-            continue;
-        };
-        let (turn, equal) =
-            (&case.history.turns[turn], sends.entry((entity, &call.message)).or_default());
+        let Caller::Turn(turn) = call.caller else { continue };
+        let Some(entity) = &call.entity else { continue };
+        let Some((_, Ok(_))) = &call.outcome else { continue };
+        let turn = &case.history.turns[turn];
+        let equal = sends.entry((entity, &call.message)).or_default();
         let is_new = call.id.is_none() || equal.iter().all(|(other, _)| other.id != call.id);
         // A later send may still be on its way.
         if turn.has_committed && is_new && turn.began <= case.repaired {
@@ -78,7 +78,8 @@ fn check_sends(
         }
     }
     for ((entity, message), equal) in sends {
-        let (calls, turns) = (case.history.calls_to(entity), entities.get(entity));
+        let calls = case.history.calls_to(entity);
+        let turns = entities.get(entity);
         let arrivals = turns.into_iter().flatten().filter(|turn| {
             let has_run = turn.has_committed || turn.staged.is_none() && turn.reply.is_some();
             has_run && turn.message() == Some(message) && !calls.contains_key(&turn.cause)
@@ -124,7 +125,8 @@ fn harm(case: Case<'_>, entity: &EntityId, last: &TurnRecord, message: &Blob) ->
     match repeat() {
         Ok((before, after)) if is_same_state(before.as_ref(), after.as_ref()) => None,
         Ok((before, after)) => {
-            let (before, after) = (show_state(before.as_ref()), show_state(after.as_ref()));
+            let before = show_state(before.as_ref());
+            let after = show_state(after.as_ref());
             Some(format!("The message would change the state {before} to {after}."))
         }
         Err(why) => Some(format!(

@@ -43,7 +43,8 @@ impl<'a> Replica<'a> {
         (host, release, process): (Host, usize, &ProcessId),
     ) -> Option<Self> {
         let code = case.releases[release - 1].kind(kind)?;
-        let (runtime, (readings, outcomes)) = (MadsimRuntime::current(), <_>::default());
+        let runtime = MadsimRuntime::current();
+        let (readings, outcomes) = <_>::default();
         let cues = Cues { readings, last: (runtime.now(), runtime.wall()), outcomes };
         let prompter = Arc::new(Prompter(Mutex::new(cues)));
         let node = idle_node(&host.id(), Some(Arc::clone(&prompter) as _));
@@ -63,7 +64,8 @@ impl<'a> Replica<'a> {
         let node = self.nodes.entry(turn.host);
         let node = node.or_insert_with(|| idle_node(&turn.host.id(), observer()));
         self.sandbox.relocate(node, &turn.process);
-        let outcome = |call: &usize| self.case.history.calls[*call].outcome.clone().map(|of| of.1);
+        let outcome =
+            |call: &usize| self.case.history.calls[*call].outcome.clone().map(|(_, result)| result);
         let mut cues = locked(&self.prompter.0);
         cues.readings = turn.readings.iter().copied().collect();
         cues.outcomes = turn.calls.iter().map(outcome).collect();

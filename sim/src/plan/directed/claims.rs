@@ -17,7 +17,8 @@ use crate::plan::{ClientRequest, Fault};
 pub(super) fn conflict_then_death(script: &mut Script) {
     let hosts = script.shuffled();
     let (left, right) = hosts.split_at(1 + script.below(2) as usize);
-    let (a, b) = (left[0], right[0]);
+    let a = left[0];
+    let b = right[0];
     let split = Topology::Split { left: left.to_vec(), right: right.to_vec() };
     script.fault(Fault::Cut(split.clone()));
     script.wait_until_detected();
@@ -79,7 +80,8 @@ pub(super) fn three_way_conflict(script: &mut Script) {
 /// keep both names or neither, and both names must have an owner.
 pub(super) fn crossing_names(script: &mut Script) {
     let hosts = script.shuffled();
-    let (a, b) = (hosts[0], hosts[1]);
+    let a = hosts[0];
+    let b = hosts[1];
     let split = first_alone(&hosts);
     script.fault(Fault::Cut(split.clone()));
     script.wait_until_detected();
@@ -118,7 +120,8 @@ pub(super) fn hoarded_names(script: &mut Script) {
 /// half of the frames, some of them seconds later.
 pub(super) fn hoarded_forwards(script: &mut Script) {
     let hosts = script.shuffled();
-    let (owner, other) = (hosts[0], hosts[1]);
+    let owner = hosts[0];
+    let other = hosts[1];
     let process = script.spawn(owner, "alias");
     script.wait(1_000);
     let slow = Duration::from_secs(10);
@@ -157,7 +160,8 @@ pub(super) fn end_then_death(script: &mut Script) {
     let hosts = script.shuffled();
     let children: Vec<u32> = hosts.iter().map(|&host| script.start(host, None)).collect();
     script.wait(1_000);
-    let (ender, silent) = (hosts[0], hosts[1]);
+    let ender = hosts[0];
+    let silent = hosts[1];
     if script.one_in(2) {
         script.fault(Fault::Pause(silent));
         script.wait_within((1, 5_000));
@@ -227,7 +231,8 @@ pub(super) fn done_children(script: &mut Script) {
     let hosts = script.shuffled();
     let mut children = Vec::new();
     for number in 0..6 {
-        let (host, restart) = (hosts[number % hosts.len()], restarts[number % restarts.len()]);
+        let host = hosts[number % hosts.len()];
+        let restart = restarts[number % restarts.len()];
         children.push(script.start_kind(host, "counter", restart, None));
     }
     script.wait(1_000);
@@ -310,7 +315,8 @@ fn restart_in_turn(script: &mut Script, hosts: &[Host], within: u64) {
 pub(super) fn isolate_holder(script: &mut Script) {
     set_up_leases(script);
     let hosts = script.shuffled();
-    let (holder, others) = (hosts[0], hosts[1..].to_vec());
+    let holder = hosts[0];
+    let others = hosts[1..].to_vec();
     let shape = match script.below(3) {
         0 => Topology::OneWay { from: vec![holder], to: others.clone() },
         1 => Topology::OneWay { from: others.clone(), to: vec![holder] },
@@ -408,7 +414,8 @@ pub(super) fn contended_names(script: &mut Script) {
     set_up_leases(script);
     for _ in 0..2 {
         let hosts = script.shuffled();
-        let (holder, others) = (hosts[0], hosts[1..].to_vec());
+        let holder = hosts[0];
+        let others = hosts[1..].to_vec();
         script.start(holder, Some(CONTENDED));
         script.wait_within((300, 1_500));
         let shape = match script.below(3) {

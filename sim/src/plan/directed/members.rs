@@ -55,7 +55,8 @@ pub(super) fn restart_storm(script: &mut Script) {
 pub(super) fn late_return(script: &mut Script) {
     script.tuning().forget_after_ms = 4 * script.tuning().failure_timeout_ms + 8_000;
     let hosts = script.shuffled();
-    let (away, other) = (hosts[0], hosts[1]);
+    let away = hosts[0];
+    let other = hosts[1];
     let child = script.start(away, Some("name"));
     script.spawn(away, "alias");
     script.spawn(other, "other-alias");

@@ -147,7 +147,8 @@ impl Script {
     }
 
     pub(super) fn register(&mut self, host: Host, process: u32, name: &str) {
-        let (name, holder) = (name.to_owned(), ProcessRef::Process(process));
+        let name = name.to_owned();
+        let holder = ProcessRef::Process(process);
         let replicas = self.one_of(&[Replicas::One, Replicas::Two, Replicas::Majority]);
         self.request(host, ClientRequest::Register { name, holder, replicas });
     }
@@ -161,7 +162,8 @@ impl Script {
     }
 
     pub(super) fn shuffled(&mut self) -> Vec<Host> {
-        let (mut rest, mut shuffled) = (Vec::from_iter(self.plan.hosts()), Vec::new());
+        let mut rest = Vec::from_iter(self.plan.hosts());
+        let mut shuffled = Vec::new();
         while !rest.is_empty() {
             shuffled.push(rest.swap_remove(self.below(rest.len() as u64) as usize));
         }

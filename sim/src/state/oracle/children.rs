@@ -79,11 +79,8 @@ impl ChildOracle {
 
     pub(crate) fn handle_answer(&mut self, host: Host, answered: &Answered) {
         let since = self.close(&answered.command);
-        let (Command::Start { spec, .. }, Reply::Start(result)) =
-            (&answered.command, &answered.reply)
-        else {
-            return;
-        };
+        let Command::Start { spec, .. } = &answered.command else { return };
+        let Reply::Start(result) = &answered.reply else { return };
         match result {
             Ok(started) if !started.found => {
                 let origin = (!started.replicated).then_some(host);

@@ -39,11 +39,8 @@ impl NameOracle {
 
     /// Records a reply. `runs` tells whether the registered process still runs.
     pub(crate) fn handle_answer(&mut self, answered: &Answered, runs: bool) {
-        let (Some(held), Reply::Write(Ok(_))) =
-            (registration_of(&answered.command), &answered.reply)
-        else {
-            return;
-        };
+        let Some(held) = registration_of(&answered.command) else { return };
+        let Reply::Write(Ok(_)) = &answered.reply else { return };
         self.unsettled.entry(held.clone()).and_modify(|unsettled| *unsettled -= 1);
         // The process may stop, or lose the name again, before the reply arrives.
         if runs && !self.unregistered.contains(&held) {
