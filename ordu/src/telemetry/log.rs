@@ -87,6 +87,8 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
         Event::Refused { peer, reason } => {
             counted!(repeats, warn, "refused data of a peer", %peer, ?reason);
         }
+        // The reporter logs it by `dropped`, with kind and key.
+        Event::MessageDropped { .. } => (),
         Event::DutyMissed { duty, detail } => warn!(%duty, detail, "the shell has missed a duty"),
         // `Event` is non-exhaustive: later variants are logged in their debug format.
         other => counted!(repeats, info, "event", event = ?other),
