@@ -170,7 +170,7 @@ impl<E: Entity> Turn<E> {
         let asleep = self.durable.asleep();
         let node = self.node.clone();
         let task = Box::pin(async move {
-            let run = async { drop(select(pin!(asleep), pin!(task)).await) };
+            let run = async { _ = select(pin!(asleep), pin!(task)).await };
             if let Err(text) = catch_future(run).await {
                 counted!(node.reporter().repeats(), warn, "a task of an entity panicked", text);
             }
