@@ -44,7 +44,8 @@ impl<'a> Replica<'a> {
     ) -> Option<Self> {
         let code = case.releases[release - 1].kind(kind)?;
         let runtime = MadsimRuntime::current();
-        let (readings, outcomes) = <_>::default();
+        let readings = VecDeque::new();
+        let outcomes = VecDeque::new();
         let cues = Cues { readings, last: (runtime.now(), runtime.wall()), outcomes };
         let prompter = Arc::new(Prompter(Mutex::new(cues)));
         let node = idle_node(&host.id(), Some(Arc::clone(&prompter) as _));
