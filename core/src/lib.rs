@@ -38,6 +38,7 @@ mod conflicts;
 pub mod crdt;
 pub mod driver;
 mod effect;
+pub mod entity;
 #[cfg(feature = "flight")]
 pub mod flight;
 mod leases;

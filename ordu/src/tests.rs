@@ -6,12 +6,13 @@ pub(crate) mod golden;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ordu_core::entity::{Action, CallId, EntityRecord, Request, Response};
 use ordu_core::placement::Placement;
-use ordu_core::{Blob, Restart};
+use ordu_core::{Blob, CallFailure, DiscardCause, Name, Restart, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::builder::sandbox::idle_node;
-use crate::call::entity::{SHARD_METHOD, SHARDS, ShardRequest, Verdict};
+use crate::call::entity::{KeysQuery, SHARD_METHOD, SHARDS, ShardRequest};
 use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES};
 use crate::encoding::{Data, encode};
 use crate::entity::{EntityView, shard_kind};
@@ -54,8 +55,6 @@ fn golden_values_are_decoded_and_encoded_again() {
             "placements" => again::<Vec<Placement>>,
             "restarts" => again::<Vec<Restart>>,
             "refusals" => again::<Vec<NoState>>,
-            "request" => again::<ShardRequest>,
-            "verdicts" => again::<Vec<Verdict>>,
             "view" => again::<EntityView>,
             _ => panic!("{sort} is unknown"),
         };
@@ -94,4 +93,77 @@ fn keys_and_shards_keep_their_golden_hashes_and_names() {
     assert_eq!(shard.own_key(), Key::from_parts(0x4924_924a, Blob::default()));
     let names = [SHARDS, &shard.to_string(), &shard_kind("jar"), SHARD_METHOD];
     assert_eq!(names, ["shards", "jar/shard/2", "jar/shard", "entity"]);
+}
+
+#[test]
+fn requests_to_shards_match_their_golden_file() {
+    let key = Name::new("7").unwrap();
+    let id = CallId { origin: 1, number: 3, oldest: 2 };
+    let call = Action::Call { message: "add".into(), idempotency_key: Some(key.clone()) };
+    let request = |action| {
+        ShardRequest::Entity(Request {
+            store_id: Some(4),
+            key: key.clone(),
+            id,
+            action,
+            is_from_turn: true,
+        })
+    };
+    let requests = [call, Action::Exists, Action::Delete, Action::Inspect].map(request);
+    let keys =
+        ShardRequest::Keys { store_id: None, query: KeysQuery { after: Some(key), limit: 9 } };
+    let samples = requests.iter().chain([&keys]).map(|request| encode(request).unwrap());
+    assert_golden("protocol-1/shard-requests.txt", &Vec::from_iter(samples));
+}
+
+#[test]
+fn responses_of_shards_match_their_golden_file() {
+    let text = || "why".to_owned();
+    let causes = [
+        DiscardCause::Panicked { message: text() },
+        DiscardCause::Failed { reason: text() },
+        DiscardCause::StartFailed { reason: text() },
+        DiscardCause::TimedOut { limit: SECOND },
+        DiscardCause::StateTooLarge { bytes: 2, limit: 1 },
+        DiscardCause::ReplyTooLarge { bytes: 2, limit: 1 },
+        DiscardCause::Backlog { unsent: 1 },
+        DiscardCause::Unencodable { reason: text() },
+        DiscardCause::Undecodable { reason: text() },
+    ];
+    let others = [
+        Response::Reply("sum".into()),
+        Response::Exists(true),
+        Response::Refused(CallFailure::UnknownMethod { method: text() }),
+        Response::Refused(CallFailure::Malformed { reason: text() }),
+        Response::KeyReused,
+        Response::MailboxFull,
+        Response::TooLate,
+        Response::NotOwner,
+        Response::BelowWatermark(1),
+        Response::WrongShard(2),
+        Response::WrongStore(3),
+        Response::Interrupted,
+        Response::StoreUnavailable(text()),
+        Response::ReplyLost(text()),
+    ];
+    let responses = others.into_iter().chain(causes.map(Response::Discarded));
+    let samples = responses.map(|response| encode(&response).unwrap());
+    assert_golden("protocol-1/shard-responses.txt", &Vec::from_iter(samples));
+}
+
+#[test]
+fn golden_records_are_decoded_and_encoded_again() {
+    for (bytes, sort) in read_golden("record-1.txt") {
+        let record = EntityRecord::decode(&bytes).unwrap();
+        let (state, due, watermark) = match &*sort {
+            "entity" => (Some(Blob::from("state")), Some(6), 5),
+            "failed" => (Some(Blob::from("state")), Some(9), 5),
+            _ => (None, None, 8),
+        };
+        assert_eq!(record.state(), state.as_ref());
+        assert_eq!(record.high_watermark(), watermark);
+        assert_eq!(record.encode().due, due.map(WallTime::from_millis));
+        assert_eq!(*record.encode().bytes, *bytes);
+        assert!(EntityRecord::decode(&[&[2], &bytes[1..]].concat()).is_err());
+    }
 }

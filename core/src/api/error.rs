@@ -263,6 +263,16 @@ pub enum CallError {
         /// Its key.
         key: Name,
     },
+    /// The entity has refused the call before its method began, for example in an overload.
+    #[error("entity {key} of kind {kind:?} {failure}")]
+    Refused {
+        /// The kind of the entity.
+        kind: String,
+        /// Its key.
+        key: Name,
+        /// Why the method has not begun.
+        failure: CallFailure,
+    },
     /// The entity has discarded the turn of this call, so its state and its timers are as before.
     /// The turn's own I/O and the calls that it has awaited are not undone.
     #[error("entity {key} of kind {kind:?} has discarded the turn: {cause}")]
@@ -297,6 +307,16 @@ pub enum CallError {
 }
 
 impl CallError {
+    /// Returns whether a process or an entity has refused the call, because it has too much work.
+    /// The method has not run. An HTTP service would answer with the status 503.
+    pub fn is_overloaded(&self) -> bool {
+        matches!(
+            self,
+            Self::Failed { failure: CallFailure::Overloaded, .. }
+                | Self::Refused { failure: CallFailure::Overloaded, .. }
+        )
+    }
+
     /// Returns `true` if no process has handled the message, and none will. A second attempt then
     /// cannot take effect twice, although it can fail for the same reason. This includes a
     /// [discarded](Self::Discarded) turn, but a second attempt repeats the I/O of its method.
@@ -310,6 +330,7 @@ impl CallError {
             | Self::NoShard { .. }
             | Self::EntityWouldDeadlock { .. }
             | Self::IdempotencyKeyReused
+            | Self::Refused { .. }
             | Self::Discarded { .. }
             | Self::Unreachable { .. }
             | Self::WouldDeadlock { .. } => true,

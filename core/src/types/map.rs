@@ -81,7 +81,7 @@ impl<K, V> Map<K, V> {
         self.chunks.last()?.last().map(|(_, value)| value)
     }
 
-    pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
+    pub fn pop_first(&mut self) -> Option<(K, V)> {
         (!self.is_empty()).then(|| self.remove_at((0, 0)))
     }
 

@@ -94,6 +94,16 @@ impl WallTime {
         if ms > Self::MAX.0 { Self::MAX } else { Self(ms) }
     }
 
+    /// Returns the time that is `duration` later, in whole milliseconds.
+    pub fn saturating_add(self, duration: Duration) -> Self {
+        Self::from_millis(self.0.saturating_add(millis(duration)))
+    }
+
+    /// Returns the time from `earlier` to this time; zero if `earlier` is later.
+    pub const fn since(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
     /// Returns the milliseconds since 1970.
     pub const fn as_millis(self) -> u64 {
         self.0

@@ -17,7 +17,7 @@ use crate::api::groups::Groups;
 use crate::api::health::Health;
 use crate::api::registry::Registry;
 use crate::api::stats::Stats;
-use crate::call::entity::{self, Action};
+use crate::call::entity::{self, KeysQuery, Query};
 use crate::call::monitor::ProcessEnd;
 use crate::call::recipient::Recipient;
 use crate::encoding::encode;
@@ -125,7 +125,12 @@ impl Node {
         after: Option<Name>,
         limit: usize,
     ) -> Operation<Result<Vec<Name>, CallError>> {
-        entity::operation(self, E::KIND, Name::new(E::KIND), Action::List { after, limit })
+        entity::operation(
+            self,
+            E::KIND,
+            Name::new(E::KIND),
+            Query::Keys(KeysQuery { after, limit }),
+        )
     }
 
     /// Waits until `process` has ended, on any node. There is no timeout.
@@ -246,6 +251,9 @@ impl Node {
     /// state is lost, even on the last member of a cluster. A voter also waits until the other
     /// voters can renew the leases without it.
     ///
+    /// A shard moves once its running turns and its stop hooks have committed. After three quarters
+    /// of the timeout it cuts them off, and the leave returns [`LeaveError::CutOff`].
+    ///
     /// The node serves calls and sends until its children have moved. It then refuses new ones to
     /// other nodes with [`RequestError::NotReady`], and waits for the open ones. This wait takes at
     /// most half of the remaining timeout. Until three quarters have passed, it then waits until
@@ -258,6 +266,7 @@ impl Node {
     pub fn leave(&self) -> Operation<Result<(), LeaveError>> {
         let node = self.clone();
         Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
+            node.entity_store().begin_leave(timeout);
             let reply = node.requests().execute(Command::Leave, None, timeout).await;
             let is_aborted = node.lifecycle().stopped().await.is_none();
             match reply {

@@ -185,9 +185,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the memory for idle entities, of which each shard on this node gets an equal part.
-    /// Above it, the least recently used ones sleep early. An entity counts as its encoded record
-    /// and 768 bytes. Default: 256 MiB.
+    /// Sets the memory for the idle entities of all kinds together. Above it, the least recently
+    /// used ones sleep early. An entity counts as twice its encoded record, and 768 bytes more.
+    /// Default: 256 MiB.
     pub fn max_awake_bytes(mut self, bytes: usize) -> Self {
         self.entities.settings.max_awake_bytes = bytes;
         self
@@ -496,7 +496,7 @@ impl NodeBuilder {
         };
         let node = Node::new(&config, [&runtime, &own_runtime], links, setup);
         let core = ordu_core::Node::new(config, seed, created_at);
-        self.entities.start(&node);
+        self.entities.start(&node, flight.as_ref().map(Flight::entity_trace));
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
         let kinds = self.kinds;
         let sessions = Arc::clone(&transport);

@@ -22,9 +22,8 @@ use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::context::Context;
-use crate::process::durable::{Durable, TurnEnd};
 use crate::process::entity::Entity;
-use crate::process::entity::turn::Turn;
+use crate::process::entity::turn::{Turn, TurnEnd};
 use crate::process::state::StateOwner;
 use crate::process::{Actor, Process, StartError, kind_of};
 use crate::telemetry::observer::Observer;
@@ -74,7 +73,7 @@ pub fn process_sandbox<P: Process>(
 /// Returns a sandbox for the entity `key`, without a value. `node` comes from [`idle_node`].
 pub fn entity_sandbox<E: Entity>(node: &Node, key: Name, env: E::Env) -> Box<dyn Sandbox> {
     let kind = kind_of::<E>(env);
-    let cx = Turn::new(node.clone(), Arc::clone(&kind), Durable::new(key.clone(), Vec::new()));
+    let cx = Turn::new(node.clone(), Arc::clone(&kind), key.clone());
     Box::new(Boxed::<E> { kind, name: key, value: None, cx })
 }
 
@@ -158,11 +157,11 @@ impl<E: Entity> Hooks<E> for Turn<E> {
     }
 
     fn set_missed_periods(&mut self, periods: u64) {
-        self.durable().missed = periods;
+        self.begin(self.timers().clone(), periods);
     }
 
     fn take_end(&mut self) -> Option<TurnEnd> {
-        self.durable().finish_turn()
+        Self::take_end(self)
     }
 }
 

@@ -4,15 +4,17 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use ordu_core::entity::Action;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, Name, NameError, RequestError};
 
-use crate::call::entity::{self, Action};
+use crate::call::entity::{self, Query};
 use crate::call::options::CallOptions;
-use crate::call::{report_failed_output, simulate};
+use crate::call::simulate;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
+use crate::instance::gate::Effect;
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::telemetry::observer::{Activity, Fact, Watch};
@@ -107,29 +109,29 @@ impl<E, R> EntityCall<E, R> {
     }
 
     /// Returns the future that makes the call for a committed turn.
-    pub(crate) fn into_output(self) -> Result<BoxFuture<()>, RequestError> {
+    pub(crate) fn into_output(self) -> Result<Effect, RequestError> {
         self.untyped.into_output()
     }
 }
 
 impl UntypedEntityCall {
-    fn action(&self) -> Result<Action, RequestError> {
+    fn query(&self) -> Result<Query, RequestError> {
         let message = self.message.encode()?;
         let idempotency_key = self.idempotency_key.clone().transpose()?;
-        Ok(Action::Call(Blob::from(&*message), idempotency_key))
+        Ok(Query::Entity(Action::Call { message: Blob::from(&*message), idempotency_key }))
     }
 
     /// Returns the encoded reply. The borrow is exclusive because the arguments are not `Sync`.
     async fn request(&mut self, options: &CallOptions) -> Result<Blob, CallError> {
         let key = self.key.clone().map_err(RequestError::from)?;
-        let action = self.action()?;
+        let query = self.query()?;
         options.wait_for_earlier_turns(&self.node).await?;
-        entity::request(&self.node, self.kind, &key, action, options).await
+        entity::request(&self.node, self.kind.into(), &key, query, options).await
     }
 
-    fn into_output(self) -> Result<BoxFuture<()>, RequestError> {
+    fn into_output(self) -> Result<Effect, RequestError> {
         let key = self.key.clone()?;
-        let action = self.action()?;
+        let query = self.query()?;
         // A simulation has one outcome for each call of a turn, also when it repeats the turn.
         let watch = self.watch(true);
         drop(watch.substitute());
@@ -137,9 +139,8 @@ impl UntypedEntityCall {
         let Self { node, kind, timeout, trace, .. } = self;
         Ok(Box::pin(async move {
             let options = CallOptions::for_output(&node, timeout, trace);
-            if let Err(error) = entity::request(&node, kind, &key, action, &options).await {
-                report_failed_output(&node, kind, &key, &error);
-            }
+            let sent = entity::request(&node, kind.into(), &key, query, &options).await;
+            sent.map(drop).map_err(|error| format!("it was for {kind} {key}: {error}"))
         }))
     }
 

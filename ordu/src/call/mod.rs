@@ -130,14 +130,13 @@ impl Call<()> {
         })
     }
 
-    async fn send_output(self) {
+    async fn send_output(self) -> Result<(), String> {
         let node = self.route.node();
         let options = CallOptions::for_output(node, self.timeout, self.trace.as_deref().copied());
         let options = CallOptions { fails_fast: self.fails_fast, ..options };
-        let kind = self.message.header().map_or("", |((kind, _), _)| kind).to_owned();
-        if let Err(error) = self.route.transmit(&mut Some(self.message), &options).await {
-            report_failed_output(node, &kind, &self.route.to().describe(), &error);
-        }
+        let sent = self.route.transmit(&mut Some(self.message), &options).await;
+        sent.map(drop)
+            .map_err(|error| format!("it was for {}: {error}", self.route.to().describe()))
     }
 
     /// Transmits a copy of the message. Within a turn, it first waits for the earlier commits.
@@ -207,12 +206,6 @@ impl Call<()> {
             Some(Activity::Call { to, entity: None, message, id: None, is_send })
         })
     }
-}
-
-/// Reports a message of a committed turn that has not reached `to`.
-fn report_failed_output(node: &Node, kind: &str, to: &dyn fmt::Display, error: &CallError) {
-    let cause = format!("an entity could not send it: {error}");
-    node.reporter().record_drop(Dropped::Message, kind, to, &cause, 1);
 }
 
 /// Runs `call` on the simulated machine of `node`, unless the observer has an outcome for it.

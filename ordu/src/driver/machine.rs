@@ -200,6 +200,11 @@ impl MailHandler<Mail> for Machine {
             if reason.is_some() {
                 self.effects.stop_all(self.node.runtime().now() + Self::EXIT_GRACE).await;
             }
+            if let Some(loss) = self.node.entity_store().stop()
+                && self.node.lifecycle().check_leave().is_ok()
+            {
+                self.node.lifecycle().set_leave_loss(loss);
+            }
             self.effects.finish().await;
             self.node.lifecycle().set(Phase::Stopped(reason));
         })

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use ordu_core::entity::EntityRecord;
 use ordu_core::{Blob, Map, hash64, wire};
 
-use crate::entity::record::{decode_floor, encode_floor};
 use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
 
 /// The kind of the record that marks an unfinished copy.
@@ -153,7 +153,8 @@ async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64,
                 return Err(CopyError::SourceInUse);
             }
             if key.bytes().is_empty() {
-                let floor = decode_floor(&record.bytes)
+                let floor = EntityRecord::decode(&record.bytes)
+                    .map(|own| own.high_watermark())
                     .map_err(|reason| CopyError::SourceUnreadable { kind: kind.clone(), reason })?;
                 let highest = floors.get_or_default(kind);
                 *highest = floor.max(*highest);
@@ -165,7 +166,9 @@ async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64,
         target.write(writes).await?;
     }
     for (kind, floor) in floors {
-        let own = |shard: Shard| (kind.clone(), shard.own_key(), Some(encode_floor(floor)));
+        let own = |shard: Shard| {
+            (kind.clone(), shard.own_key(), Some(EntityRecord::empty(floor).encode()))
+        };
         target.write(Vec::from_iter(target.shards_of(&kind).map(own))).await?;
     }
     Ok(entities)

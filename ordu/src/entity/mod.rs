@@ -1,67 +1,49 @@
-//! Entities: processes that always exist, and keep their state in a [`Store`].
+//! The shell of [`ordu_core::entity`], which makes all decisions about entities.
 //!
 //! Each kind has its shards, which are children. No journal mentions an entity.
 
-mod agenda;
 pub(crate) mod copy;
-mod lanes;
-mod ledger;
+mod driver;
+mod events;
+mod kind;
 mod peers;
 pub(crate) mod placement;
-mod record;
-mod roster;
 mod shard;
-mod site;
-mod tenure;
+mod store_calls;
 mod turn;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join};
+use ordu_core::entity::{Config, EntityRecord, Input};
 use ordu_core::transport::Runtime;
-use ordu_core::{Blob, NodeId, WallTime};
-use serde::{Deserialize, Serialize};
+use ordu_core::{Blob, NodeId};
 use tokio::sync::SetOnce;
 
 use crate::call::entity::SHARD_METHOD;
 use crate::encoding::EncodingError;
 use crate::entity::copy::is_unfinished_copy;
-use crate::entity::lanes::Lanes;
+use crate::entity::driver::ShardDriver;
+use crate::entity::kind::EntityKind;
 use crate::entity::peers::NodePeers;
-use crate::entity::site::Site;
-use crate::instance::inspection::NoState;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::entity_store::EntityStore;
 use crate::process::entity::Entity;
 use crate::process::entity::config::EntityConfig;
-use crate::process::kind_of;
 use crate::process::runner::ProcessFn;
 use crate::store::{Manifest, Store, StoreError};
+use crate::telemetry::entity_trace::EntityTrace;
 
 pub(crate) use crate::entity::placement::shard_kind;
+pub use crate::entity::turn::EntityView;
 
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An entity as operators see it, from
-/// [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity).
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct EntityView {
-    /// The node that owns its shard.
-    pub node: NodeId,
-    /// The number of its shard.
-    pub shard: u32,
-    /// Whether its value is in memory.
-    pub is_awake: bool,
-    /// The size of its record.
-    pub bytes: usize,
-    /// The due time and the name of each durable timer.
-    pub timers: Vec<(WallTime, String)>,
-    /// The result of [`Entity::inspect`].
-    pub state: Result<String, NoState>,
-}
+/// How long one check of an embedded store may take at first, and the pause before the next one.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 pub(crate) struct EntitySettings {
@@ -75,14 +57,21 @@ pub(crate) struct EntitySetup {
     pub(crate) store: Option<Arc<dyn Store>>,
     /// Known from the start of the node, unless the store is embedded.
     store_id: Arc<SetOnce<u64>>,
-    sites: Vec<Arc<Site>>,
+    kinds: Vec<Arc<EntityKind>>,
+    started: shard::Started,
 }
 
 impl EntitySetup {
     pub(crate) fn new() -> Self {
         let max_awake_bytes = 256 << 20;
         let settings = EntitySettings { shards: 64, max_awake_bytes };
-        Self { settings, store: None, store_id: Arc::default(), sites: Vec::new() }
+        Self {
+            settings,
+            store: None,
+            store_id: Arc::default(),
+            kinds: Vec::new(),
+            started: Arc::default(),
+        }
     }
 
     /// Returns the kind and the code of the shards of `P`.
@@ -94,15 +83,14 @@ impl EntitySetup {
     where
         P: Entity,
     {
-        let advice = || EncodingError::of::<P>("an entity needs a state; set `Actor::STATE`");
-        let blank = P::STATE.ok_or_else(advice)?.encode(&P::default())?;
-        let site = Arc::new(Site::new(kind_of::<P>(env), config, blank));
-        self.sites.push(Arc::clone(&site));
-        Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], ()), shard::code::<P>(site)))
+        let kind = Arc::new(EntityKind::new::<P>(env, config)?);
+        self.kinds.push(Arc::clone(&kind));
+        let code = shard::code(kind, Arc::clone(&self.started));
+        Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], ()), code))
     }
 
     fn has_kinds(&self) -> bool {
-        !self.sites.is_empty()
+        !self.kinds.is_empty()
     }
 
     pub(crate) fn entity_store(&self) -> EntityStore {
@@ -137,7 +125,8 @@ impl EntitySetup {
     }
 
     fn propose(&self, cluster: &str, runtime: &dyn Runtime) -> Manifest {
-        let (mut id, shards) = ([0; 8], self.settings.shards);
+        let shards = self.settings.shards;
+        let mut id = [0; 8];
         runtime.fill_random(&mut id);
         Manifest { cluster: cluster.to_owned(), shards, id: u64::from_le_bytes(id) }
     }
@@ -153,21 +142,52 @@ impl EntitySetup {
         Ok(())
     }
 
+    /// Repeats [`admit`](Self::admit) until it succeeds. Health shows its last error meanwhile.
+    async fn admit_embedded(&self, node: &Node, store: &dyn Store) {
+        let runtime = node.runtime();
+        let proposed = self.propose(node.cluster(), &**runtime);
+        let gauges = node.entity_store().gauges();
+        let mut timeout = CHECK_TIMEOUT;
+        while let Err(failure) =
+            store_calls::limited(node, runtime.now() + timeout, self.admit(store, &proposed)).await
+        {
+            gauges.set_check_failure(Some(failure.to_string()));
+            timeout = PREPARE_TIMEOUT.min(2 * timeout);
+            runtime.sleep_until(runtime.now() + CHECK_PAUSE).await;
+        }
+        gauges.set_check_failure(None);
+    }
+
+    fn start_driver(&self, node: &Node, store: Arc<dyn Store>, trace: Option<Arc<EntityTrace>>) {
+        let mut config =
+            Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
+        config.mailbox_capacity = node.mailbox_capacity();
+        config.max_awake_bytes = self.settings.max_awake_bytes;
+        let driver = ShardDriver::new(node, store, config, trace);
+        self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
+        node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);
+        let own = node.clone();
+        node.runtime().spawn(Box::pin(async move {
+            own.until_stopped(driver.run()).await;
+            // A node that has panicked has not done this yet.
+            driver.handle(Input::Stop);
+        }));
+    }
+
     /// Must precede the first start of a child.
-    pub(crate) fn start(self, node: &Node) {
+    pub(crate) fn start(self, node: &Node, trace: Option<Arc<EntityTrace>>) {
         let Some(store) = self.store.clone() else { return };
         node.entity_store().set_shards(self.settings.shards);
-        let (lanes, node) = (Lanes::start(node, store), node.clone());
-        self.sites.iter().for_each(|site| site.start(&lanes, self.settings));
+        self.start_driver(node, Arc::clone(&store), trace);
+        let node = node.clone();
         let embedded = node.entity_store().embedded().cloned();
         let run_store = embedded.map(|store| store.run(Arc::new(NodePeers(node.clone()))));
         Arc::clone(node.runtime()).spawn(Box::pin(async move {
             let run_shards = async {
                 if node.entity_store().embedded().is_some() && self.has_kinds() {
-                    let proposed = self.propose(node.cluster(), &**node.runtime());
-                    lanes.persist(|store| self.admit(store, &proposed)).await;
+                    self.admit_embedded(&node, &*store).await;
                 }
-                let kinds = Vec::from_iter(self.sites.iter().map(|site| site.methods.name()));
+                let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
                 let store_id = *self.store_id.wait().await;
                 placement::ensure_shards(&node, &kinds, self.settings.shards, store_id).await;
             };
@@ -178,5 +198,5 @@ impl EntitySetup {
 
 /// Returns the packed state in the record of an entity; `None` if the entity is deleted.
 pub fn state_in_record(record: &[u8]) -> Option<Blob> {
-    record::Stored::decode(record).ok()?.state
+    EntityRecord::decode(record).ok()?.state().cloned()
 }

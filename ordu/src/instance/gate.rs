@@ -1,18 +1,18 @@
-//! The output gate, which holds what a turn of an entity sends until the turn is durable. It
-//! follows the gate of Cloudflare's Durable Objects.
+//! Collects what a turn of an entity sends. The machine of its shard lets it pass after the commit.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ordu_core::transport::BoxFuture;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::links::publications::Author;
 use crate::util::locks::lock;
 
+/// A send, a publication, or the start of a task. Its error says why it is lost.
+pub(crate) type Effect = BoxFuture<Result<(), String>>;
+
 /// The shard in which a turn runs.
 pub(crate) trait Barrier: Send + Sync {
-    /// Completes once all finished turns are durable, and never if the shard has another owner.
+    /// Completes once all earlier turns are durable, and never if the shard has another owner.
     fn passed(self: Arc<Self>) -> BoxFuture<()>;
 
     fn author(&self) -> Author;
@@ -20,44 +20,26 @@ pub(crate) trait Barrier: Send + Sync {
 
 pub(crate) struct Gate {
     barrier: Arc<dyn Barrier>,
-    held: Mutex<Vec<BoxFuture<()>>>,
-    has_called: AtomicBool,
-    permit: Mutex<Option<OwnedSemaphorePermit>>,
+    held: Mutex<Vec<Effect>>,
 }
 
 impl Gate {
     pub(crate) fn new(barrier: Arc<dyn Barrier>) -> Arc<Self> {
-        let (held, has_called, permit) = Default::default();
-        Arc::new(Self { barrier, held, has_called, permit })
+        Arc::new(Self { barrier, held: Mutex::default() })
     }
 
-    /// Runs `output` after the commit of the turn, and after the entity's earlier outputs.
-    pub(crate) fn hold(&self, output: impl Future<Output = ()> + Send + 'static) {
-        lock(&self.held).push(Box::pin(output));
+    /// Runs `effect` after the commit of the turn, and after the entity's earlier effects.
+    pub(crate) fn hold(&self, effect: impl Future<Output = Result<(), String>> + Send + 'static) {
+        lock(&self.held).push(Box::pin(effect));
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.held).is_empty()
-    }
-
-    pub(crate) fn take(&self) -> Vec<BoxFuture<()>> {
+    pub(crate) fn take(&self) -> Vec<Effect> {
         std::mem::take(&mut lock(&self.held))
-    }
-
-    /// Keeps the permit of a wake until the next call, because the called entity may need one.
-    pub(crate) fn set_permit(&self, permit: Option<OwnedSemaphorePermit>) {
-        *lock(&self.permit) = permit;
     }
 
     /// Completes when the turn may make a call.
     pub(crate) fn begin_call(&self) -> BoxFuture<()> {
-        self.has_called.store(true, Ordering::Relaxed);
-        self.set_permit(None);
         Arc::clone(&self.barrier).passed()
-    }
-
-    pub(crate) fn has_called(&self) -> bool {
-        self.has_called.load(Ordering::Relaxed)
     }
 
     pub(crate) fn author(&self) -> Author {

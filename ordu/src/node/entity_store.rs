@@ -1,16 +1,33 @@
 //! What a node knows about the store of the entities. A node without a store learns it from the
 //! shards that it calls.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
-use ordu_core::Time;
+use ordu_core::entity::Report;
+use ordu_core::{LeaveError, Time};
 use tokio::sync::SetOnce;
 
 use crate::store::Embedded;
-use crate::telemetry::entity_gauges::EntityGauges;
+use crate::telemetry::entity_gauges::{EntityGauges, EntityStats};
 use crate::telemetry::problem::Problem;
 use crate::telemetry::queues::Queues;
+
+/// The shards that run on a node.
+pub(crate) trait LocalShards: Send + Sync {
+    fn report(&self) -> Report;
+
+    fn queues(&self, now: Time) -> Queues;
+
+    fn store_trouble(&self, now: Time) -> Option<String>;
+
+    /// Lets the shards that already move away end within `grace`.
+    fn shorten_releases(self: Arc<Self>, grace: Duration);
+
+    /// Ends all shards, and reports what they lose.
+    fn stop(self: Arc<Self>);
+}
 
 /// The store to which the entities of this node belong, and the entities that the node calls.
 pub(crate) struct EntityStore {
@@ -21,6 +38,7 @@ pub(crate) struct EntityStore {
     has_entities: bool,
     embedded: Option<Arc<dyn Embedded>>,
     gauges: EntityGauges,
+    local_shards: OnceLock<Weak<dyn LocalShards>>,
 }
 
 impl EntityStore {
@@ -30,7 +48,14 @@ impl EntityStore {
         has_entities: bool,
         embedded: Option<Arc<dyn Embedded>>,
     ) -> Self {
-        Self { shards: AtomicU32::new(1), id, has_entities, embedded, gauges: <_>::default() }
+        Self {
+            shards: AtomicU32::new(1),
+            id,
+            has_entities,
+            embedded,
+            gauges: EntityGauges::default(),
+            local_shards: OnceLock::new(),
+        }
     }
 
     pub(crate) fn shards(&self) -> u32 {
@@ -71,19 +96,61 @@ impl EntityStore {
     /// Returns why the embedded store keeps this node from being ready.
     pub(crate) fn delay(&self, now: Time) -> Option<String> {
         self.embedded()?.delay().or_else(|| {
-            let trouble = || self.gauges.store_trouble(now);
+            let trouble = || self.store_trouble(now);
             let is_unchecked = self.has_entities && !self.id.initialized();
             is_unchecked.then(|| trouble().unwrap_or_else(|| "this node still checks it".into()))
         })
     }
 
     /// Returns the requests that wait for the entities of this node.
-    pub(crate) fn queues(&self, _now: Time) -> Queues {
-        Queues::default()
+    pub(crate) fn queues(&self, now: Time) -> Queues {
+        self.local_shards().map(|shards| shards.queues(now)).unwrap_or_default()
+    }
+
+    pub(crate) fn stats(&self) -> EntityStats {
+        self.gauges.stats(&self.report())
+    }
+
+    /// Returns why an operation of the store does not finish.
+    pub(crate) fn store_trouble(&self, now: Time) -> Option<String> {
+        self.gauges.check_failure().or_else(|| self.local_shards()?.store_trouble(now))
     }
 
     pub(crate) fn problems(&self, now: Time) -> impl Iterator<Item = Problem> {
-        let degradation = self.embedded().and_then(|of| of.problem().or_else(|| of.delay()));
-        self.gauges.problems(now).chain(degradation.map(|reason| Problem::StoreDegraded { reason }))
+        let trouble = self.store_trouble(now).or_else(|| self.gauges.store_mismatch());
+        let Report { overdue_timers: count, overdue_reason, .. } = self.report();
+        let degradation =
+            self.embedded().and_then(|store| store.problem().or_else(|| store.delay()));
+        let problems = [
+            trouble.map(|reason| Problem::StoreUnavailable { reason }),
+            overdue_reason.map(|reason| Problem::TimersOverdue { count, reason }),
+            degradation.map(|reason| Problem::StoreDegraded { reason }),
+        ];
+        problems.into_iter().flatten()
+    }
+
+    pub(crate) fn set_local_shards(&self, shards: Weak<dyn LocalShards>) {
+        self.local_shards.get_or_init(|| shards);
+    }
+
+    pub(crate) fn begin_leave(&self, timeout: Duration) {
+        let grace = self.gauges.begin_leave(Some(timeout));
+        if let Some(shards) = self.local_shards() {
+            shards.shorten_releases(grace);
+        }
+    }
+
+    /// Ends the shards of a stopping node. Returns what its leave has cut off.
+    pub(crate) fn stop(&self) -> Option<LeaveError> {
+        self.local_shards()?.stop();
+        self.gauges.leave_loss()
+    }
+
+    fn report(&self) -> Report {
+        self.local_shards().map(|shards| shards.report()).unwrap_or_default()
+    }
+
+    fn local_shards(&self) -> Option<Arc<dyn LocalShards>> {
+        self.local_shards.get()?.upgrade()
     }
 }

@@ -13,6 +13,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::select;
+use ordu_core::entity::CallIds;
 use ordu_core::transport::Runtime;
 use ordu_core::{Address, Config, MemberView, NodeId};
 use ordu_transport_tcp::{Tcp, TokioNet};
@@ -27,7 +28,6 @@ use crate::instance::processes::Processes;
 use crate::links::Links;
 use crate::links::open_calls::OpenCalls;
 use crate::links::publications::Publications;
-use crate::node::call_ids::CallIds;
 use crate::node::entity_store::EntityStore;
 use crate::node::identity::Identity;
 use crate::telemetry::callbacks::CallbackPanics;
@@ -68,7 +68,7 @@ struct NodeParts {
     processes: Processes,
     links: Links,
     open_calls: Arc<OpenCalls>,
-    call_ids: CallIds,
+    call_ids: Mutex<CallIds>,
     publications: Mutex<Publications>,
     reporter: Reporter,
     setup: NodeSetup,
@@ -178,7 +178,7 @@ impl Node {
             processes: Processes::default(),
             links,
             open_calls: Arc::default(),
-            call_ids: CallIds::default(),
+            call_ids: Mutex::default(),
             publications: Mutex::default(),
             reporter: Reporter::new(config, setup.repeats.clone()),
             setup,
@@ -229,7 +229,7 @@ impl Node {
         &self.parts.open_calls
     }
 
-    pub(crate) fn call_ids(&self) -> &CallIds {
+    pub(crate) fn call_ids(&self) -> &Mutex<CallIds> {
         &self.parts.call_ids
     }
 

@@ -1,7 +1,6 @@
 //! The types that users write: [`Process`], `Entity`, and the [`Actor`] that both build on.
 
 pub(crate) mod context;
-pub(crate) mod durable;
 pub(crate) mod entity;
 pub(crate) mod handle;
 pub(crate) mod method;

@@ -10,12 +10,12 @@ mod memory;
 
 use std::error::Error;
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+pub use ordu_core::entity::store::{Commit, DueQuery, Key, Record, Shard};
 pub use ordu_core::messages::Payload;
-use ordu_core::{Blob, WallTime, hash64};
+use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
 pub use crate::store::embedded::{Embedded, PEER_BYTES_MAX, Peers};
@@ -181,123 +181,4 @@ impl Manifest {
         };
         Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason))
     }
-}
-
-/// The entities of one kind within a range of hashes.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub struct Shard {
-    kind: Arc<str>,
-    number: u32,
-    count: u32,
-}
-
-impl Shard {
-    /// Returns the shard `number` of `count`.
-    ///
-    /// # Panics
-    ///
-    /// Panics unless `number < count`.
-    pub fn new(kind: &str, number: u32, count: u32) -> Self {
-        assert!(number < count, "there is no shard {number} of {count}");
-        Self { kind: kind.into(), number, count }
-    }
-
-    /// Returns the [kind](crate::manual::Actor::KIND) of the entities.
-    pub fn kind(&self) -> &str {
-        &self.kind
-    }
-
-    /// Returns the number within the kind, from 0.
-    pub fn number(&self) -> u32 {
-        self.number
-    }
-
-    /// Returns the [hashes](Key::hash) of the keys in this shard.
-    pub fn hashes(&self) -> RangeInclusive<u32> {
-        let first = |number: u32| (u64::from(number) << 32).div_ceil(self.count.into());
-        first(self.number) as u32..=(first(self.number + 1) - 1) as u32
-    }
-
-    /// Returns the key of the record that the shard keeps for itself.
-    pub(crate) fn own_key(&self) -> Key {
-        Key::from_parts(*self.hashes().start(), Blob::default())
-    }
-}
-
-/// Writes the name of the child that runs the shard.
-impl fmt::Display for Shard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/shard/{}", self.kind, self.number)
-    }
-}
-
-/// Identifies a record within its kind. Keys are ordered by their hash, and then by their bytes.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub struct Key {
-    hash: u32,
-    bytes: Blob,
-}
-
-impl Key {
-    /// Returns the key of the entity `name`.
-    pub fn new(name: impl AsRef<[u8]>) -> Self {
-        Self::from_parts((hash64(name.as_ref()) >> 32) as u32, name.into())
-    }
-
-    /// Returns a key as it was stored. The hash does not always follow from the bytes.
-    pub fn from_parts(hash: u32, bytes: Blob) -> Self {
-        Self { hash, bytes }
-    }
-
-    /// Returns the number that spreads the keys over the shards.
-    pub fn hash(&self) -> u32 {
-        self.hash
-    }
-
-    /// Returns up to 512 bytes. The record that a shard keeps for itself has none.
-    pub fn bytes(&self) -> &Blob {
-        &self.bytes
-    }
-
-    /// Returns the number of the shard of this key, among `count` shards.
-    pub fn shard(&self, count: u32) -> u32 {
-        ((u64::from(self.hash) * u64::from(count)) >> 32) as u32
-    }
-}
-
-/// What a store keeps of one entity.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Record {
-    /// The state, the timers and the recent calls: up to 5 MiB.
-    pub bytes: Blob,
-    /// When the entity must wake.
-    pub due: Option<WallTime>,
-    /// `false` for the remains of a deleted entity.
-    pub is_listed: bool,
-}
-
-/// The changes of some turns in one shard. Without writes, it only checks the epoch.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Commit {
-    /// The shard of all keys.
-    pub shard: Shard,
-    /// The result of [`Store::open`].
-    pub epoch: u64,
-    /// Rises with each commit of the epoch, from 1.
-    pub sequence: u64,
-    /// Each key occurs once. `None` removes its record.
-    pub writes: Vec<(Key, Option<Record>)>,
-}
-
-/// Asks for one page of the [due](Record::due) records of a shard, ordered by due time and key.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct DueQuery {
-    /// The shard of all keys in the page.
-    pub shard: Shard,
-    /// The last item of the previous page; `None` for the first page.
-    pub after: Option<(WallTime, Key)>,
-    /// The page has only records that are due before this time.
-    pub until: WallTime,
-    /// The largest number of items in the page: up to 128.
-    pub limit: usize,
 }

@@ -275,7 +275,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::TimedOut { .. } => "timed_out",
         CallError::WouldDeadlock { .. } | CallError::EntityWouldDeadlock { .. } => "deadlock",
         CallError::MalformedReply { .. } => "wrong_type",
-        CallError::Failed { failure, .. } => match failure {
+        CallError::Failed { failure, .. } | CallError::Refused { failure, .. } => match failure {
             CallFailure::NoProcess => "not_found",
             CallFailure::Overloaded => "overloaded",
             CallFailure::Ended => "ended",

@@ -3,19 +3,19 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ordu_core::{Map, Time};
+use ordu_core::LeaveError;
+use ordu_core::entity::Report;
 
 use crate::telemetry::counters::Histogram;
-use crate::telemetry::problem::Problem;
 use crate::util::locks::lock;
 
-/// An operation of the store counts as a problem after this time.
-const SLOW: Duration = Duration::from_secs(1);
+/// The timeout of a leave that no request has started, such as a leave after an eviction.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const OTHER_STORE: &str =
     "a shard belongs to another store; stop all nodes, and start them with the same one";
 
-/// The entities on one node. The numbers of shards are up to a second old.
+/// The entities on one node.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct EntityStats {
@@ -36,14 +36,6 @@ pub struct EntityStats {
 }
 
 #[derive(Default)]
-pub(crate) struct ShardReport {
-    pub(crate) awake: usize,
-    pub(crate) awake_bytes: usize,
-    /// The number of entities with an overdue timer, and the reason for one of them.
-    pub(crate) overdue: Option<(usize, String)>,
-}
-
-#[derive(Default)]
 pub(crate) struct EntityGauges(Mutex<Readings>);
 
 #[derive(Default)]
@@ -51,25 +43,19 @@ struct Readings {
     totals: EntityStats,
     /// Only a restart of all nodes mends that.
     has_met_other_store: bool,
-    /// By the number of the process.
-    shards: Map<u64, ShardReport>,
-    /// The unfinished operations of the store, oldest first: the start, and the last error.
-    operations: Map<u64, (Time, Option<String>)>,
-    operations_begun: u64,
+    /// Why the first check of an embedded store keeps failing.
+    check_failure: Option<String>,
+    leave: Option<Leave>,
 }
 
-/// Counts an operation of the store as unfinished until it is dropped.
-pub(crate) struct Unfinished<'a>(&'a EntityGauges, u64);
+/// What entities get from a leave, and what they have lost since it began.
+struct Leave {
+    grace: Duration,
+    lost_turns: usize,
+    lost_messages: usize,
+}
 
 impl EntityGauges {
-    pub(crate) fn begin_operation(&self, now: Time) -> Unfinished<'_> {
-        let mut state = lock(&self.0);
-        let number = state.operations_begun;
-        state.operations_begun += 1;
-        state.operations.insert(number, (now, None));
-        Unfinished(self, number)
-    }
-
     /// Records that a shard belongs to another store than this node. Returns the advice.
     pub(crate) fn meet_other_store(&self) -> String {
         lock(&self.0).has_met_other_store = true;
@@ -80,30 +66,12 @@ impl EntityGauges {
         lock(&self.0).has_met_other_store.then(|| OTHER_STORE.into())
     }
 
-    /// Returns why an operation of the store does not finish.
-    pub(crate) fn store_trouble(&self, now: Time) -> Option<String> {
-        let operations = &lock(&self.0).operations;
-        operations.values().find_map(|(_, error)| error.clone()).or_else(|| {
-            let waited = now.since(operations.values().next()?.0);
-            (SLOW <= waited).then(|| format!("it has not answered for {} s", waited.as_secs()))
-        })
+    pub(crate) fn set_check_failure(&self, failure: Option<String>) {
+        lock(&self.0).check_failure = failure;
     }
 
-    pub(crate) fn add_shard(&self, process: u64) {
-        lock(&self.0).shards.insert(process, ShardReport::default());
-    }
-
-    pub(crate) fn remove_shard(&self, process: u64) {
-        lock(&self.0).shards.remove(&process);
-    }
-
-    /// Returns the number of shards on this node, and at least 1.
-    pub(crate) fn update_shard(&self, process: u64, report: ShardReport) -> usize {
-        let shards = &mut lock(&self.0).shards;
-        if let Some(last) = shards.get_mut(&process) {
-            *last = report;
-        }
-        shards.len().max(1)
+    pub(crate) fn check_failure(&self) -> Option<String> {
+        lock(&self.0).check_failure.clone()
     }
 
     pub(crate) fn count_commit(&self, latency: Duration, records: usize) {
@@ -116,36 +84,47 @@ impl EntityGauges {
         lock(&self.0).totals.fences += 1;
     }
 
-    pub(crate) fn stats(&self) -> EntityStats {
-        let Readings { totals, shards, .. } = &*lock(&self.0);
-        EntityStats {
-            shards: shards.len(),
-            awake: shards.values().map(|shard| shard.awake).sum(),
-            awake_bytes: shards.values().map(|shard| shard.awake_bytes).sum(),
-            overdue_timers: shards.values().flat_map(|of| &of.overdue).map(|of| of.0).sum(),
-            ..totals.clone()
+    /// Records that the node leaves, and returns the grace of its shards. That is three quarters of
+    /// the shortest `timeout`, so that a shard can still move after it has cut off a turn.
+    pub(crate) fn begin_leave(&self, timeout: Option<Duration>) -> Duration {
+        let grace = timeout.unwrap_or(LEAVE_TIMEOUT) / 4 * 3;
+        let mut readings = lock(&self.0);
+        let leave = readings.leave.get_or_insert(Leave { grace, lost_turns: 0, lost_messages: 0 });
+        if timeout.is_some() {
+            leave.grace = grace.min(leave.grace);
+        }
+        leave.grace
+    }
+
+    pub(crate) fn leave_grace(&self) -> Option<Duration> {
+        lock(&self.0).leave.as_ref().map(|leave| leave.grace)
+    }
+
+    pub(crate) fn count_lost_turn(&self) {
+        if let Some(leave) = &mut lock(&self.0).leave {
+            leave.lost_turns += 1;
         }
     }
 
-    pub(crate) fn problems(&self, now: Time) -> impl Iterator<Item = Problem> {
-        let store = self.store_trouble(now).or_else(|| self.store_mismatch());
-        let store = store.map(|reason| Problem::StoreUnavailable { reason });
-        let count = self.stats().overdue_timers;
-        let overdue = lock(&self.0).shards.values().find_map(|shard| shard.overdue.clone());
-        store.into_iter().chain(overdue.map(|(_, reason)| Problem::TimersOverdue { count, reason }))
+    pub(crate) fn count_lost_messages(&self, count: usize) {
+        if let Some(leave) = &mut lock(&self.0).leave {
+            leave.lost_messages += count;
+        }
     }
-}
 
-impl Unfinished<'_> {
-    /// Returns whether this is the first failure of the operation.
-    pub(crate) fn fail(&self, error: String) -> bool {
-        let operations = &mut lock(&self.0.0).operations;
-        operations.get_mut(&self.1).is_some_and(|(_, last)| last.replace(error).is_none())
+    pub(crate) fn leave_loss(&self) -> Option<LeaveError> {
+        let Leave { lost_turns: turns, lost_messages: messages, .. } =
+            *lock(&self.0).leave.as_ref()?;
+        (0 < turns + messages).then_some(LeaveError::CutOff { turns, messages })
     }
-}
 
-impl Drop for Unfinished<'_> {
-    fn drop(&mut self) {
-        lock(&self.0.0).operations.remove(&self.1);
+    pub(crate) fn stats(&self, report: &Report) -> EntityStats {
+        EntityStats {
+            shards: report.shards,
+            awake: report.awake,
+            awake_bytes: report.idle_bytes,
+            overdue_timers: report.overdue_timers,
+            ..lock(&self.0).totals.clone()
+        }
     }
 }

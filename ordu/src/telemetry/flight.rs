@@ -14,6 +14,7 @@ use ordu_core::transport::Runtime;
 use ordu_core::{Config, Input, NodeId, Time, hash64};
 use tokio::sync::oneshot;
 
+use crate::telemetry::entity_trace::EntityTrace;
 use crate::util::blocking::run_blocking;
 
 /// A flight recorder: keeps the latest inputs of the node's state machine in memory, and dumps them
@@ -25,6 +26,8 @@ use crate::util::blocking::run_blocking;
 ///   conflicts.
 /// * The state machine panics.
 /// * [`Admin::dump_flight`](crate::admin::Admin::dump_flight) is called.
+///
+/// A dump also lists the last 4,096 turns, commits and other events of entities, with their keys.
 ///
 /// A file name consists of the name of the node, an increasing number, and the reason. Existing
 /// files are not replaced.
@@ -78,6 +81,7 @@ impl FlightRecorder {
 
 pub(crate) struct Flight {
     recorder: Recorder,
+    entity_trace: Arc<EntityTrace>,
     files: Arc<DumpFiles>,
     runtime: Arc<dyn Runtime>,
     last_conflict_dump: Option<Time>,
@@ -96,7 +100,21 @@ impl Flight {
         let FlightRecorder { directory, settings, files_max } = described;
         let recorder = Recorder::new(config.clone(), seed, created_at, settings);
         let files = Arc::new(DumpFiles { directory, stem: stem_of(&config.id), files_max });
-        Self { recorder, files, runtime, last_conflict_dump: None }
+        Self { recorder, entity_trace: Arc::default(), files, runtime, last_conflict_dump: None }
+    }
+
+    pub(crate) fn entity_trace(&self) -> Arc<EntityTrace> {
+        Arc::clone(&self.entity_trace)
+    }
+
+    fn take_dump(
+        &self,
+        reason: DumpReason,
+        machine: Option<&ordu_core::Node>,
+    ) -> Result<Dump, DumpError> {
+        let mut dump = self.recorder.dump(reason, machine)?;
+        dump.entity_events = self.entity_trace.events();
+        Ok(dump)
     }
 
     /// Records an input and passes it to `machine`. If `machine` panics, writes a dump and then
@@ -106,7 +124,7 @@ impl Flight {
         let handled = catch_unwind(AssertUnwindSafe(|| machine.handle(now, input)));
         if let Err(panic) = handled {
             // This task can wait for the disk, because the panic stops the node.
-            match self.recorder.dump(DumpReason::Panic, None) {
+            match self.take_dump(DumpReason::Panic, None) {
                 Ok(dump) => drop(self.files.write(&dump)),
                 Err(error) => tracing::error!(%error, "cannot dump the inputs that led to a panic"),
             }
@@ -121,7 +139,7 @@ impl Flight {
             return;
         }
         self.last_conflict_dump = Some(now);
-        match self.recorder.dump(DumpReason::Conflict, Some(machine)) {
+        match self.take_dump(DumpReason::Conflict, Some(machine)) {
             Ok(dump) => self.write(dump, |_| ()),
             Err(error) => tracing::warn!(%error, "cannot dump the inputs that led to a conflict"),
         }
@@ -129,7 +147,7 @@ impl Flight {
 
     pub(crate) fn dump(&self, machine: &ordu_core::Node, answer: DumpSender) {
         // The send fails if the caller no longer waits for the answer.
-        match self.recorder.dump(DumpReason::Demand, Some(machine)) {
+        match self.take_dump(DumpReason::Demand, Some(machine)) {
             Ok(dump) => self.write(dump, |written| drop(answer.send(written))),
             Err(source) => drop(answer.send(Err(DumpFlightError::NothingRecorded { source }))),
         }

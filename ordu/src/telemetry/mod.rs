@@ -4,6 +4,7 @@ pub(crate) mod callbacks;
 pub(crate) mod counters;
 pub(crate) mod drops;
 pub(crate) mod entity_gauges;
+pub(crate) mod entity_trace;
 pub(crate) mod events;
 #[cfg(feature = "flight")]
 pub(crate) mod flight;

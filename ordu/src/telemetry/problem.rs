@@ -183,8 +183,8 @@ pub enum Problem {
     /// without a [budget](crate::Budget). A child has recovered once it has run for
     /// [`Config::backoff_max`](crate::Config::backoff_max). The child that failed last comes first.
     #[error(
-        "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on this \
-         node, last {} ({reason}); remove the cause",
+        "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on \
+         this node, last {} ({reason}); remove the cause",
         first_text(.children)
     )]
     Failing {

@@ -497,7 +497,7 @@ async fn receivers_can_call_a_sender_with_many_unsent_messages() {
     node.entity::<Tally>("7").scatter(20).await.unwrap();
     pass(1).await;
     assert_eq!(world.outside().wakes, 21);
-    assert_eq!(node.entity_keys::<Tally>(None, 9).await.unwrap().len(), 1);
+    assert_eq!(node.entity_keys::<Tally>(None, 9).await, Ok(vec![]));
 }
 
 #[tokio::test(start_paused = true)]

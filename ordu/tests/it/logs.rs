@@ -18,7 +18,7 @@ const CONFLICT: &str = "two processes claim one child or name";
 const FAILURE: &str = "a child failed and will be restarted";
 
 /// What the tasks of this thread log.
-struct Log {
+pub(crate) struct Log {
     file: NamedTempFile,
     _guard: DefaultGuard,
     /// While only one subscriber exists, a thread without one can disable a line for all threads.
@@ -26,7 +26,7 @@ struct Log {
 }
 
 impl Log {
-    fn capture() -> Self {
+    pub(crate) fn capture() -> Self {
         let file = NamedTempFile::new().unwrap();
         let subscriber = tracing_subscriber::fmt().with_ansi(false);
         let _second = Dispatch::new(NoSubscriber::new());
@@ -35,7 +35,7 @@ impl Log {
     }
 
     /// Returns for each line with `text` how many lines it stands for.
-    fn counts(&self, text: &str) -> Vec<u64> {
+    pub(crate) fn counts(&self, text: &str) -> Vec<u64> {
         let count = |line: &str| {
             line.split_once(" omitted=").map_or(1, |(_, count)| count.parse().unwrap())
         };

@@ -8,6 +8,7 @@
 
 #[path = "../../../transport-tcp/tests/it/authority.rs"]
 mod authority;
+mod busy_entities;
 mod children;
 mod credentials;
 mod entities;

@@ -297,9 +297,10 @@ impl Observer for NodeWitness {
             (Some(Topic::Call(call)), Fact::Outcome(outcome)) => {
                 let is_mistake = match &outcome {
                     // A later release can have a method that an earlier one lacks.
-                    Err(CallError::Failed {
-                        failure: CallFailure::UnknownMethod { .. }, ..
-                    }) => self.release == 1,
+                    Err(
+                        CallError::Failed { failure: CallFailure::UnknownMethod { .. }, .. }
+                        | CallError::Refused { failure: CallFailure::UnknownMethod { .. }, .. },
+                    ) => self.release == 1,
                     outcome => *outcome == Err(CallError::IdempotencyKeyReused),
                 };
                 calls[call].outcome = Some((now, outcome));

@@ -42,6 +42,18 @@ pub enum LeaveError {
         /// Number of children that lost their state.
         children: usize,
     },
+    /// The node has left, but work of its entities had not ended in time. The log names them.
+    /// No answered write is lost.
+    #[error(
+        "the node has left, but has cut off {turns} turns of entities, which may run again, and \
+         dropped {messages} of their messages; see the log, and give the leave a longer timeout"
+    )]
+    CutOff {
+        /// The turns that had begun, and had not committed. Their own I/O may have run.
+        turns: usize,
+        /// The sends and publications of committed turns that may never arrive.
+        messages: usize,
+    },
     /// The node has left, and too few voters remain to renew the leases of the other members. Their
     /// exclusive children stop, and lose their states. A leaving voter first waits for the others,
     /// until nine tenths of its timeout have passed.

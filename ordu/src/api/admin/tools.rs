@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu_core::entity::Action;
 use ordu_core::{Blob, CallError, Conflict, Map, Mode, Name, NameError, ProcessId};
 use serde::Serialize;
 
 use crate::api::admin::Admin;
-use crate::call::entity::{self, Action};
+use crate::call::entity::{self, Query};
 use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::route::Route;
@@ -70,12 +71,12 @@ impl Admin {
         kind: &str,
         key: impl TryInto<Name, Error: Into<NameError>>,
     ) -> Operation<Result<Option<EntityView>, CallError>> {
-        entity::operation(&self.node, kind, Name::new(key), Action::Inspect)
+        entity::operation(&self.node, kind, Name::new(key), Query::Entity(Action::Inspect))
     }
 
     /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.
     pub fn entity_stats(&self) -> EntityStats {
-        self.node.entity_store().gauges().stats()
+        self.node.entity_store().stats()
     }
 
     /// Returns the last 256 conflicts that processes of this node won or lost, oldest first. Each

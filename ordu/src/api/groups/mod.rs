@@ -245,6 +245,7 @@ impl Groups {
                 let author = gate.author();
                 gate.hold(async move {
                     this.send_to_members(&group, author, message);
+                    Ok(())
                 });
                 Ok(Published::default())
             };

@@ -115,7 +115,7 @@ impl Stats {
             processes: process_stats(node, &queues),
             longest_queues: queues.into_longest(),
             names: 0,
-            entities: node.entity_store().gauges().stats(),
+            entities: node.entity_store().stats(),
             machine: if has_stopped { MachineStats::default() } else { counters.machine.last() },
             peers: node.links().traffic(),
             calls: counters.calls(),

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use ordu_core::entity::Action;
 use ordu_core::{CallError, Name, NameError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
-use crate::call::entity::{self, Action};
+use crate::call::entity::{self, Query};
 use crate::call::entity_call::EntityCall;
 use crate::encoding::message::Message;
 use crate::node::Node;
@@ -51,13 +52,13 @@ impl<E: Entity> EntityHandle<E> {
     /// Returns whether the entity has a stored state. Runs no hook, and writes nothing. Default
     /// timeout: 5 s.
     pub fn exists(&self) -> Operation<Result<bool, CallError>> {
-        entity::operation(&self.node, E::KIND, self.key.clone(), Action::Exists)
+        entity::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Exists))
     }
 
     /// Deletes the state and the timers of the entity, even if the state cannot be decoded. Returns
     /// whether it had a state. Runs no hook. Default timeout: 5 s.
     pub fn delete(&self) -> Operation<Result<bool, CallError>> {
-        entity::operation(&self.node, E::KIND, self.key.clone(), Action::Delete)
+        entity::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Delete))
     }
 
     /// Calls a method that is [written by hand](crate::manual).

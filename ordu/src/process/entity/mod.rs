@@ -39,8 +39,8 @@ pub trait Entity:
         async { Ok(()) }
     }
 
-    /// Runs before the entity sleeps, and its changes commit. It does not run after a crash, a
-    /// deletion or a discarded turn, so it must not have work that the entity relies on.
+    /// Runs before the entity sleeps or moves, and its changes commit. It does not run after a
+    /// crash, a deletion or a discarded turn, so it must not have work that the entity relies on.
     fn stop(&mut self, cx: &mut Turn<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}

@@ -3,25 +3,27 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
+use ordu_core::entity::Timers;
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Name, NameError, Time, WallTime};
+use ordu_core::{Blob, Name, NameError, Time, WallTime};
+use tokio::sync::watch;
 
 use crate::call::entity_call::EntityCall;
 use crate::encoding::unknown::Unknown;
 use crate::instance::current::{current_call, current_gate};
 use crate::instance::kind::Kind;
 use crate::node::Node;
-use crate::process::context::{Clock, PERIOD_MIN};
-use crate::process::durable::{Durable, DurableTimer, TurnEnd};
+use crate::process::context::Clock;
 use crate::process::entity::Entity;
 use crate::process::entity::handle::EntityHandle;
 use crate::process::state::StateOwner;
-use crate::telemetry::repeats::counted;
+use crate::telemetry::drops::Dropped;
+use crate::util::locks::lock;
 use crate::util::panics::catch_future;
 
 /// One run of a method or a hook of the entity `E`. It gives access to the key, the environment,
@@ -35,13 +37,37 @@ pub struct Turn<E> {
     kind: Arc<Kind>,
     /// The fields of the stored state that `E` lacks.
     unknown: Unknown,
-    durable: Durable,
+    key: Name,
+    timers: Timers,
+    missed_periods: u64,
+    end: Mutex<Option<TurnEnd>>,
+    /// Its drop ends the tasks of the entity.
+    awake: OnceLock<watch::Sender<()>>,
     entity: PhantomData<fn() -> E>,
 }
 
+/// What a turn asks for. Of two requests, the later variant applies.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum TurnEnd {
+    Sleep,
+    Delete,
+    Fail(String),
+}
+
 impl<E: Entity> Turn<E> {
-    pub(crate) fn new(node: Node, kind: Arc<Kind>, durable: Durable) -> Self {
-        Self { node, kind, unknown: Unknown::default(), durable, entity: PhantomData }
+    /// Returns the context for all turns of an entity while it is in memory.
+    pub(crate) fn new(node: Node, kind: Arc<Kind>, key: Name) -> Self {
+        Self {
+            node,
+            kind,
+            unknown: Unknown::default(),
+            key,
+            timers: Timers::default(),
+            missed_periods: 0,
+            end: Mutex::default(),
+            awake: OnceLock::new(),
+            entity: PhantomData,
+        }
     }
 
     /// Returns the environment that [`NodeBuilder::entity`](crate::NodeBuilder::entity) has
@@ -52,7 +78,7 @@ impl<E: Entity> Turn<E> {
 
     /// Returns the key of this entity.
     pub fn key(&self) -> &Name {
-        self.durable.key()
+        &self.key
     }
 
     /// Returns the node that runs this turn.
@@ -123,95 +149,108 @@ impl<E: Entity> Turn<E> {
     /// The timer keeps only the method and the arguments of the call. The turn is discarded if the
     /// call is for another key, or cannot be encoded.
     pub fn set_timer<R>(&mut self, name: &str, delay: Duration, call: EntityCall<E, R>) {
-        self.add_timer(name, millis(delay), None, call);
+        let Some(message) = self.timer_message(name, call) else { return };
+        self.timers.set(name, self.wall_time().saturating_add(delay), message);
     }
 
     /// Like [`set_timer`](Self::set_timer), once in every `period` of at least 1 ms. If the timer
     /// exists with this period, it keeps its schedule. A late timer fires once, and reports the
     /// [missed periods](Self::missed_periods).
     pub fn set_periodic_timer<R>(&mut self, name: &str, period: Duration, call: EntityCall<E, R>) {
-        let period_ms = millis(period.max(PERIOD_MIN));
-        self.add_timer(name, period_ms, Some(period_ms), call);
+        let Some(message) = self.timer_message(name, call) else { return };
+        self.timers.set_periodic(name, self.wall_time(), period, message);
     }
 
     /// Removes the timer `name`, if it exists. It does not fire after this turn.
     pub fn cancel_timer(&mut self, name: &str) {
-        self.durable.cancel_timer(name);
+        self.timers.cancel(name);
     }
 
     /// Returns how many periods the timer of this turn has skipped; 0 in other turns.
     pub fn missed_periods(&self) -> u64 {
-        self.durable.missed
+        self.missed_periods
     }
 
     /// Deletes the state and the timers of this entity with this turn. The next call finds the
     /// default value.
     pub fn delete(&mut self) {
-        self.durable.request(TurnEnd::Delete);
+        self.request(TurnEnd::Delete);
     }
 
     /// Discards this turn once it has returned. The caller gets
     /// [`CallError::Discarded`](crate::CallError::Discarded) with `reason`.
     pub fn fail(&self, reason: impl Into<String>) {
-        self.durable.request(TurnEnd::Fail(reason.into()));
+        self.request(TurnEnd::Fail(reason.into()));
     }
 
     /// Lets the entity sleep after this turn, which frees its memory. A call or a timer wakes it.
     pub fn go_to_sleep(&self) {
-        self.durable.request(TurnEnd::Sleep);
+        self.request(TurnEnd::Sleep);
     }
 
-    /// Starts `task` after the commit of this turn. A panic of the task is only logged.
+    /// Starts `task` after the commit of this turn. The log reports if it panics, or ends early.
     ///
     /// **The task ends when the entity leaves the memory**, and does not start again: at a sleep, a
     /// move, a deletion or a discarded turn. It does not keep the entity awake. Work that must
     /// happen needs a [timer](Self::set_timer).
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let asleep = self.durable.asleep();
+        let mut awake = self.awake.get_or_init(watch::Sender::default).subscribe();
         let node = self.node.clone();
+        let key = self.key.clone();
         let task = Box::pin(async move {
-            let run = async { _ = select(pin!(asleep), pin!(task)).await };
-            if let Err(text) = catch_future(run).await {
-                counted!(node.reporter().repeats(), warn, "a task of an entity panicked", text);
-            }
+            let has_ended = async {
+                matches!(select(pin!(awake.changed()), pin!(task)).await, Either::Right(_))
+            };
+            let cause = match catch_future(has_ended).await {
+                Ok(true) => return,
+                Ok(false) => "its entity has left the memory".to_owned(),
+                Err(text) => format!("it panicked: {text}"),
+            };
+            node.reporter().record_drop(Dropped::Task, E::KIND, &key, &cause, 1);
         });
         let runtime = Arc::clone(self.node.runtime());
-        self.after_commit(async move { runtime.spawn(task) });
+        self.after_commit(async move {
+            runtime.spawn(task);
+            Ok(())
+        });
     }
 
-    pub(crate) fn durable(&mut self) -> &mut Durable {
-        &mut self.durable
+    /// Prepares the context for the next turn.
+    pub(crate) fn begin(&mut self, timers: Timers, missed_periods: u64) {
+        self.timers = timers;
+        self.missed_periods = missed_periods;
+    }
+
+    pub(crate) fn timers(&self) -> &Timers {
+        &self.timers
+    }
+
+    /// Returns what the turn has asked for.
+    pub(crate) fn take_end(&mut self) -> Option<TurnEnd> {
+        self.missed_periods = 0;
+        lock(&self.end).take()
     }
 
     pub(crate) fn relocate(&mut self, node: Node) {
         self.node = node;
     }
 
-    fn after_commit(&self, output: impl Future<Output = ()> + Send + 'static) {
+    fn request(&self, end: TurnEnd) {
+        let mut requested = lock(&self.end);
+        *requested = requested.take().max(Some(end));
+    }
+
+    fn after_commit(&self, effect: impl Future<Output = Result<(), String>> + Send + 'static) {
         match current_gate() {
-            Some(gate) => gate.hold(output),
+            Some(gate) => gate.hold(effect),
             None => self.fail("only the thread that runs a turn can send or spawn for it"),
         }
     }
 
-    fn add_timer<R>(
-        &mut self,
-        name: &str,
-        delay_ms: u64,
-        period_ms: Option<u64>,
-        call: EntityCall<E, R>,
-    ) {
-        let name = name.to_owned();
-        let due = WallTime::from_millis(self.wall_time().as_millis().saturating_add(delay_ms));
-        match call.into_timer(self.key()) {
-            Ok(message) => self.durable.set_timer(DurableTimer { name, due, period_ms, message }),
-            Err(reason) => self.fail(format!("cannot set the timer {name:?}: {reason}")),
-        }
+    fn timer_message<R>(&self, name: &str, call: EntityCall<E, R>) -> Option<Blob> {
+        let fail = |reason| self.fail(format!("cannot set the timer {name:?}: {reason}"));
+        call.into_timer(self.key()).map_err(fail).ok()
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl<E: Entity> StateOwner<E> for Turn<E> {
@@ -232,6 +271,6 @@ impl<E> AsRef<Node> for Turn<E> {
 
 impl<E> fmt::Debug for Turn<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Turn").field("key", self.durable.key()).finish_non_exhaustive()
+        f.debug_struct("Turn").field("key", &self.key).finish_non_exhaustive()
     }
 }

@@ -1,0 +1,176 @@
+//! One entity in the memory of its shard.
+//!
+//! ```text
+//!   loading ──▶ asleep ──(start hook)──▶ awake ◀──(turn)──▶ running
+//!                │  ▲                      │
+//!     removed ◀──┘  └──(stop hook, deletion or discarded turn)
+//! ```
+
+use alloc::string::String;
+use core::mem;
+
+use crate::entity::idle::{IdleEntities, IdleEntity};
+use crate::entity::kind::ServiceTimes;
+use crate::entity::record::EntityRecord;
+
+/// What an awake entity costs beside its state.
+const AWAKE_BYTES: usize = 768;
+
+/// An entity with the value `V`.
+pub(super) struct Activation<V> {
+    /// What the entity is after all its finished turns, or why that cannot be decoded. `None` until
+    /// the store has answered.
+    record: Option<Result<EntityRecord, String>>,
+    record_bytes: usize,
+    /// The record was read, or must be read, after all that has a lower ticket.
+    read_after: u64,
+    /// The sequence of the commit with its last write; 0 while the record is as it was read.
+    last_write: u64,
+    value: Value<V>,
+    wants_to_sleep: bool,
+    /// Its ticket among the idle entities.
+    idle: Option<u64>,
+    /// Its own times, so that a slow entity makes no call to another one late.
+    service_times: ServiceTimes,
+}
+
+enum Value<V> {
+    Asleep,
+    Awake(V),
+    /// A turn has it.
+    Running,
+}
+
+impl<V> Activation<V> {
+    pub(super) fn new(ticket: u64) -> Self {
+        Self {
+            record: None,
+            record_bytes: 0,
+            read_after: ticket,
+            last_write: 0,
+            value: Value::Asleep,
+            wants_to_sleep: false,
+            idle: None,
+            service_times: ServiceTimes::default(),
+        }
+    }
+
+    pub(super) fn is_loading(&self) -> bool {
+        self.record.is_none()
+    }
+
+    /// Returns whether the read with `ticket` is of use. One that began before this activation can
+    /// lack the writes of an earlier activation (rule 1).
+    pub(super) fn accepts_read(&self, ticket: u64) -> bool {
+        self.is_loading() && self.read_after < ticket
+    }
+
+    pub(super) fn load(&mut self, ticket: u64, record: Result<EntityRecord, String>, bytes: usize) {
+        assert!(self.accepts_read(ticket), "rule 1: a read follows all earlier writes");
+        self.record = Some(record);
+        self.record_bytes = bytes;
+        self.read_after = ticket;
+    }
+
+    /// Returns whether the store has shown this very record after the request with `ticket` had
+    /// arrived. The answer then needs no commit (rule 3).
+    pub(super) fn is_current_for(&self, ticket: u64) -> bool {
+        self.last_write == 0 && ticket < self.read_after
+    }
+
+    /// Returns why the record cannot be decoded.
+    pub(super) fn damage(&self) -> Option<&String> {
+        self.record.as_ref()?.as_ref().err()
+    }
+
+    pub(super) fn record(&self) -> &EntityRecord {
+        let Some(Ok(record)) = &self.record else { panic!("rule 1: a turn needs the record") };
+        record
+    }
+
+    pub(super) fn record_mut(&mut self) -> &mut EntityRecord {
+        let Some(Ok(record)) = &mut self.record else { panic!("rule 1: a turn needs the record") };
+        record
+    }
+
+    pub(super) fn record_bytes(&self) -> usize {
+        self.record_bytes
+    }
+
+    pub(super) fn last_write(&self) -> u64 {
+        self.last_write
+    }
+
+    pub(super) fn note_write(&mut self, sequence: u64, bytes: usize) {
+        assert!(self.last_write <= sequence, "rule 2: writes keep the order of their turns");
+        self.last_write = sequence;
+        self.record_bytes = bytes;
+    }
+
+    pub(super) fn is_awake(&self) -> bool {
+        matches!(self.value, Value::Awake(_))
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.value, Value::Running)
+    }
+
+    /// Lends the value to a turn.
+    pub(super) fn begin_turn(&mut self) -> Option<V> {
+        match mem::replace(&mut self.value, Value::Running) {
+            Value::Asleep => None,
+            Value::Awake(value) => Some(value),
+            Value::Running => panic!("rule 1: an entity runs one turn at a time"),
+        }
+    }
+
+    pub(super) fn end_turn(&mut self, value: Option<V>) {
+        assert!(self.is_running(), "rule 1: only the running turn returns a value");
+        self.value = value.map_or(Value::Asleep, Value::Awake);
+    }
+
+    /// Puts the entity to sleep without a hook.
+    pub(super) fn take_value(&mut self) -> Option<V> {
+        self.wants_to_sleep = false;
+        match mem::replace(&mut self.value, Value::Asleep) {
+            Value::Awake(value) => Some(value),
+            Value::Asleep | Value::Running => None,
+        }
+    }
+
+    pub(super) fn ask_to_sleep(&mut self) {
+        self.wants_to_sleep = true;
+    }
+
+    pub(super) fn wants_to_sleep(&self) -> bool {
+        self.wants_to_sleep
+    }
+
+    pub(super) fn service_times(&self) -> &ServiceTimes {
+        &self.service_times
+    }
+
+    pub(super) fn service_times_mut(&mut self) -> &mut ServiceTimes {
+        &mut self.service_times
+    }
+
+    /// Returns its estimated memory. The state is there twice: in the record, and as the value.
+    pub(super) fn bytes(&self) -> usize {
+        AWAKE_BYTES + 2 * self.record_bytes
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.idle.is_some()
+    }
+
+    pub(super) fn begin_idle(&mut self, idle: &mut IdleEntities, ticket: u64, entry: IdleEntity) {
+        self.idle = Some(ticket);
+        idle.insert(ticket, entry);
+    }
+
+    pub(super) fn end_idle(&mut self, idle: &mut IdleEntities) {
+        if let Some(ticket) = self.idle.take() {
+            idle.remove(ticket);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! What a shard commits next, and which outputs wait for that (rules 2 and 3).
+//!
+//! While one commit is on its way, later turns collect in the next batch. A batch without writes
+//! only checks the epoch.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use crate::entity::store::{Key, Record};
+use crate::messages::shedding::ServiceTime;
+use crate::types::{Map, Time};
+
+/// A batch of this size takes no further write.
+pub(super) const BATCH_BYTES: usize = 2 << 20;
+
+/// The queue is congested with so many batches, or once the first has waited so long.
+const BATCHES_MAX: usize = 3;
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The batches of one epoch, each with the outputs `T` that it holds back.
+pub(super) struct CommitQueue<T> {
+    batches: VecDeque<Batch<T>>,
+    first: Progress,
+    /// The sequence of the last commit that the store has accepted.
+    confirmed: u64,
+    /// How long a batch is the first one.
+    latency: ServiceTime,
+}
+
+struct Batch<T> {
+    writes: Map<Key, Option<Record>>,
+    bytes: usize,
+    held: Vec<T>,
+}
+
+/// How far the first batch has come, and since when it is the first.
+#[derive(Clone, Copy)]
+enum Progress {
+    Unannounced,
+    /// It waits for room in the store client, and still takes turns.
+    Announced(Time),
+    /// The store may have seen it, so it cannot change, and proves nothing about a later output.
+    Sent(Time),
+}
+
+impl<T> CommitQueue<T> {
+    pub(super) fn new() -> Self {
+        Self {
+            batches: VecDeque::new(),
+            first: Progress::Unannounced,
+            confirmed: 0,
+            latency: ServiceTime::default(),
+        }
+    }
+
+    /// Stages a record or its removal, and returns the sequence of its commit.
+    pub(super) fn write(&mut self, key: Key, record: Option<Record>) -> u64 {
+        if BATCH_BYTES <= self.open_batch().bytes {
+            self.push_batch();
+        }
+        let batch = self.open_batch();
+        batch.bytes += bytes_of(record.as_ref());
+        let replaced = batch.writes.insert(key, record).flatten();
+        batch.bytes -= bytes_of(replaced.as_ref());
+        self.confirmed.saturating_add(self.batches.len() as u64)
+    }
+
+    /// Holds `output` until the store has accepted all writes so far, in a commit after now.
+    pub(super) fn hold(&mut self, output: T) {
+        self.open_batch().held.push(output);
+    }
+
+    /// Makes sure that a commit follows, so that a fenced owner learns of it.
+    pub(super) fn check_epoch(&mut self) {
+        if self.is_empty() {
+            self.push_batch();
+        }
+    }
+
+    /// Returns `true` once for each batch, when it is ready to be sent.
+    pub(super) fn announce(&mut self, now: Time) -> bool {
+        let is_new = !self.is_empty() && matches!(self.first, Progress::Unannounced);
+        if is_new {
+            self.first = Progress::Announced(now);
+        }
+        is_new
+    }
+
+    /// Closes the announced batch, and returns its sequence and its writes.
+    pub(super) fn send(&mut self) -> (u64, Vec<(Key, Option<Record>)>) {
+        let Progress::Announced(since) = self.first else {
+            panic!("rule 2: a shard has one commit on its way");
+        };
+        self.first = Progress::Sent(since);
+        let writes = mem::take(&mut self.batches[0].writes);
+        (self.confirmed.saturating_add(1), writes.into_iter().collect())
+    }
+
+    /// Records that the store has accepted the commit `sequence`, and returns its outputs.
+    pub(super) fn confirm(&mut self, now: Time, sequence: u64) -> Vec<T> {
+        let Progress::Sent(since) = self.first else {
+            panic!("rule 3: only a commit that was sent lets outputs pass");
+        };
+        assert_eq!(sequence, self.confirmed.saturating_add(1), "rule 2: commits keep their order");
+        self.confirmed = sequence;
+        self.latency.record(now.since(since));
+        self.take_sent()
+    }
+
+    /// Removes the batch that is on its way, if there is one, and returns its outputs.
+    pub(super) fn take_sent(&mut self) -> Vec<T> {
+        if !self.is_sent() {
+            return Vec::new();
+        }
+        self.first = Progress::Unannounced;
+        self.batches.pop_front().expect("the sent batch is the first").held
+    }
+
+    /// Removes outputs, and keeps the writes of their turns.
+    pub(super) fn withdraw(&mut self, select: impl Fn(&T) -> bool) -> Vec<T> {
+        let batches = self.batches.iter_mut();
+        batches.flat_map(|batch| batch.held.extract_if(.., |held| select(held))).collect()
+    }
+
+    pub(super) fn is_confirmed(&self, sequence: u64) -> bool {
+        sequence <= self.confirmed
+    }
+
+    /// Returns whether a turn or an output waits. A check of the epoch is no work.
+    pub(super) fn has_work(&self) -> bool {
+        self.batches.iter().any(|batch| !batch.held.is_empty())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// Returns whether the store falls behind, so that a new turn could not commit soon.
+    pub(super) fn is_congested(&self, now: Time) -> bool {
+        let waited = match self.first {
+            Progress::Unannounced => Duration::ZERO,
+            Progress::Announced(since) | Progress::Sent(since) => now.since(since),
+        };
+        BATCHES_MAX <= self.batches.len() || WAIT_MAX <= waited
+    }
+
+    pub(super) fn typical_latency(&self) -> Duration {
+        self.latency.typical()
+    }
+
+    fn is_sent(&self) -> bool {
+        matches!(self.first, Progress::Sent(_))
+    }
+
+    /// Returns the last batch, which the store has not seen.
+    fn open_batch(&mut self) -> &mut Batch<T> {
+        if self.batches.len() == usize::from(self.is_sent()) {
+            self.push_batch();
+        }
+        self.batches.back_mut().expect("a batch is open")
+    }
+
+    fn push_batch(&mut self) {
+        self.batches.push_back(Batch { writes: Map::new(), bytes: 0, held: Vec::new() });
+    }
+}
+
+pub(super) fn bytes_of(record: Option<&Record>) -> usize {
+    record.map_or(0, |record| record.bytes.len())
+}

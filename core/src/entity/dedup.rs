@@ -1,0 +1,190 @@
+//! The calls that an entity remembers, so that each takes effect once (rule 4).
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::entity::protocol::CallId;
+use crate::types::limits::PAYLOAD_BYTES_MAX;
+use crate::types::{Blob, Name, WallTime, hash64};
+
+/// How many calling nodes an entity remembers, and for how long after their last call.
+const ORIGINS_MAX: usize = 32;
+const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
+
+/// How many unacknowledged calls of one node an entity remembers.
+const CALLS_MAX: usize = 1_024;
+
+/// How many idempotency keys an entity remembers, and for how long.
+const KEYS_MAX: usize = 128;
+const KEY_WINDOW: Duration = Duration::from_secs(86_400);
+
+/// The calls that have taken effect. To forget a call raises a low watermark, below which the
+/// entity refuses all calls. So the clock decides only how long a call can be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct DedupTable {
+    /// Applies to the nodes that `origins` lacks.
+    low_watermark: u64,
+    /// The latest caller is last.
+    origins: Vec<CallsOfOrigin>,
+    /// The latest key is last.
+    keys: Vec<KeyedCall>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct CallsOfOrigin {
+    origin: u64,
+    expiry: WallTime,
+    low_watermark: u64,
+    /// Sorted by their numbers.
+    calls: Vec<HandledCall>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct HandledCall {
+    number: u64,
+    reply: Option<Blob>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct KeyedCall {
+    key: IdempotencyKey,
+    expiry: WallTime,
+    reply: Option<Blob>,
+}
+
+/// The key that a user has given to a call, and what that call was.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct IdempotencyKey {
+    name: Name,
+    message_hash: u64,
+}
+
+impl IdempotencyKey {
+    pub(super) fn new(name: Name, message: &[u8]) -> Self {
+        Self { name, message_hash: hash64(message) }
+    }
+}
+
+/// What the table knows about a call.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum Recall {
+    New,
+    /// Contains the reply, if the entity has kept it.
+    Handled(Option<Blob>),
+    BelowWatermark(u64),
+    KeyReused,
+}
+
+impl DedupTable {
+    pub(super) fn new(low_watermark: u64) -> Self {
+        Self { low_watermark, origins: Vec::new(), keys: Vec::new() }
+    }
+
+    pub(super) fn recall(&self, now: WallTime, id: CallId, key: Option<&IdempotencyKey>) -> Recall {
+        match (self.recall_id(id), key) {
+            (Recall::New, Some(key)) => self.recall_key(now, key),
+            (known, _) => known,
+        }
+    }
+
+    fn recall_id(&self, id: CallId) -> Recall {
+        let origin = self.origins.iter().find(|known| known.origin == id.origin);
+        let low_watermark = origin.map_or(self.low_watermark, |origin| origin.low_watermark);
+        let calls = origin.map_or(&[][..], |origin| &origin.calls);
+        match calls.binary_search_by_key(&id.number, |call| call.number) {
+            Ok(index) => Recall::Handled(calls[index].reply.clone()),
+            Err(_) if id.number < low_watermark => Recall::BelowWatermark(low_watermark),
+            Err(_) => Recall::New,
+        }
+    }
+
+    fn recall_key(&self, now: WallTime, key: &IdempotencyKey) -> Recall {
+        match self.keys.iter().find(|call| call.key.name == key.name && now < call.expiry) {
+            Some(call) if call.key.message_hash == key.message_hash => {
+                Recall::Handled(call.reply.clone())
+            }
+            Some(_) => Recall::KeyReused,
+            None => Recall::New,
+        }
+    }
+
+    pub(super) fn insert(
+        &mut self,
+        now: WallTime,
+        id: CallId,
+        key: Option<IdempotencyKey>,
+        reply: Option<Blob>,
+    ) {
+        assert_eq!(self.recall_id(id), Recall::New, "rule 4: a call takes effect once");
+        if let Some(key) = key {
+            let expiry = now.saturating_add(KEY_WINDOW);
+            self.keys.push(KeyedCall { key, expiry, reply: reply.clone() });
+        }
+        let known = self.origins.extract_if(.., |known| known.origin == id.origin).next();
+        let mut origin = known.unwrap_or(CallsOfOrigin {
+            origin: id.origin,
+            expiry: now,
+            low_watermark: self.low_watermark,
+            calls: Vec::new(),
+        });
+        origin.insert(now, id, reply);
+        // Most entities have one caller, and a node can have a million of them in memory.
+        self.origins.reserve_exact(1);
+        self.origins.push(origin);
+        self.forget(now);
+    }
+
+    fn forget(&mut self, now: WallTime) {
+        while self.origins.first().is_some_and(|origin| origin.expiry <= now)
+            || ORIGINS_MAX < self.origins.len()
+        {
+            self.low_watermark = self.low_watermark.max(self.origins.remove(0).high_watermark());
+        }
+        self.keys.retain(|call| now < call.expiry);
+        self.keys.drain(..self.keys.len().saturating_sub(KEYS_MAX));
+        let calls = self.origins.iter_mut().flat_map(|origin| &mut origin.calls);
+        keep_latest_replies(calls.map(|call| &mut call.reply));
+        keep_latest_replies(self.keys.iter_mut().map(|call| &mut call.reply));
+    }
+
+    /// Returns when the last call can be forgotten.
+    pub(super) fn expiry(&self) -> Option<WallTime> {
+        let origins = self.origins.iter().map(|origin| origin.expiry);
+        origins.chain(self.keys.iter().map(|call| call.expiry)).max()
+    }
+
+    /// Returns the low watermark that can replace the whole table.
+    pub(super) fn high_watermark(&self) -> u64 {
+        self.origins.iter().map(CallsOfOrigin::high_watermark).fold(self.low_watermark, u64::max)
+    }
+}
+
+impl CallsOfOrigin {
+    fn insert(&mut self, now: WallTime, id: CallId, reply: Option<Blob>) {
+        self.expiry = now.saturating_add(ORIGIN_WINDOW);
+        let index = self.calls.partition_point(|call| call.number < id.number);
+        self.calls.reserve_exact(1);
+        self.calls.insert(index, HandledCall { number: id.number, reply });
+        let excess = self.calls.iter().rev().nth(CALLS_MAX);
+        let above_excess = excess.map_or(0, |call| call.number.saturating_add(1));
+        self.low_watermark = self.low_watermark.max(id.oldest).max(above_excess);
+        self.calls.retain(|call| self.low_watermark <= call.number);
+    }
+
+    fn high_watermark(&self) -> u64 {
+        self.calls.last().map_or(self.low_watermark, |call| call.number.saturating_add(1))
+    }
+}
+
+/// Drops all but the last replies that fit into one message together.
+fn keep_latest_replies<'a>(replies: impl DoubleEndedIterator<Item = &'a mut Option<Blob>>) {
+    let mut bytes = 0;
+    for reply in replies.rev() {
+        bytes += reply.as_ref().map_or(0, |reply| reply.len());
+        if PAYLOAD_BYTES_MAX < bytes {
+            *reply = None;
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! The way from a mailbox to a turn: what each entity does next.
+
+use alloc::boxed::Box;
+use core::mem;
+use core::time::Duration;
+
+use crate::api::DiscardCause;
+use crate::entity::activation::Activation;
+use crate::entity::context::Context;
+use crate::entity::dedup::{IdempotencyKey, Recall};
+use crate::entity::epoch::{Purpose, Running, RunningCall, ShardEpoch, Watermark};
+use crate::entity::event::{EventKind, Routine};
+use crate::entity::gate::Waiter;
+use crate::entity::idle::IdleEntity;
+use crate::entity::interface::{Arrival, Output, Shell, Turn, TurnId, Work};
+use crate::entity::mailboxes::{Content, Mail, Queued};
+use crate::entity::protocol::{Action, CallId, Response};
+use crate::entity::release::Release;
+use crate::entity::store::Key;
+use crate::messages::shedding::latest_start;
+use crate::types::{Blob, Time, WallTime};
+
+/// The reply that the dedup table keeps for the deletion of an entity that existed.
+const EXISTED: &[u8] = &[1];
+
+impl<S: Shell> ShardEpoch<S> {
+    pub(in crate::entity) fn handle_request(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        arrival: Arrival<S>,
+    ) {
+        if !self.mailboxes.has_room(cx.budget, key, &arrival) {
+            return cx.outputs.respond(arrival.caller, Response::MailboxFull);
+        }
+        let mut idempotency_key = None;
+        if let Action::Call { message, idempotency_key: Some(name) } = &arrival.request.action {
+            idempotency_key = Some(IdempotencyKey::new(name.clone(), message));
+        }
+        let is_delayed = self.activations.get(key).is_some_and(|entity| entity.is_running())
+            || self.mailboxes.first(key).is_some()
+            || self.commits.is_congested(cx.now);
+        let since = arrival.at;
+        let queued = Box::new(Queued { arrival, idempotency_key, is_delayed });
+        self.enqueue(cx, key, since, Content::Request(queued));
+    }
+
+    /// A shard that cannot commit fires no timer, which would only take the room of other shards.
+    pub(in crate::entity) fn has_due_timer(&self, now: Time, wall: WallTime) -> bool {
+        self.timers.next_due().is_some_and(|due| due <= wall) && !self.commits.is_congested(now)
+    }
+
+    pub(in crate::entity) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
+        let key = self.timers.pop();
+        cx.kind.begin_timer();
+        self.enqueue(cx, &key, cx.now, Content::Timer);
+    }
+
+    fn enqueue(&mut self, cx: &mut Context<'_, S>, key: &Key, since: Time, content: Content<S>) {
+        let ticket = cx.tickets.next();
+        self.mailboxes.push(cx.budget, key, Mail { ticket, since, content });
+        if let Some(entity) = self.activations.get_mut(key) {
+            entity.end_idle(cx.kind.idle_mut());
+            return self.advance(cx, key);
+        }
+        self.activations.insert(key.clone(), Box::new(Activation::new(ticket)));
+        if matches!(self.watermark, Watermark::Known(_) | Watermark::Damaged(_)) {
+            self.load(cx, key.clone());
+        }
+    }
+
+    /// Puts an entity to sleep after its running turn.
+    pub(in crate::entity) fn put_to_sleep(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        if let Some(entity) = self.activations.get_mut(key) {
+            entity.ask_to_sleep();
+            self.advance(cx, key);
+        }
+    }
+
+    /// Answers the requests that can no longer be handled in time, also those of a stuck entity.
+    pub(super) fn refuse_expired(&mut self, cx: &mut Context<'_, S>) {
+        while self.mailboxes.next_expiry().is_some_and(|expiry| expiry <= cx.now)
+            && let Some((key, caller)) = self.mailboxes.pop_request(cx.budget)
+        {
+            let waits_for_store =
+                self.activation(&key).is_loading() || self.commits.is_congested(cx.now);
+            let trouble = if waits_for_store { cx.store.trouble(cx.now) } else { None };
+            let response = trouble.map_or(Response::TooLate, Response::StoreUnavailable);
+            cx.outputs.respond(caller, response);
+            self.advance(cx, &key);
+        }
+    }
+
+    pub(super) fn advance_blocked(&mut self, cx: &mut Context<'_, S>) {
+        if !self.commits.is_congested(cx.now) {
+            for key in mem::take(&mut self.blocked) {
+                self.advance(cx, &key);
+            }
+        }
+    }
+
+    /// Lets an entity do all that it can, until it runs a turn or has to wait.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        while let Some(entity) = self.activations.get(key).filter(|entity| !entity.is_running()) {
+            let mail = self.mailboxes.first(key);
+            let next = mail.filter(|mail| !entity.is_loading() && self.admits(cx, entity, mail));
+            let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
+            let must_stop = is_closed && next.is_none() && cx.kind.config().has_stop_hook;
+            if entity.wants_to_sleep() || must_stop && entity.is_awake() {
+                self.sleep(cx, key);
+            } else if let Some(&Mail { ticket, .. }) = next {
+                self.dispatch(cx, key, ticket);
+            } else if mail.is_none() {
+                return self.rest(cx, key);
+            } else {
+                if !entity.is_loading() {
+                    self.blocked.insert(key.clone());
+                }
+                return;
+            }
+        }
+    }
+
+    fn admits(
+        &self,
+        cx: &mut Context<'_, S>,
+        entity: &Activation<S::Value>,
+        mail: &Mail<S>,
+    ) -> bool {
+        if self.commits.is_congested(cx.now) {
+            return false;
+        }
+        let Some(release) = &self.release else { return true };
+        let Some(oldest) = self.running.values().next() else { return false };
+        let times = cx.kind.service_times();
+        let running = cx.now.since(oldest.began).max(times.typical(oldest.purpose.routine()));
+        let hooks = if entity.is_awake() { &[][..] } else { &[Routine::Start, Routine::Stop] };
+        let routines = mail.content.method().into_iter().chain(hooks.iter().copied());
+        release.admits(cx.now, routines.map(|routine| times.typical(routine)).sum(), running)
+    }
+
+    /// Keeps an entity without mail in memory, or removes it.
+    fn rest(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        self.blocked.remove(key);
+        let shard = self.id.shard;
+        let entity = self.activation(key);
+        if !entity.is_awake() {
+            // The next read must find its last write (rule 1).
+            let last_write = entity.last_write();
+            if self.commits.is_confirmed(last_write) {
+                self.activations.remove(key);
+            }
+        } else if !entity.is_idle() {
+            let entry =
+                IdleEntity { shard, key: key.clone(), since: cx.now, bytes: entity.bytes() };
+            entity.begin_idle(cx.kind.idle_mut(), cx.tickets.next(), entry);
+        }
+    }
+
+    fn sleep(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        let entity = self.activation(key);
+        entity.end_idle(cx.kind.idle_mut());
+        if entity.is_awake() && cx.kind.config().has_stop_hook {
+            let turn = self.begin_turn(cx, key, Purpose::Stop, Work::Stop);
+            cx.outputs.push(Output::Run(turn));
+        } else {
+            cx.outputs.drop_value(entity.take_value());
+        }
+    }
+
+    /// Handles the first mail of an entity, or wakes the entity for it.
+    fn dispatch(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
+        let entity = &self.activations[key];
+        let content = &self.mailboxes.first(key).expect("the entity has mail").content;
+        let Content::Request(queued) = content else { return self.dispatch_timer(cx, key, ticket) };
+        let latest_start = self.latest_start(entity, queued);
+        let is_late = latest_start <= cx.now;
+        let known = known_response(cx.wall, entity, queued);
+        if known.is_none() && !is_late && content.method().is_some() && !entity.is_awake() {
+            return self.wake(cx, key, ticket, Some(queued.arrival.context.clone()));
+        }
+        let Some(Content::Request(queued)) = self.mailboxes.remove(cx.budget, key, ticket) else {
+            panic!("the first mail is that request");
+        };
+        let Queued { arrival, idempotency_key, .. } = *queued;
+        let Arrival { request, method, deadline, caller, context, .. } = arrival;
+        let waiter = Waiter { caller, deadline, ticket };
+        if let Some(response) = known {
+            return self.answer(cx, key, waiter, response);
+        }
+        if is_late {
+            return cx.outputs.respond(waiter.caller, Response::TooLate);
+        }
+        let id = request.id;
+        let mut turn = match request.action {
+            Action::Exists => {
+                let exists = self.activation(key).record().exists();
+                return self.answer(cx, key, waiter, Response::Exists(exists));
+            }
+            Action::Delete => return self.delete(cx, key, id, waiter),
+            Action::Inspect => {
+                let bytes = self.activation(key).record_bytes();
+                self.begin_turn(cx, key, Purpose::Inspect(waiter), Work::Inspect { bytes })
+            }
+            Action::Call { message, .. } => {
+                let is_from_turn = request.is_from_turn;
+                let call = RunningCall { waiter, method, id, idempotency_key, is_from_turn };
+                let work = Work::Call { id, message, latest_start };
+                self.begin_turn(cx, key, Purpose::Call(call), work)
+            }
+        };
+        turn.context = Some(context);
+        cx.outputs.push(Output::Run(turn));
+    }
+
+    /// A request that nothing has delayed gets its chance, however slow the last turns were. So the
+    /// typical time recovers.
+    fn latest_start(&self, entity: &Activation<S::Value>, queued: &Queued<S>) -> Time {
+        let Arrival { at, deadline, method, .. } = queued.arrival;
+        if !queued.is_delayed {
+            return latest_start(at, deadline, Duration::ZERO);
+        }
+        let turn = entity.service_times().typical(Routine::Method(method));
+        latest_start(at, deadline, turn.saturating_add(self.commits.typical_latency()))
+    }
+
+    fn delete(&mut self, cx: &mut Context<'_, S>, key: &Key, call: CallId, waiter: Waiter<S>) {
+        let entity = self.activation(key);
+        cx.outputs.drop_value(entity.take_value());
+        let record = entity.record_mut();
+        let existed = record.delete();
+        let reply = if existed { Blob::from(EXISTED) } else { Blob::default() };
+        record.calls_mut().insert(cx.wall, call, None, Some(reply));
+        let sequence = self.write(key);
+        let epoch = self.epoch();
+        self.report_step(cx, Some(key), EventKind::DeletionStaged { call, epoch, sequence });
+        self.answer(cx, key, waiter, Response::Exists(existed));
+    }
+
+    fn dispatch_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
+        let entity = &self.activations[key];
+        if let Some(reason) = entity.damage().cloned() {
+            self.mailboxes.remove(cx.budget, key, ticket);
+            return self.skip_timer(cx, key, reason);
+        }
+        let record = entity.record();
+        let is_due = record.due().is_some_and(|due| due <= cx.wall);
+        if is_due && record.exists() && !entity.is_awake() {
+            return self.wake(cx, key, ticket, None);
+        }
+        self.mailboxes.remove(cx.budget, key, ticket);
+        if !is_due {
+            return self.finish_timer(cx, key);
+        }
+        if !record.exists() {
+            self.remove_record(key);
+            return self.finish_timer(cx, key);
+        }
+        // The record keeps the timer until its turn has succeeded.
+        let mut timers = record.timers().clone();
+        let work = Work::Timer(timers.fire_first(cx.wall));
+        let mut turn = self.begin_turn(cx, key, Purpose::Timer, work);
+        turn.timers = timers;
+        cx.outputs.push(Output::Run(turn));
+    }
+
+    fn wake(&mut self, cx: &mut Context<'_, S>, key: &Key, mail: u64, context: Option<S::Context>) {
+        let mut turn = self.begin_turn(cx, key, Purpose::Start { mail }, Work::Start);
+        turn.context = context;
+        cx.outputs.push(Output::Run(turn));
+    }
+
+    /// Counts a turn as running, and returns it for the shell.
+    fn begin_turn(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        purpose: Purpose<S>,
+        work: Work,
+    ) -> Box<Turn<S>> {
+        let id = TurnId { number: cx.tickets.next(), shard: self.id.shard };
+        if cx.config.reports_steps {
+            let routine = purpose.routine();
+            let method = cx.kind.method_name(routine);
+            self.report(cx, Some(key), EventKind::TurnBegan { turn: id.number, routine, method });
+        }
+        let running = Running { key: key.clone(), began: cx.now, purpose, has_called: false };
+        self.running.insert(id, running);
+        let entity = self.entity_id(key);
+        let activation = self.activation(key);
+        Box::new(Turn {
+            id,
+            entity,
+            work,
+            value: activation.begin_turn(),
+            state: activation.record().state().cloned(),
+            timers: activation.record().timers().clone(),
+            context: None,
+            deadline: cx.now + cx.kind.config().turn_timeout,
+        })
+    }
+}
+
+/// Returns the response to a request that must not run, such as a repeated one (rule 4).
+fn known_response<S: Shell>(
+    wall: WallTime,
+    entity: &Activation<S::Value>,
+    queued: &Queued<S>,
+) -> Option<Response> {
+    if let Some(reason) = entity.damage().cloned() {
+        return Some(Response::Discarded(DiscardCause::Undecodable { reason }));
+    }
+    let request = &queued.arrival.request;
+    match entity.record().calls().recall(wall, request.id, queued.idempotency_key.as_ref()) {
+        Recall::New => None,
+        Recall::Handled(Some(reply)) if request.action == Action::Delete => {
+            Some(Response::Exists(*reply == *EXISTED))
+        }
+        Recall::Handled(Some(reply)) => Some(Response::Reply(reply)),
+        Recall::Handled(None) => Some(Response::ReplyLost(
+            "the entity has handled it, but has not kept the reply".into(),
+        )),
+        Recall::BelowWatermark(low_watermark) => Some(Response::BelowWatermark(low_watermark)),
+        Recall::KeyReused => Some(Response::KeyReused),
+    }
+}

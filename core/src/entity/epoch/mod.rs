@@ -1,0 +1,429 @@
+//! One epoch of one shard on this node. All its entities end with it.
+//!
+//! This file has the life of the epoch, and the answers of the store. `dispatch` begins turns, and
+//! `staging` ends them.
+
+mod dispatch;
+mod staging;
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use crate::entity::activation::Activation;
+use crate::entity::commit_queue::CommitQueue;
+use crate::entity::context::Context;
+use crate::entity::dedup::IdempotencyKey;
+use crate::entity::event::{EventKind, Loss, MailboxView, Report, Routine};
+use crate::entity::gate::{Abandoned, Held, Waiter};
+use crate::entity::interface::{EntityId, Output, Shell, TurnId};
+use crate::entity::mailboxes::Mailboxes;
+use crate::entity::protocol::{CallId, Response};
+use crate::entity::record::EntityRecord;
+use crate::entity::release::Release;
+use crate::entity::store::{Commit, Key, Shard};
+use crate::entity::store_client::{Completion, EpochId, Loaded};
+use crate::entity::timer_queue::TimerQueue;
+use crate::types::{Map, Set, Time, WallTime};
+
+/// How often [`ShardEpoch::keep_house`] runs.
+pub(super) const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);
+
+/// A closing shard begins no further stop hook beside so many turns.
+const STOP_HOOKS_MAX: usize = 256;
+
+pub(super) struct ShardEpoch<S: Shell> {
+    id: EpochId,
+    shard: Shard,
+    phase: Phase,
+    watermark: Watermark,
+    activations: Map<Key, Box<Activation<S::Value>>>,
+    mailboxes: Mailboxes<S>,
+    /// The oldest turn is first.
+    running: Map<TurnId, Running<S>>,
+    /// The finished turns that reply later.
+    replying: Map<TurnId, (Key, Waiter<S>)>,
+    /// The entities with mail that wait for the commit queue, or because of the release.
+    blocked: Set<Key>,
+    commits: CommitQueue<Held<S>>,
+    timers: TimerQueue,
+    release: Option<Release>,
+    /// The entities that a closing shard has not yet asked to run their stop hooks.
+    unstopped: Vec<Key>,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    /// Leaves the shard to another owner for a while.
+    Waiting {
+        until: Time,
+    },
+    Opening,
+    Open {
+        epoch: u64,
+    },
+    Fenced,
+}
+
+/// The low watermark of each entity without a record. It covers the calls of all removed records.
+/// A shard reads it only when the first entity needs it.
+enum Watermark {
+    Unread,
+    Reading,
+    Known(u64),
+    Damaged(String),
+}
+
+/// A turn that the shell runs.
+struct Running<S: Shell> {
+    key: Key,
+    began: Time,
+    purpose: Purpose<S>,
+    has_called: bool,
+}
+
+enum Purpose<S: Shell> {
+    /// Wakes the entity for the mail with this ticket, which stays in the mailbox.
+    Start {
+        mail: u64,
+    },
+    Call(RunningCall<S>),
+    Inspect(Waiter<S>),
+    Timer,
+    Stop,
+}
+
+struct RunningCall<S: Shell> {
+    waiter: Waiter<S>,
+    method: u16,
+    id: CallId,
+    idempotency_key: Option<IdempotencyKey>,
+    is_from_turn: bool,
+}
+
+impl<S: Shell> Purpose<S> {
+    fn routine(&self) -> Routine {
+        match self {
+            Self::Start { .. } => Routine::Start,
+            Self::Call(call) => Routine::Method(call.method),
+            Self::Inspect(_) => Routine::Inspect,
+            Self::Timer => Routine::Timer,
+            Self::Stop => Routine::Stop,
+        }
+    }
+
+    fn into_waiter(self) -> Option<Waiter<S>> {
+        match self {
+            Self::Call(RunningCall { waiter, .. }) | Self::Inspect(waiter) => Some(waiter),
+            Self::Start { .. } | Self::Timer | Self::Stop => None,
+        }
+    }
+}
+
+impl<S: Shell> ShardEpoch<S> {
+    pub(super) fn new(id: EpochId, shard: Shard, opens_at: Time) -> Self {
+        Self {
+            id,
+            shard,
+            phase: Phase::Waiting { until: opens_at },
+            watermark: Watermark::Unread,
+            activations: Map::new(),
+            mailboxes: Mailboxes::new(),
+            running: Map::new(),
+            replying: Map::new(),
+            blocked: Set::new(),
+            commits: CommitQueue::new(),
+            timers: TimerQueue::default(),
+            release: None,
+            unstopped: Vec::new(),
+        }
+    }
+
+    pub(super) fn id(&self) -> EpochId {
+        self.id
+    }
+
+    pub(super) fn shard(&self) -> &Shard {
+        &self.shard
+    }
+
+    /// Makes the requests to the store that the last input has caused.
+    pub(super) fn poll_store(&mut self, cx: &mut Context<'_, S>) {
+        if matches!(self.phase, Phase::Waiting { until } if until <= cx.now) {
+            self.phase = Phase::Opening;
+            cx.store.open(self.id, self.shard.clone());
+        }
+        if !self.is_open() {
+            return;
+        }
+        if matches!(self.watermark, Watermark::Unread) && !self.activations.is_empty() {
+            self.watermark = Watermark::Reading;
+            self.load(cx, self.shard.own_key());
+        }
+        if let Some(query) = self.timers.poll_query(cx.wall, &self.shard) {
+            cx.store.read_page(self.id, query);
+        }
+        if self.commits.announce(cx.now) {
+            cx.store.announce_commit(self.id);
+        }
+    }
+
+    fn load(&self, cx: &mut Context<'_, S>, key: Key) {
+        assert!(self.is_open(), "rule 1: a read follows the open");
+        cx.store.load(self.id, self.shard.clone(), key);
+    }
+
+    pub(super) fn waits_for_load(&self, key: &Key) -> bool {
+        let is_loading = self.activations.get(key).is_some_and(|entity| entity.is_loading());
+        is_loading || *key == self.shard.own_key()
+    }
+
+    /// Closes the batch that was announced.
+    pub(super) fn take_commit(&mut self) -> Commit {
+        let (sequence, writes) = self.commits.send();
+        Commit { shard: self.shard.clone(), epoch: self.epoch(), sequence, writes }
+    }
+
+    pub(super) fn handle_completion(&mut self, cx: &mut Context<'_, S>, completion: Completion) {
+        match completion {
+            Completion::Opened { epoch } => {
+                assert!(matches!(self.phase, Phase::Opening), "an epoch opens once");
+                self.phase = Phase::Open { epoch };
+                self.report_step(cx, None, EventKind::Opened { epoch });
+            }
+            Completion::Loaded(loaded) if loaded.epoch != self.epoch() => {
+                self.phase = Phase::Fenced;
+            }
+            Completion::Loaded(loaded) if loaded.key == self.shard.own_key() => {
+                self.handle_watermark(cx, &loaded);
+            }
+            Completion::Loaded(loaded) => self.handle_record(cx, loaded),
+            Completion::Accepted(commit) => self.handle_accepted(cx, commit),
+            Completion::Refused { is_in_doubt } => {
+                self.phase = Phase::Fenced;
+                let refused = self.commits.take_sent();
+                self.abandon(cx, refused, Loss::Fenced, is_in_doubt);
+            }
+            Completion::Page(page) => self.timers.handle_page(page),
+        }
+    }
+
+    fn handle_watermark(&mut self, cx: &mut Context<'_, S>, loaded: &Loaded) {
+        self.watermark = match loaded.bytes.as_deref().map(EntityRecord::decode) {
+            None => Watermark::Known(0),
+            Some(Ok(record)) => Watermark::Known(record.high_watermark()),
+            Some(Err(reason)) => Watermark::Damaged(format!("the record of its shard: {reason}")),
+        };
+        for key in self.activations.keys() {
+            self.load(cx, key.clone());
+        }
+    }
+
+    fn handle_record(&mut self, cx: &mut Context<'_, S>, loaded: Loaded) {
+        let Loaded { key, ticket, bytes, .. } = loaded;
+        if !self.activations.get(&key).is_some_and(|entity| entity.accepts_read(ticket)) {
+            return;
+        }
+        let record = match (&self.watermark, &bytes) {
+            (Watermark::Known(low_watermark), None) => Ok(EntityRecord::empty(*low_watermark)),
+            (Watermark::Known(_), Some(bytes)) => {
+                EntityRecord::decode(bytes).map_err(|reason| format!("its record: {reason}"))
+            }
+            (Watermark::Damaged(reason), _) => Err(reason.clone()),
+            (Watermark::Unread | Watermark::Reading, _) => {
+                panic!("rule 4: the watermark precedes all records")
+            }
+        };
+        if let Err(reason) = &record {
+            self.report(cx, Some(&key), EventKind::RecordDamaged(reason.clone()));
+        }
+        self.activation(&key).load(ticket, record, bytes.map_or(0, |bytes| bytes.len()));
+        self.advance(cx, &key);
+    }
+
+    fn handle_accepted(&mut self, cx: &mut Context<'_, S>, commit: Commit) {
+        let Commit { epoch, sequence, writes, .. } = commit;
+        assert_eq!(epoch, self.epoch(), "rule 3: only a commit of this epoch opens its gate");
+        if !writes.is_empty() {
+            self.report_step(cx, None, EventKind::Committed { epoch, sequence });
+        }
+        for held in self.commits.confirm(cx.now, sequence) {
+            held.pass(&self.shard, cx.outputs);
+        }
+        for (key, record) in writes {
+            self.timers.set(&key, record.and_then(|record| record.due));
+            // An entity that sleeps has stayed only for this write.
+            self.advance(cx, &key);
+        }
+        self.advance_blocked(cx);
+    }
+
+    /// Returns when [`handle_timeout`](Self::handle_timeout) has work, or the next timer falls due.
+    pub(super) fn poll_timeout(&self, now: Time, wall: WallTime) -> Option<Time> {
+        let open = if let Phase::Waiting { until } = self.phase { Some(until) } else { None };
+        let timer = self.timers.next_due().filter(|due| wall < *due);
+        let timer = timer.map(|due| now + due.since(wall));
+        let release = self.release.as_ref().map(|release| release.next_check(now));
+        [open, timer, release, self.mailboxes.next_expiry()].into_iter().flatten().min()
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_, S>) {
+        self.refuse_expired(cx);
+        self.advance_blocked(cx);
+    }
+
+    /// Tells callers what is wrong with the store, shortly before they would give up.
+    pub(super) fn keep_house(&mut self, cx: &mut Context<'_, S>) {
+        if !self.commits.is_congested(cx.now) {
+            return;
+        }
+        let Some(reason) = cx.store.trouble(cx.now) else { return };
+        let soon = cx.now + HOUSEKEEPING_PERIOD + HOUSEKEEPING_PERIOD / 4;
+        let ends_soon =
+            |held: &Held<S>| matches!(held, Held::Response(waiter, _) if waiter.deadline <= soon);
+        for held in self.commits.withdraw(ends_soon) {
+            if let Held::Response(waiter, _) = held {
+                cx.outputs.respond(waiter.caller, Response::StoreUnavailable(reason.clone()));
+            }
+        }
+    }
+
+    /// Lets an idle owner learn that it is fenced. It would miss the timers of the other one.
+    pub(super) fn check_epoch(&mut self) {
+        if self.is_open() {
+            self.commits.check_epoch();
+        }
+    }
+
+    pub(super) fn release(&mut self, release: Release) {
+        match &mut self.release {
+            Some(earlier) => earlier.shorten(&release),
+            None => self.release = Some(release),
+        }
+    }
+
+    pub(super) fn is_releasing(&self) -> bool {
+        self.release.is_some()
+    }
+
+    /// Brings a release forward. Returns why the epoch must [end](Self::end) now.
+    pub(super) fn poll_end(&mut self, cx: &mut Context<'_, S>) -> Option<Loss> {
+        if matches!(self.phase, Phase::Fenced) {
+            return Some(Loss::Fenced);
+        }
+        let release = self.release.as_mut()?;
+        if release.is_overdue(cx.now) {
+            return Some(Loss::Released);
+        }
+        if release.poll_close(cx.now, !self.running.is_empty()) && cx.kind.config().has_stop_hook {
+            self.unstopped = self.activations.keys().cloned().collect();
+        }
+        while self.running.len() < STOP_HOOKS_MAX
+            && let Some(key) = self.unstopped.pop()
+        {
+            self.advance(cx, &key);
+        }
+        (self.running.is_empty() && !self.commits.has_work()).then_some(Loss::Released)
+    }
+
+    /// Drops all entities, and sends their callers to the next owner. Returns what still waits for
+    /// the commit that is on its way.
+    pub(super) fn end(mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
+        for (turn, running) in mem::take(&mut self.running) {
+            cx.outputs.push(Output::Cancel(turn));
+            self.report(cx, Some(&running.key), EventKind::TurnLost(loss));
+            if let Some(waiter) = running.purpose.into_waiter() {
+                // The turn cannot commit, but its own I/O may have run.
+                cx.outputs.respond(waiter.caller, Response::Interrupted);
+            }
+        }
+        for key in &self.unstopped {
+            if self.activations.get(key).is_some_and(|entity| entity.is_awake()) {
+                self.report(cx, Some(key), EventKind::TurnLost(loss));
+            }
+        }
+        for (turn, (key, waiter)) in mem::take(&mut self.replying) {
+            cx.outputs.push(Output::Cancel(turn));
+            self.report(cx, Some(&key), EventKind::ReplyLost(loss));
+            cx.outputs.respond(waiter.caller, Response::Interrupted);
+        }
+        while let Some((_, caller)) = self.mailboxes.pop_request(cx.budget) {
+            cx.outputs.respond(caller, Response::NotOwner);
+        }
+        for entity in self.activations.values_mut() {
+            entity.end_idle(cx.kind.idle_mut());
+            cx.outputs.drop_value(entity.take_value());
+        }
+        cx.kind.end_timers(self.timers.firing());
+        let sent = self.commits.take_sent();
+        let (unsettled, mut abandoned): (_, Vec<_>) =
+            sent.into_iter().partition(Held::outlives_epoch);
+        abandoned.extend(self.commits.withdraw(|_| true));
+        self.abandon(cx, abandoned, loss, false);
+        match loss {
+            Loss::Fenced => self.report(cx, None, EventKind::Fenced),
+            Loss::Released | Loss::Stopped => self.report_step(cx, None, EventKind::Released),
+        }
+        unsettled
+    }
+
+    fn abandon(
+        &self,
+        cx: &mut Context<'_, S>,
+        outputs: Vec<Held<S>>,
+        loss: Loss,
+        may_have_committed: bool,
+    ) {
+        let why = Abandoned { now: cx.now, shard: &self.shard, loss, may_have_committed };
+        for held in outputs {
+            held.abandon(&why, cx.outputs);
+        }
+    }
+
+    pub(super) fn mailboxes(&self, now: Time) -> impl Iterator<Item = MailboxView> {
+        self.mailboxes.lengths().map(move |(key, length, since)| MailboxView {
+            shard: self.shard.clone(),
+            key: key.bytes().clone(),
+            length,
+            waited: now.since(since),
+        })
+    }
+
+    pub(super) fn add_to(&self, report: &mut Report, wall: WallTime) {
+        report.awake += self.activations.len();
+        if let Some((count, reason)) = self.timers.overdue(wall, self.shard.kind()) {
+            report.overdue_timers += count;
+            report.overdue_reason = Some(reason);
+        }
+    }
+
+    fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Open { .. })
+    }
+
+    fn epoch(&self) -> u64 {
+        let Phase::Open { epoch } = self.phase else { panic!("rule 1: work follows the open") };
+        epoch
+    }
+
+    fn activation(&mut self, key: &Key) -> &mut Activation<S::Value> {
+        self.activations.get_mut(key).expect("an entity stays while it has mail or a turn")
+    }
+
+    fn entity_id(&self, key: &Key) -> EntityId {
+        EntityId { key: key.clone(), shard: self.shard.clone() }
+    }
+
+    fn report(&self, cx: &mut Context<'_, S>, key: Option<&Key>, kind: EventKind) {
+        cx.outputs.report(cx.now, &self.shard, key, kind);
+    }
+
+    fn report_step(&self, cx: &mut Context<'_, S>, key: Option<&Key>, kind: EventKind) {
+        if cx.config.reports_steps {
+            self.report(cx, key, kind);
+        }
+    }
+}

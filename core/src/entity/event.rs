@@ -1,0 +1,201 @@
+//! What the machine shows to operators. None of it contains a state, a message or a reply.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use core::fmt;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::DiscardCause;
+use crate::entity::protocol::CallId;
+use crate::entity::store::Shard;
+use crate::types::{Blob, Time};
+
+/// Something that has happened in a shard.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    /// The monotonic time of the node.
+    pub at: Time,
+    /// The shard, which has the kind.
+    pub shard: Shard,
+    /// The key of the entity; `None` for an event of the whole shard.
+    pub key: Option<Blob>,
+    /// What has happened.
+    pub kind: EventKind,
+}
+
+/// What an [`Event`] reports. The steps need [`reports_steps`](super::Config::reports_steps).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum EventKind {
+    /// A step: the store has given the shard to this node.
+    Opened {
+        /// The new epoch.
+        epoch: u64,
+    },
+    /// A step: the shell has got a turn.
+    TurnBegan {
+        /// The number of the turn.
+        turn: u64,
+        /// What it runs.
+        routine: Routine,
+        /// The name of its method, if [the kind](super::KindConfig::methods) has one for it.
+        method: Option<Arc<str>>,
+    },
+    /// A step: a turn has ended without a write.
+    TurnEnded {
+        /// The number of the turn.
+        turn: u64,
+    },
+    /// A step: a turn has ended, and its record waits for a commit.
+    TurnStaged {
+        /// The number of the turn.
+        turn: u64,
+        /// The epoch of the commit.
+        epoch: u64,
+        /// The sequence of the commit.
+        sequence: u64,
+        /// Whether the record has a state.
+        exists: bool,
+    },
+    /// A step: a caller's deletion of the entity waits for a commit.
+    DeletionStaged {
+        /// The call.
+        call: CallId,
+        /// The epoch of the commit.
+        epoch: u64,
+        /// The sequence of the commit.
+        sequence: u64,
+    },
+    /// A step: the store has accepted a commit with writes.
+    Committed {
+        /// The epoch of the commit.
+        epoch: u64,
+        /// The sequence of the commit.
+        sequence: u64,
+    },
+    /// A step: this node has given the shard up.
+    Released,
+    /// Another owner has opened the shard.
+    Fenced,
+    /// A turn has failed.
+    TurnDiscarded(DiscardCause),
+    /// A turn was running, or its commit was not confirmed. It may run again on the next owner.
+    TurnLost(Loss),
+    /// The work on a later reply was dropped. Its turn is durable.
+    ReplyLost(Loss),
+    /// An effect never leaves, although its turn may have committed.
+    EffectLost(Loss),
+    /// The record cannot be decoded, for this reason.
+    RecordDamaged(String),
+}
+
+/// Why work in a shard has ended early.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+pub enum Loss {
+    /// Another owner has opened the shard.
+    #[error("another node has taken its shard")]
+    Fenced,
+    /// The shard was released first.
+    #[error("its shard had to move, and could wait no longer")]
+    Released,
+    /// The node has stopped.
+    #[error("its node has stopped")]
+    Stopped,
+}
+
+/// The code that a turn runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Routine {
+    /// The start hook.
+    Start,
+    /// The stop hook.
+    Stop,
+    /// The method with this [number](super::Arrival::method), for a caller.
+    Method(u16),
+    /// Any method, for a timer.
+    Timer,
+    /// The description for operators.
+    Inspect,
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.key {
+            Some(key) => write!(f, "{}, entity {key}: {}", self.shard, self.kind),
+            None => write!(f, "{}: {}", self.shard, self.kind),
+        }
+    }
+}
+
+impl fmt::Display for EventKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Opened { epoch } => write!(f, "opened in epoch {epoch}"),
+            Self::TurnBegan { turn, method: Some(name), .. } => {
+                write!(f, "turn {turn} runs {name}")
+            }
+            Self::TurnBegan { turn, routine, .. } => write!(f, "turn {turn} runs {routine}"),
+            Self::TurnEnded { turn } => write!(f, "turn {turn} ends without a write"),
+            Self::TurnStaged { turn, epoch, sequence, .. } => {
+                write!(f, "turn {turn} ends, and waits for commit {epoch}.{sequence}")
+            }
+            Self::DeletionStaged { epoch, sequence, .. } => {
+                write!(f, "its deletion waits for commit {epoch}.{sequence}")
+            }
+            Self::Committed { epoch, sequence } => {
+                write!(f, "commit {epoch}.{sequence} is durable")
+            }
+            Self::Released => f.write_str("released"),
+            Self::Fenced => f.write_str("fenced by another owner"),
+            Self::TurnDiscarded(cause) => write!(f, "a turn is discarded: {cause}"),
+            Self::TurnLost(loss) => write!(f, "a turn is cut off: {loss}"),
+            Self::ReplyLost(loss) => write!(f, "a later reply is dropped: {loss}"),
+            Self::EffectLost(loss) => write!(f, "a message is dropped: {loss}"),
+            Self::RecordDamaged(reason) => write!(f, "cannot decode {reason}"),
+        }
+    }
+}
+
+impl fmt::Display for Routine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Start => f.write_str("the start hook"),
+            Self::Stop => f.write_str("the stop hook"),
+            Self::Method(number) => write!(f, "method {number}"),
+            Self::Timer => f.write_str("a timer"),
+            Self::Inspect => f.write_str("an inspection"),
+        }
+    }
+}
+
+/// The state of all shards of a node, from [`Shards::report`](super::Shards::report).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The shards that the node owns.
+    pub shards: usize,
+    /// The entities in memory.
+    pub awake: usize,
+    /// The estimated memory of those that wait for a message.
+    pub idle_bytes: usize,
+    /// The entities with a timer that has failed, or is more than 10 s late. A shard counts only
+    /// those that it has in memory, which are some hundreds.
+    pub overdue_timers: usize,
+    /// What holds up one of these timers.
+    pub overdue_reason: Option<String>,
+}
+
+/// What waits for one entity.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct MailboxView {
+    /// The shard, which has the kind.
+    pub shard: Shard,
+    /// The key of the entity.
+    pub key: Blob,
+    /// The number of requests and timers.
+    pub length: usize,
+    /// How long the first of them has waited.
+    pub waited: Duration,
+}

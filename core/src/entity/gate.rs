@@ -1,0 +1,73 @@
+//! What waits for a commit, and what becomes of it (rule 3).
+
+use crate::entity::context::Outputs;
+use crate::entity::event::{EventKind, Loss};
+use crate::entity::interface::{EntityId, Output, Shell, TurnId};
+use crate::entity::protocol::Response;
+use crate::entity::store::{Key, Shard};
+use crate::types::Time;
+
+/// The caller of a request that has left its mailbox.
+pub(super) struct Waiter<S: Shell> {
+    pub(super) caller: S::Caller,
+    pub(super) deadline: Time,
+    /// The ticket of its mail.
+    pub(super) ticket: u64,
+}
+
+pub(super) enum Held<S: Shell> {
+    Response(Waiter<S>, Response),
+    Effect(Key, S::Effect),
+    /// The permission to await calls.
+    Calls(TurnId),
+    /// The permission to work on a later reply.
+    LaterReply(TurnId),
+    /// Stands for a turn of this entity, so that its loss is reported.
+    Turn(Key),
+}
+
+impl<S: Shell> Held<S> {
+    /// The store has accepted its commit.
+    pub(super) fn pass(self, shard: &Shard, outputs: &mut Outputs<S>) {
+        match self {
+            Self::Response(waiter, response) => outputs.respond(waiter.caller, response),
+            Self::Effect(key, effect) => {
+                outputs.send(EntityId { key, shard: shard.clone() }, effect);
+            }
+            Self::Calls(turn) => outputs.push(Output::CallsAllowed(turn)),
+            Self::LaterReply(turn) => outputs.push(Output::AwaitReply(turn)),
+            Self::Turn(_) => (),
+        }
+    }
+
+    /// Returns whether it still waits for its commit after the end of its epoch. A caller can ask
+    /// the next owner, but if the commit succeeds, no repetition sends an effect again.
+    pub(super) fn outlives_epoch(&self) -> bool {
+        matches!(self, Self::Effect(..) | Self::Turn(_))
+    }
+
+    /// This node never learns that its commit was accepted.
+    pub(super) fn abandon(self, why: &Abandoned<'_>, outputs: &mut Outputs<S>) {
+        let Abandoned { now, shard, loss, may_have_committed } = *why;
+        match self {
+            Self::Response(waiter, _) => outputs.respond(waiter.caller, Response::Interrupted),
+            Self::Effect(key, effect) => {
+                outputs.drop_effects([effect]);
+                if may_have_committed {
+                    outputs.report(now, shard, Some(&key), EventKind::EffectLost(loss));
+                }
+            }
+            Self::Turn(key) => outputs.report(now, shard, Some(&key), EventKind::TurnLost(loss)),
+            // The end of the epoch cancels these turns.
+            Self::Calls(_) | Self::LaterReply(_) => (),
+        }
+    }
+}
+
+/// A commit that this node gives up.
+pub(super) struct Abandoned<'a> {
+    pub(super) now: Time,
+    pub(super) shard: &'a Shard,
+    pub(super) loss: Loss,
+    pub(super) may_have_committed: bool,
+}

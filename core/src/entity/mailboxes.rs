@@ -1,0 +1,151 @@
+//! The requests and the timers that wait for the entities of a shard.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use core::time::Duration;
+
+use crate::entity::dedup::IdempotencyKey;
+use crate::entity::event::Routine;
+use crate::entity::interface::{Arrival, Config, Shell};
+use crate::entity::protocol::Action;
+use crate::entity::store::Key;
+use crate::messages::shedding::latest_start;
+use crate::types::{Map, Time};
+
+/// What a request costs beside its message.
+const REQUEST_BYTES: usize = 1_024;
+
+pub(super) struct Mailboxes<S: Shell> {
+    /// None is empty.
+    by_key: Map<Key, Mailbox<S>>,
+    /// The entity of each request, by the expiry and the ticket of that request.
+    expiries: Map<(Time, u64), Key>,
+}
+
+struct Mailbox<S: Shell> {
+    /// In the order of their tickets.
+    mail: VecDeque<Mail<S>>,
+    bytes: usize,
+}
+
+/// One reason for a turn.
+pub(super) struct Mail<S: Shell> {
+    pub(super) ticket: u64,
+    pub(super) since: Time,
+    pub(super) content: Content<S>,
+}
+
+pub(super) enum Content<S: Shell> {
+    Request(Box<Queued<S>>),
+    /// A timer of the entity may be due.
+    Timer,
+}
+
+pub(super) struct Queued<S: Shell> {
+    pub(super) arrival: Arrival<S>,
+    pub(super) idempotency_key: Option<IdempotencyKey>,
+    /// Whether other work was ahead of it. Only then does a slow method make it late.
+    pub(super) is_delayed: bool,
+}
+
+/// The memory of the mailboxes of a node.
+pub(super) struct MailboxBudget {
+    capacity: usize,
+    free_bytes: usize,
+}
+
+impl MailboxBudget {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { capacity: config.mailbox_capacity, free_bytes: config.max_queued_bytes }
+    }
+}
+
+impl<S: Shell> Mailboxes<S> {
+    pub(super) fn new() -> Self {
+        Self { by_key: Map::new(), expiries: Map::new() }
+    }
+
+    /// A mailbox grows only while it is smaller than the memory that is left. So stuck entities
+    /// leave room for the others (Choudhury and Hahne, "Dynamic Queue Length Thresholds", 1998).
+    pub(super) fn has_room(&self, budget: &MailboxBudget, key: &Key, new: &Arrival<S>) -> bool {
+        let mailbox = self.by_key.get(key);
+        let length = mailbox.map_or(0, |mailbox| mailbox.mail.len());
+        let bytes = mailbox.map_or(0, |mailbox| mailbox.bytes) + bytes_of(new);
+        length < budget.capacity && bytes <= budget.free_bytes
+    }
+
+    pub(super) fn push(&mut self, budget: &mut MailboxBudget, key: &Key, mail: Mail<S>) {
+        let empty = || Mailbox { mail: VecDeque::new(), bytes: 0 };
+        let mailbox = self.by_key.get_or_insert_with(key.clone(), empty);
+        if let Content::Request(queued) = &mail.content {
+            mailbox.bytes += bytes_of(&queued.arrival);
+            budget.free_bytes -= bytes_of(&queued.arrival);
+            self.expiries.insert((expiry_of(&queued.arrival), mail.ticket), key.clone());
+        }
+        mailbox.mail.push_back(mail);
+    }
+
+    pub(super) fn first(&self, key: &Key) -> Option<&Mail<S>> {
+        self.by_key.get(key)?.mail.front()
+    }
+
+    /// Returns `None` if that mail has expired meanwhile.
+    pub(super) fn remove(
+        &mut self,
+        budget: &mut MailboxBudget,
+        key: &Key,
+        ticket: u64,
+    ) -> Option<Content<S>> {
+        let mailbox = self.by_key.get_mut(key)?;
+        let index = mailbox.mail.binary_search_by_key(&ticket, |mail| mail.ticket).ok()?;
+        let content = mailbox.mail.remove(index)?.content;
+        if let Content::Request(queued) = &content {
+            mailbox.bytes -= bytes_of(&queued.arrival);
+            budget.free_bytes += bytes_of(&queued.arrival);
+            self.expiries.remove(&(expiry_of(&queued.arrival), ticket));
+        }
+        if mailbox.mail.is_empty() {
+            self.by_key.remove(key);
+        }
+        Some(content)
+    }
+
+    /// Returns when the next request is too late for any method.
+    pub(super) fn next_expiry(&self) -> Option<Time> {
+        self.expiries.keys().next().map(|(expiry, _)| *expiry)
+    }
+
+    /// Removes the request that expires next. Returns its entity and its caller.
+    pub(super) fn pop_request(&mut self, budget: &mut MailboxBudget) -> Option<(Key, S::Caller)> {
+        let ((_, ticket), key) = self.expiries.pop_first()?;
+        let Some(Content::Request(queued)) = self.remove(budget, &key, ticket) else {
+            panic!("each expiry belongs to a request");
+        };
+        Some((key, queued.arrival.caller))
+    }
+
+    /// Returns the entity of each mailbox, its length, and since when its first mail waits.
+    pub(super) fn lengths(&self) -> impl Iterator<Item = (&Key, usize, Time)> {
+        self.by_key.iter().map(|(key, mailbox)| (key, mailbox.mail.len(), mailbox.mail[0].since))
+    }
+}
+
+impl<S: Shell> Content<S> {
+    /// Returns the method that it runs, for which the entity must be awake.
+    pub(super) fn method(&self) -> Option<Routine> {
+        let Self::Request(queued) = self else { return Some(Routine::Timer) };
+        let is_call = matches!(queued.arrival.request.action, Action::Call { .. });
+        is_call.then_some(Routine::Method(queued.arrival.method))
+    }
+}
+
+fn expiry_of<S: Shell>(arrival: &Arrival<S>) -> Time {
+    latest_start(arrival.at, arrival.deadline, Duration::ZERO)
+}
+
+fn bytes_of<S: Shell>(arrival: &Arrival<S>) -> usize {
+    match &arrival.request.action {
+        Action::Call { message, .. } => REQUEST_BYTES + message.len(),
+        Action::Exists | Action::Delete | Action::Inspect => REQUEST_BYTES,
+    }
+}

@@ -1,0 +1,93 @@
+//! A shard that this node should run, in one epoch after another.
+
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use crate::entity::context::Context;
+use crate::entity::epoch::ShardEpoch;
+use crate::entity::event::Loss;
+use crate::entity::gate::Held;
+use crate::entity::interface::{Arrival, Shell};
+use crate::entity::protocol::Response;
+use crate::entity::store::{Key, Shard};
+use crate::entity::store_client::EpochId;
+use crate::types::Time;
+
+/// About how long a fenced owner leaves the shard to the other one. The time doubles while the two
+/// take turns, so that each side gets enough time to commit.
+const BACKOFF_MIN: Duration = Duration::from_millis(45);
+const BACKOFF_MAX: Duration = Duration::from_millis(720);
+
+/// An owner that has kept its shard for this long had no rival.
+const UNDISPUTED: Duration = Duration::from_secs(10);
+
+pub(super) struct OwnedShard<S: Shell> {
+    epoch: ShardEpoch<S>,
+    /// The index of its kind.
+    kind: usize,
+    store_id: u64,
+    epoch_began: Time,
+    backoff: Duration,
+    /// Whether it waits among the due shards of its kind.
+    is_due: bool,
+}
+
+impl<S: Shell> OwnedShard<S> {
+    pub(super) fn new(now: Time, id: EpochId, shard: Shard, kind: usize, store_id: u64) -> Self {
+        let epoch = ShardEpoch::new(id, shard, now);
+        Self { epoch, kind, store_id, epoch_began: now, backoff: Duration::ZERO, is_due: false }
+    }
+
+    pub(super) fn kind(&self) -> usize {
+        self.kind
+    }
+
+    pub(super) fn epoch(&self) -> &ShardEpoch<S> {
+        &self.epoch
+    }
+
+    pub(super) fn epoch_mut(&mut self) -> &mut ShardEpoch<S> {
+        &mut self.epoch
+    }
+
+    pub(super) fn handle_request(&mut self, cx: &mut Context<'_, S>, arrival: Arrival<S>) {
+        let shard = self.epoch.shard();
+        let key = Key::new(arrival.request.key.as_bytes());
+        if arrival.request.store_id != Some(self.store_id) {
+            cx.outputs.respond(arrival.caller, Response::WrongStore(self.store_id));
+        } else if key.shard(shard.count()) != shard.number() {
+            cx.outputs.respond(arrival.caller, Response::WrongShard(shard.count()));
+        } else {
+            self.epoch.handle_request(cx, &key, arrival);
+        }
+    }
+
+    /// Joins the due shards of its kind, if a timer is due.
+    pub(super) fn poll_timers(&mut self, cx: &mut Context<'_, S>) {
+        if !self.is_due && self.epoch.has_due_timer(cx.now, cx.wall) {
+            self.is_due = true;
+            cx.kind.push_due_shard(self.epoch.id().shard);
+        }
+    }
+
+    /// Takes its turn among the due shards.
+    pub(super) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
+        self.is_due = false;
+        if self.epoch.has_due_timer(cx.now, cx.wall) {
+            self.epoch.fire_timer(cx);
+        }
+    }
+
+    /// [Ends](ShardEpoch::end) the epoch. The next one opens after a pause, if the shard stays.
+    pub(super) fn end_epoch(&mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
+        if UNDISPUTED <= cx.now.since(self.epoch_began) {
+            self.backoff = Duration::ZERO;
+        }
+        self.backoff = self.backoff.saturating_mul(2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.epoch_began = cx.now + cx.random.jittered(self.backoff);
+        let id = EpochId { shard: self.epoch.id().shard, ticket: cx.tickets.next() };
+        let next = ShardEpoch::new(id, self.epoch.shard().clone(), self.epoch_began);
+        mem::replace(&mut self.epoch, next).end(cx, loss)
+    }
+}

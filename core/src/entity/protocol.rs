@@ -1,0 +1,91 @@
+//! What a caller and a shard tell each other.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::DiscardCause;
+use crate::types::limits::PAYLOAD_BYTES_MAX;
+use crate::types::{Blob, Name};
+use crate::wire::message::CallFailure;
+
+/// The largest reply of an entity. It leaves room in a message for the [`Response`] around it.
+pub const REPLY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
+
+/// One attempt of a call to an entity.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Request {
+    /// The store that the caller uses; `None` until it knows one. A shard of another store lacks
+    /// what the caller was told before, so it refuses the request.
+    pub store_id: Option<u64>,
+    /// The key of the entity.
+    pub key: Name,
+    /// The same in each attempt.
+    pub id: CallId,
+    /// What the entity must do.
+    pub action: Action,
+    /// Whether a committed turn of an entity sends the request.
+    pub is_from_turn: bool,
+}
+
+/// What a [`Request`] asks of an entity.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Action {
+    /// Run a method.
+    Call {
+        /// The method and its arguments, which only the shell reads.
+        message: Blob,
+        /// A later call with this key gets the same reply, and does not run.
+        idempotency_key: Option<Name>,
+    },
+    /// Tell whether the entity has a stored state. No code of the entity runs.
+    Exists,
+    /// Like `Exists`, and then delete the state and the timers.
+    Delete,
+    /// Show the entity to an operator, without waking it.
+    Inspect,
+}
+
+/// Identifies a call in all its attempts. [`CallIds`](super::CallIds) creates it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct CallId {
+    /// Differs between all calling nodes, and between the runs of one node.
+    pub origin: u64,
+    /// Rises with each call of the origin.
+    pub number: u64,
+    /// No call of the origin to this entity is open below this number.
+    pub oldest: u64,
+}
+
+/// The answer to a [`Request`]. [`Retries`](super::Retries) tells what follows from it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Response {
+    /// The method has replied this, and its turn is durable.
+    Reply(Blob),
+    /// The answer to [`Action::Exists`] and to [`Action::Delete`].
+    Exists(bool),
+    /// The turn was discarded.
+    Discarded(DiscardCause),
+    /// The entity cannot read the message. Nothing has run.
+    Refused(CallFailure),
+    /// An earlier call had this idempotency key, and another message. Nothing has run.
+    KeyReused,
+    /// The mailbox of the entity has no room. Nothing has run.
+    MailboxFull,
+    /// The request has waited so long that its reply would be late. Nothing has run.
+    TooLate,
+    /// This node does not own the shard any more. Nothing has run.
+    NotOwner,
+    /// The entity may have forgotten each call below this number. Nothing has run.
+    BelowWatermark(u64),
+    /// The key belongs to another shard, because the kind has so many. Nothing has run.
+    WrongShard(u32),
+    /// The request does not name the store of the shard, which has this id. Nothing has run.
+    WrongStore(u64),
+    /// This node has lost the shard after the request began. It may have taken effect.
+    Interrupted,
+    /// The store has this problem. The request may still take effect.
+    StoreUnavailable(String),
+    /// The turn has committed, but there is no reply, for this reason.
+    ReplyLost(String),
+}

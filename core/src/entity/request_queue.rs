@@ -1,0 +1,214 @@
+//! Batches the requests of one type to the store, and repeats them until they succeed.
+//!
+//! One bad request, such as a commit to a locked row, fails its whole batch. So a failed batch is
+//! split, until the bad request is alone. Repetitions have their own room, and delay nothing new.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::entity::store::Failure;
+use crate::types::{Map, Time};
+
+/// How many first attempts are on their way, and how many repetitions.
+const ATTEMPTS_MAX: usize = 2;
+
+/// Into how many parts a failed batch is split.
+const PARTS: usize = 8;
+
+/// After so many failed repetitions in a row, the whole store seems to be down. The next success
+/// then joins the parts again, so that the node recovers at full speed.
+const OUTAGE_FAILURES: u32 = 8;
+
+/// When the node gives an attempt up. The time adapts, so that a slow store still makes progress.
+const TIMEOUT_MIN: Duration = Duration::from_secs(3);
+const TIMEOUT_MAX: Duration = Duration::from_secs(24);
+
+/// The pause after a failure. It doubles with each failure in a row.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// An attempt that takes so long counts as trouble.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// A request that shares an operation with others.
+pub(super) trait Batched {
+    /// A batch with this weight takes no further request.
+    const BATCH_WEIGHT: usize;
+
+    fn weight(&self) -> usize {
+        1
+    }
+}
+
+pub(super) struct RequestQueue<T> {
+    new: VecDeque<T>,
+    failed: VecDeque<Batch<T>>,
+    /// By the id of the attempt.
+    sent: Map<u64, Sent<T>>,
+    first_attempts: Pace,
+    repetitions: Pace,
+    timeout: Duration,
+}
+
+struct Batch<T> {
+    requests: Vec<T>,
+    /// The start of its first attempt.
+    since: Time,
+    /// Why its last attempt has failed.
+    failure: Option<Failure>,
+}
+
+struct Sent<T> {
+    batch: Batch<T>,
+    at: Time,
+}
+
+/// A batch as it leaves.
+pub(super) struct Outgoing<'a, T> {
+    pub(super) requests: &'a mut [T],
+    pub(super) since: Time,
+    pub(super) deadline: Time,
+}
+
+/// Limits attempts in number, and slows them down after failures.
+#[derive(Default)]
+struct Pace {
+    on_their_way: usize,
+    failures_in_a_row: u32,
+    paused_until: Time,
+}
+
+impl<T: Batched> RequestQueue<T> {
+    pub(super) fn new() -> Self {
+        Self {
+            new: VecDeque::new(),
+            failed: VecDeque::new(),
+            sent: Map::new(),
+            first_attempts: Pace::default(),
+            repetitions: Pace::default(),
+            timeout: TIMEOUT_MIN,
+        }
+    }
+
+    pub(super) fn push(&mut self, request: T) {
+        self.new.push_back(request);
+    }
+
+    /// Drops the waiting requests that have lost their purpose.
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(&T) -> bool) {
+        self.new.retain(&is_wanted);
+        self.failed.retain_mut(|batch| {
+            batch.requests.retain(&is_wanted);
+            !batch.requests.is_empty()
+        });
+    }
+
+    /// Returns from when a batch can leave. `has_more` tells that `more` in
+    /// [`send`](Self::send) would return a request.
+    pub(super) fn ready_at(&self, has_more: bool) -> Option<Time> {
+        let first = self.first_attempts.ready_at().filter(|_| has_more || !self.new.is_empty());
+        let repetition = self.repetitions.ready_at().filter(|_| !self.failed.is_empty());
+        first.into_iter().chain(repetition).min()
+    }
+
+    /// Begins the attempt `id`, if a batch can leave. `more` makes requests at the last moment.
+    pub(super) fn send(
+        &mut self,
+        now: Time,
+        id: u64,
+        more: impl FnMut() -> Option<T>,
+    ) -> Option<Outgoing<'_, T>> {
+        let batch = self.take_failed(now).or_else(|| self.take_new(now, more))?;
+        self.pace_of(&batch).on_their_way += 1;
+        let batch = &mut self.sent.get_or_insert_with(id, || Sent { batch, at: now }).batch;
+        let deadline = now + self.timeout;
+        Some(Outgoing { requests: &mut batch.requests, since: batch.since, deadline })
+    }
+
+    fn take_failed(&mut self, now: Time) -> Option<Batch<T>> {
+        self.repetitions.ready_at().filter(|at| *at <= now)?;
+        self.failed.pop_front()
+    }
+
+    fn take_new(&mut self, now: Time, mut more: impl FnMut() -> Option<T>) -> Option<Batch<T>> {
+        self.first_attempts.ready_at().filter(|at| *at <= now)?;
+        let mut requests = Vec::new();
+        let mut weight = 0;
+        while weight < T::BATCH_WEIGHT
+            && let Some(request) = self.new.pop_front().or_else(&mut more)
+        {
+            weight += request.weight();
+            requests.push(request);
+        }
+        (!requests.is_empty()).then_some(Batch { requests, since: now, failure: None })
+    }
+
+    /// Pairs the requests of the attempt `id` with their results.
+    pub(super) fn handle_answer<R>(&mut self, now: Time, id: u64, results: Vec<R>) -> Vec<(T, R)> {
+        let sent = self.sent.get(&id).expect("an answer has the type and the id of its attempt");
+        if sent.batch.requests.len() != results.len() {
+            let failure = Failure::Error("it has returned a wrong number of results".into());
+            self.handle_failure(now, id, &failure);
+            return Vec::new();
+        }
+        let Sent { batch, at } = self.sent.remove(&id).expect("it was there a moment ago");
+        self.timeout = now.since(at).saturating_mul(2).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        if batch.failure.is_some() && OUTAGE_FAILURES <= self.repetitions.failures_in_a_row {
+            self.new.extend(self.failed.drain(..).flat_map(|batch| batch.requests));
+        }
+        self.pace_of(&batch).handle_success(now);
+        batch.requests.into_iter().zip(results).collect()
+    }
+
+    /// Does nothing if the attempt `id` belongs to another queue.
+    pub(super) fn handle_failure(&mut self, now: Time, id: u64, failure: &Failure) {
+        let Some(Sent { batch, at }) = self.sent.remove(&id) else { return };
+        if *failure == Failure::TimedOut {
+            self.timeout = now.since(at).saturating_mul(2).clamp(self.timeout, TIMEOUT_MAX);
+        }
+        self.pace_of(&batch).handle_failure(now);
+        let Batch { mut requests, since, .. } = batch;
+        let part_length = requests.len().div_ceil(PARTS);
+        while !requests.is_empty() {
+            let part = requests.drain(..part_length.min(requests.len())).collect();
+            self.failed.push_back(Batch { requests: part, since, failure: Some(failure.clone()) });
+        }
+    }
+
+    /// Returns why a request does not finish.
+    pub(super) fn trouble(&self, now: Time) -> Option<String> {
+        let mut batches =
+            self.failed.iter().rev().chain(self.sent.values().map(|sent| &sent.batch));
+        if let Some(failure) = batches.find_map(|batch| batch.failure.as_ref()) {
+            return Some(failure.to_string());
+        }
+        let waited = now.since(self.sent.values().next()?.at);
+        (SLOW <= waited).then(|| format!("it has not answered for {} s", waited.as_secs()))
+    }
+
+    fn pace_of(&mut self, batch: &Batch<T>) -> &mut Pace {
+        if batch.failure.is_some() { &mut self.repetitions } else { &mut self.first_attempts }
+    }
+}
+
+impl Pace {
+    fn ready_at(&self) -> Option<Time> {
+        (self.on_their_way < ATTEMPTS_MAX).then_some(self.paused_until)
+    }
+
+    fn handle_success(&mut self, now: Time) {
+        self.on_their_way -= 1;
+        self.failures_in_a_row = 0;
+        self.paused_until = now;
+    }
+
+    fn handle_failure(&mut self, now: Time) {
+        self.on_their_way -= 1;
+        let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(self.failures_in_a_row));
+        self.paused_until = now + pause.min(PAUSE_MAX);
+        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+    }
+}

@@ -1,0 +1,12 @@
+//! Tests of the machine alone, on virtual time.
+
+mod callers;
+mod faults;
+mod model;
+mod moves;
+mod overload;
+mod records;
+mod stores;
+mod timers;
+mod turns;
+mod world;

@@ -1,0 +1,521 @@
+//! A shell for several machines on one store. It checks the promises in each test.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use core::time::Duration;
+
+use crate::api::CallError;
+use crate::codec::{decode_state, encode};
+use crate::entity::store::{Attempt, Failure, Key, Operation, Shard};
+use crate::entity::tests::model::{Code, Model, ModelStore, Tokens, Transition, pack, unpack};
+use crate::entity::{
+    Action, Arrival, CallIds, Config, Correction, EntityId, Event, EventKind, Input, KindConfig,
+    Next, Now, Outcome, Output, Report, Request, Response, Retries, ShardId, Shards, Turn, TurnId,
+    Work,
+};
+use crate::types::{Name, Random, Time};
+
+pub(super) const STORE_ID: u64 = 7;
+
+pub(super) const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+pub(super) fn reply(tokens: &[u64]) -> Response {
+    Response::Reply(pack(tokens, 0))
+}
+
+pub(super) fn action(code: &Code) -> Action {
+    Action::Call { message: encode(code).into(), idempotency_key: None }
+}
+
+/// What happens to one attempt. Times are in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fate {
+    /// It takes effect after the first time, and its answer takes the second.
+    Answer(u64, u64),
+    /// It fails after this time, and has no effect.
+    Refuse(u64),
+    /// It fails at once, and takes effect after this time.
+    LoseAnswer(u64),
+    /// It is answered at once, and takes effect again after this time.
+    Repeat(u64),
+}
+
+pub(super) struct Call {
+    pub(super) entity: EntityId,
+    pub(super) request: Request,
+    method: u16,
+    deadline: Time,
+    /// How many turns of its entity were durable when it began.
+    turns_before: usize,
+    /// With these, the call repeats itself on random nodes.
+    retries: Option<Retries>,
+    /// The node that owes a response.
+    pub(super) waits_on: Option<usize>,
+    pub(super) response: Option<Response>,
+    pub(super) answered_at: u64,
+    pub(super) error: Option<CallError>,
+    /// How often its method has begun.
+    pub(super) runs: usize,
+}
+
+enum Step {
+    Input(usize, Input<Model>),
+    /// An attempt reaches the store. Its answer takes so long, if it returns.
+    Apply(usize, Attempt, Option<u64>),
+    EndTurn(usize, TurnId),
+    Attempt(usize),
+}
+
+pub(super) struct World {
+    now: Time,
+    /// How far the wall clock of each node is ahead.
+    pub(super) ahead: Vec<Duration>,
+    pub(super) random: Random,
+    machines: Vec<Shards<Model>>,
+    shard_count: u32,
+    owned: BTreeMap<(usize, Shard), ShardId>,
+    steps: BTreeMap<(Time, u64), Step>,
+    last_number: u64,
+    running: BTreeMap<(usize, TurnId), Box<Turn<Model>>>,
+    /// The turns that have ended, by their node and their number.
+    ended: BTreeMap<(usize, u64), Transition>,
+    call_ids: CallIds,
+    pub(super) store: ModelStore,
+    pub(super) fate: Box<dyn FnMut(&Operation) -> Fate>,
+    pub(super) start_hook: Code,
+    pub(super) stop_hook: Code,
+    /// The kind that the next calls address, and their timeout in milliseconds.
+    pub(super) kind: usize,
+    pub(super) timeout: u64,
+    /// How long an effect or a later reply takes.
+    pub(super) send_ms: u64,
+    pub(super) calls: Vec<Call>,
+    pub(super) events: Vec<Event>,
+    /// Each with its time in milliseconds.
+    pub(super) operations: Vec<(u64, Operation)>,
+    pub(super) sent: Vec<Tokens>,
+    /// The values and the effects that have not been dropped or sent.
+    pub(super) alive: usize,
+}
+
+pub(super) fn config(kinds: usize) -> Config {
+    let kinds = (0..kinds).map(|kind| KindConfig::new(format!("k{kind}"), pack(&[], 0)));
+    Config { reports_steps: true, ..Config::new(kinds.collect()) }
+}
+
+impl World {
+    /// One node with one open shard.
+    pub(super) fn simple() -> Self {
+        Self::with(|_| ())
+    }
+
+    pub(super) fn with(change: impl FnOnce(&mut Config)) -> Self {
+        let mut config = config(1);
+        change(&mut config);
+        Self::new(&config, 1, 1)
+    }
+
+    /// The first node owns all shards.
+    pub(super) fn new(config: &Config, nodes: usize, shard_count: u32) -> Self {
+        let start = Now::new(Duration::ZERO, Duration::ZERO);
+        let mut world = Self {
+            now: Time::ZERO,
+            ahead: vec![Duration::ZERO; nodes],
+            random: Random::new(0),
+            machines: (0..nodes)
+                .map(|node| Shards::new(config.clone(), node as u64, start))
+                .collect(),
+            shard_count,
+            owned: BTreeMap::new(),
+            steps: BTreeMap::new(),
+            last_number: 0,
+            running: BTreeMap::new(),
+            ended: BTreeMap::new(),
+            call_ids: CallIds::default(),
+            store: ModelStore::default(),
+            fate: Box::new(|_| Fate::Answer(0, 0)),
+            start_hook: Code::default(),
+            stop_hook: Code::default(),
+            kind: 0,
+            timeout: 8_000,
+            send_ms: 0,
+            calls: Vec::new(),
+            events: Vec::new(),
+            operations: Vec::new(),
+            sent: Vec::new(),
+            alive: 0,
+        };
+        for kind in &config.kinds {
+            for number in 0..shard_count {
+                world.own(0, &Shard::new(&kind.name, number, shard_count));
+            }
+        }
+        world.pass(0);
+        world
+    }
+
+    pub(super) fn millis(&self) -> u64 {
+        self.now.as_micros() / 1_000
+    }
+
+    fn clock(&self, node: usize) -> Now {
+        Now::new(ms(self.millis()), ms(self.millis()) + self.ahead[node])
+    }
+
+    pub(super) fn set_fate(&mut self, fate: Fate) {
+        self.fate = Box::new(move |_| fate);
+    }
+
+    pub(super) fn entity(&self, key: u64) -> EntityId {
+        let key = Key::new(key.to_string());
+        let kind = format!("k{}", self.kind);
+        EntityId { shard: Shard::new(&kind, key.shard(self.shard_count), self.shard_count), key }
+    }
+
+    /// Returns the shard of the entity 0.
+    pub(super) fn shard(&self) -> Shard {
+        self.entity(0).shard
+    }
+
+    pub(super) fn tokens(&self, key: u64) -> Tokens {
+        self.store.tokens(&self.entity(key))
+    }
+
+    pub(super) fn report(&self) -> Report {
+        self.machines[0].report(self.clock(0))
+    }
+
+    pub(super) fn queued(&self) -> usize {
+        self.machine().mailboxes(self.now).map(|view| view.length).sum()
+    }
+
+    pub(super) fn machine(&self) -> &Shards<Model> {
+        &self.machines[0]
+    }
+
+    /// Returns the time of each such event, in milliseconds.
+    pub(super) fn times(&self, select: impl Fn(&EventKind) -> bool) -> Vec<u64> {
+        let events = self.events.iter().filter(|event| select(&event.kind));
+        events.map(|event| event.at.as_micros() / 1_000).collect()
+    }
+
+    pub(super) fn times_of(&self, kind: &EventKind) -> Vec<u64> {
+        self.times(|other| other == kind)
+    }
+
+    pub(super) fn own(&mut self, node: usize, shard: &Shard) {
+        self.last_number += 1;
+        let id = ShardId(self.last_number);
+        self.owned.insert((node, shard.clone()), id);
+        self.input(node, Input::Own { id, shard: shard.clone(), store_id: STORE_ID });
+    }
+
+    pub(super) fn release(&mut self, node: usize, shard: &Shard, grace: u64) {
+        if let Some(&id) = self.owned.get(&(node, shard.clone())) {
+            self.input(node, Input::Release { id, grace: ms(grace) });
+        }
+    }
+
+    /// Returns the index of a new call, which has no attempt yet.
+    pub(super) fn prepare(&mut self, key: u64, action: Action, method: u16) -> usize {
+        let entity = self.entity(key);
+        let id = self.call_ids.open(1, &entity.key, self.clock(0).wall(), 0);
+        let key = Name::new(key.to_string()).unwrap();
+        self.calls.push(Call {
+            request: Request { store_id: Some(STORE_ID), key, id, action, is_from_turn: false },
+            method,
+            deadline: self.now + ms(self.timeout),
+            turns_before: self.store.history(&entity).len(),
+            entity,
+            retries: None,
+            waits_on: None,
+            response: None,
+            answered_at: 0,
+            error: None,
+            runs: 0,
+        });
+        self.calls.len() - 1
+    }
+
+    /// Makes one attempt on the first node. Code of each duration counts as a method of its own.
+    pub(super) fn begin(&mut self, key: u64, code: &Code) -> usize {
+        let call = self.prepare(key, action(code), code.takes_ms as u16);
+        self.attempt(0, call);
+        call
+    }
+
+    pub(super) fn begin_with_retries(&mut self, key: u64, action: Action) {
+        let index = self.prepare(key, action, 0);
+        let call = &mut self.calls[index];
+        let key = call.request.key.clone();
+        call.retries = Some(Retries::new("k0".into(), key, self.now, call.deadline, 0));
+        self.schedule(0, Step::Attempt(index));
+    }
+
+    pub(super) fn call(&mut self, key: u64, code: &Code) -> Response {
+        let call = self.begin(key, code);
+        self.wait(call)
+    }
+
+    pub(super) fn ask(&mut self, key: u64, action: Action) -> Response {
+        let call = self.prepare(key, action, 0);
+        self.repeat(call)
+    }
+
+    /// Sends the request of `call` with a new deadline, and waits for the response.
+    pub(super) fn repeat(&mut self, call: usize) -> Response {
+        self.calls[call].deadline = self.now + ms(self.timeout);
+        self.attempt(0, call);
+        self.wait(call)
+    }
+
+    pub(super) fn wait(&mut self, call: usize) -> Response {
+        let end = self.now + ms(100_000);
+        while self.calls[call].waits_on.is_some() {
+            assert!(self.step(end), "call {call} gets no response");
+        }
+        self.pass(0);
+        self.calls[call].response.clone().unwrap()
+    }
+
+    pub(super) fn attempt(&mut self, node: usize, caller: usize) {
+        let call = &mut self.calls[caller];
+        call.waits_on = Some(node);
+        let id = self.owned.get(&(node, call.entity.shard.clone())).copied().unwrap_or(ShardId(0));
+        let Call { method, deadline, .. } = *call;
+        let request = call.request.clone();
+        let arrival = Arrival { request, method, at: self.now, deadline, caller, context: () };
+        self.input(node, Input::Request(id, arrival));
+    }
+
+    pub(super) fn pass(&mut self, millis: u64) {
+        let end = self.now + ms(millis);
+        while self.step(end) {}
+        self.now = end;
+    }
+
+    /// Does the next thing, unless that is after `end`.
+    fn step(&mut self, end: Time) -> bool {
+        let next = self.steps.keys().next().map(|(at, _)| *at);
+        if next != Some(self.now)
+            && let Some(node) = self.machines.iter().position(Shards::needs_flush)
+        {
+            self.input(node, Input::Flush);
+            assert!(!self.machines[node].needs_flush());
+            return true;
+        }
+        let (tick, node) = self.machines.iter().map(Shards::poll_timeout).zip(0..).min().unwrap();
+        let tick = Time::from_millis(tick.as_micros().div_ceil(1_000));
+        let at = next.unwrap_or(tick).min(tick).max(self.now);
+        if end < at {
+            return false;
+        }
+        self.now = at;
+        if next != Some(at) {
+            self.input(node, Input::Tick);
+            assert!(at < self.machines[node].poll_timeout(), "the machine spins");
+            return true;
+        }
+        match self.steps.pop_first().unwrap().1 {
+            Step::Input(node, input) => self.input(node, input),
+            Step::Apply(node, attempt, way_back) => {
+                let result = Ok(self.store.apply(&attempt.operation));
+                if let Some(delay) = way_back {
+                    let input = Input::Stored { attempt: attempt.id, result };
+                    self.schedule(delay, Step::Input(node, input));
+                }
+            }
+            Step::EndTurn(node, turn) => self.end_turn(node, turn),
+            Step::Attempt(call) => {
+                let node = self.random.below(self.machines.len() as u64);
+                self.attempt(node as usize, call);
+            }
+        }
+        true
+    }
+
+    fn schedule(&mut self, delay: u64, step: Step) {
+        self.last_number += 1;
+        assert!(self.last_number < 200_000, "the run has no end");
+        self.steps.insert((self.now + ms(delay), self.last_number), step);
+    }
+
+    fn until(&self, at: Time) -> u64 {
+        at.since(self.now).as_micros().div_ceil(1_000) as u64
+    }
+
+    pub(super) fn input(&mut self, node: usize, input: Input<Model>) {
+        let now = self.clock(node);
+        self.machines[node].handle(now, input);
+        while let Some(output) = self.machines[node].poll_output() {
+            self.carry_out(node, output);
+        }
+    }
+
+    fn carry_out(&mut self, node: usize, output: Output<Model>) {
+        match output {
+            Output::Run(turn) => {
+                let id = turn.id;
+                if let Some(call) = self.call_of(&turn.work) {
+                    self.calls[call].runs += 1;
+                }
+                if self.code_of(&turn.work).calls() {
+                    self.schedule(0, Step::Input(node, Input::AskToCall(id)));
+                    self.schedule(self.until(turn.deadline), Step::EndTurn(node, id));
+                } else {
+                    let takes = self.code_of(&turn.work).takes_ms.min(self.until(turn.deadline));
+                    self.schedule(takes, Step::EndTurn(node, id));
+                }
+                self.running.insert((node, id), turn);
+            }
+            Output::CallsAllowed(id) => {
+                let Some(turn) = self.running.get(&(node, id)) else { return };
+                let tokens = unpack(turn.state.as_ref());
+                assert!(self.store.has_had(&turn.entity, 0, &tokens), "a call reveals {tokens:?}");
+                self.schedule(0, Step::EndTurn(node, id));
+            }
+            Output::AwaitReply(turn) => {
+                let Transition { entity, after, .. } = &self.ended[&(node, turn.number)];
+                assert!(self.store.has_had(entity, 0, after), "a task reveals {after:?}");
+                let reply = Ok(pack(after, 0));
+                self.schedule(self.send_ms, Step::Input(node, Input::Replied { turn, reply }));
+            }
+            // Like a turn that blocks its thread, a cancelled turn still reports its end.
+            Output::Cancel(_) => (),
+            Output::Respond(call, response) => self.respond(node, call, response),
+            Output::Send(entity, tokens) => {
+                assert!(self.store.has_had(&entity, 0, &tokens), "a send reveals {tokens:?}");
+                self.alive -= 1;
+                self.sent.push(tokens);
+                self.schedule(self.send_ms, Step::Input(node, Input::Sent(entity)));
+            }
+            Output::Store(attempt) => self.call_store(node, attempt),
+            Output::DropValue(_) | Output::DropEffect(_) => self.alive -= 1,
+            Output::Released(id) => self.owned.retain(|_, owned| *owned != id),
+            Output::Event(event) => {
+                self.note_staging(node, &event);
+                self.events.push(*event);
+            }
+        }
+    }
+
+    fn code_of(&self, work: &Work) -> Code {
+        match work {
+            Work::Start => self.start_hook.clone(),
+            Work::Stop => self.stop_hook.clone(),
+            Work::Call { message, .. } => decode_state(message).unwrap(),
+            Work::Timer(firing) => decode_state(&firing.message).unwrap(),
+            Work::Inspect { .. } => Code::default(),
+        }
+    }
+
+    fn call_of(&self, work: &Work) -> Option<usize> {
+        let Work::Call { id, .. } = work else { return None };
+        self.calls.iter().rposition(|call| call.request.id.number == id.number)
+    }
+
+    fn end_turn(&mut self, node: usize, id: TurnId) {
+        let Some(turn) = self.running.remove(&(node, id)) else { return };
+        let Turn { entity, work, value, state, timers, deadline, .. } = *turn;
+        let before = unpack(state.as_ref());
+        match work {
+            Work::Start => assert_eq!(value, None),
+            Work::Inspect { .. } if value.is_none() => (),
+            Work::Call { .. } | Work::Timer(_) | Work::Stop | Work::Inspect { .. } => {
+                assert_eq!(value.as_ref(), Some(&before), "the value differs from its record");
+            }
+        }
+        self.alive += usize::from(work == Work::Start);
+        let mut after = before.clone();
+        let mut outcome = self.code_of(&work).run(self.clock(node).wall(), &mut after, timers);
+        if deadline <= self.now {
+            outcome = Outcome::TimedOut;
+        }
+        if let Outcome::Finished(finished) = &outcome {
+            self.alive += finished.effects.len();
+        }
+        let value = (value.is_some() || work == Work::Start).then(|| after.clone());
+        let transition =
+            Transition { entity, call: self.call_of(&work), before: Some(before), after };
+        self.ended.insert((node, id.number), transition);
+        self.input(node, Input::TurnEnded { turn: id, value, outcome });
+    }
+
+    fn note_staging(&mut self, node: usize, event: &Event) {
+        let mut stage = |epoch, sequence, turn| {
+            self.store.staged.entry((event.shard.clone(), epoch, sequence)).or_default().push(turn);
+        };
+        if let EventKind::TurnStaged { turn, epoch, sequence, .. } = event.kind {
+            stage(epoch, sequence, self.ended[&(node, turn)].clone());
+        }
+        if let EventKind::DeletionStaged { call: id, epoch, sequence } = event.kind {
+            let call = self.calls.iter().rposition(|call| call.request.id == id);
+            let entity = self.calls[call.unwrap()].entity.clone();
+            stage(epoch, sequence, Transition { entity, call, before: None, after: Vec::new() });
+        }
+    }
+
+    fn call_store(&mut self, node: usize, attempt: Attempt) {
+        self.operations.push((self.millis(), attempt.operation.clone()));
+        let timeout = self.until(attempt.deadline);
+        let id = attempt.id;
+        let failed =
+            |failure| Step::Input(node, Input::Stored { attempt: id, result: Err(failure) });
+        match (self.fate)(&attempt.operation) {
+            Fate::Answer(there, back) if timeout < there + back => {
+                self.schedule(there, Step::Apply(node, attempt, None));
+                self.schedule(timeout, failed(Failure::TimedOut));
+            }
+            Fate::Answer(there, back) => {
+                self.schedule(there, Step::Apply(node, attempt, Some(back)))
+            }
+            Fate::Refuse(delay) => self.schedule(delay, failed(Failure::Error("refused".into()))),
+            Fate::LoseAnswer(delay) => {
+                self.schedule(delay, Step::Apply(node, attempt, None));
+                self.schedule(0, failed(Failure::Error("lost".into())));
+            }
+            Fate::Repeat(delay) => {
+                self.schedule(0, Step::Apply(node, attempt.clone(), Some(0)));
+                self.schedule(delay, Step::Apply(node, attempt, None));
+            }
+        }
+    }
+
+    fn respond(&mut self, node: usize, index: usize, response: Response) {
+        let answered_at = self.millis();
+        let wall = self.clock(0).wall();
+        let call = &mut self.calls[index];
+        assert_eq!(call.waits_on.take(), Some(node), "a request gets one response");
+        call.response = Some(response.clone());
+        call.answered_at = answered_at;
+        let Some(retries) = &mut call.retries else {
+            return self.call_ids.close(&call.entity.key, call.request.id);
+        };
+        if let Response::Reply(reply) = &response {
+            let tokens = unpack(Some(reply));
+            let is_current = self.store.has_had(&call.entity, call.turns_before, &tokens);
+            assert!(is_current, "call {index} gets {tokens:?}, which is stale or not durable");
+        }
+        // The network loses some responses.
+        let response = if self.random.below(8) == 0 { Response::Interrupted } else { response };
+        let next = retries.handle(self.now, Ok(response));
+        if !matches!(next, Next::Repeat { correction: None, .. }) {
+            self.call_ids.close(&call.entity.key, call.request.id);
+        }
+        match next {
+            Next::Reply(_) | Next::Exists(_) => (),
+            Next::Fail(error) => call.error = Some(error),
+            Next::Repeat { at, correction } => {
+                if let Some(Correction::Renumber(min)) = correction {
+                    call.request.id = self.call_ids.open(1, &call.entity.key, wall, min);
+                }
+                self.schedule(self.until(at), Step::Attempt(index));
+            }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The timers in the record of one entity.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::num::NonZeroU64;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::time::millis;
+use crate::types::{Blob, WallTime};
+
+/// The pause before a failed timer fires again. It doubles with each failure.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// What a timer counts towards the size of its entity, beside its name and its message.
+const TIMER_BYTES: usize = 32;
+
+/// The named timers of an entity. They commit with its state. A clone is cheap, and a change takes
+/// time in proportion to their number.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Timers(Arc<Vec<Timer>>);
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+struct Timer {
+    name: String,
+    due: WallTime,
+    period_ms: Option<NonZeroU64>,
+    message: Blob,
+    /// Set while its turns fail. It is stored, so that failed timers take no memory.
+    retry: Option<Retry>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+struct Retry {
+    at: WallTime,
+    pause: Duration,
+}
+
+/// A timer that has fallen due.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Firing {
+    /// The name of the timer.
+    pub name: String,
+    /// When it fell due.
+    pub due: WallTime,
+    /// The method and its arguments.
+    pub message: Blob,
+    /// How many periods it has skipped.
+    pub missed_periods: u64,
+}
+
+impl Timers {
+    /// Runs `message` once at `due`. Replaces an earlier timer called `name`.
+    pub fn set(&mut self, name: &str, due: WallTime, message: Blob) {
+        self.insert(Timer { name: name.into(), due, period_ms: None, message, retry: None });
+    }
+
+    /// Runs `message` once in every `period` from `now`. A period is at least 1 ms. If the timer
+    /// exists with this period, it keeps its schedule.
+    pub fn set_periodic(&mut self, name: &str, now: WallTime, period: Duration, message: Blob) {
+        let period = period.max(Duration::from_millis(1));
+        let period_ms = NonZeroU64::new(millis(period));
+        if let Some(timer) = self.get_mut(name).filter(|timer| timer.period_ms == period_ms) {
+            timer.message = message;
+            return;
+        }
+        let due = now.saturating_add(period);
+        self.insert(Timer { name: name.into(), due, period_ms, message, retry: None });
+    }
+
+    /// Removes the timer `name`, if it exists.
+    pub fn cancel(&mut self, name: &str) {
+        Arc::make_mut(&mut self.0).retain(|timer| timer.name != name);
+    }
+
+    /// Returns the due time and the name of each timer.
+    pub fn iter(&self) -> impl Iterator<Item = (WallTime, &str)> {
+        self.0.iter().map(|timer| (timer.due, timer.name.as_str()))
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.0.iter().any(|timer| timer.retry.is_some())
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.0.iter().map(|timer| TIMER_BYTES + timer.name.len() + timer.message.len()).sum()
+    }
+
+    /// Returns when the first timer fires.
+    pub(super) fn next_attempt(&self) -> Option<WallTime> {
+        self.0.iter().map(Timer::next_attempt).min()
+    }
+
+    /// Removes the first timer, which must be due, or moves it to its next period.
+    pub(super) fn fire_first(&mut self, now: WallTime) -> Firing {
+        let timer = self.first_mut().expect("a timer is due");
+        assert!(timer.due <= now, "no timer fires early");
+        let mut firing = Firing {
+            name: timer.name.clone(),
+            due: timer.due,
+            message: timer.message.clone(),
+            missed_periods: 0,
+        };
+        let Some(period) = timer.period_ms else {
+            self.cancel(&firing.name);
+            return firing;
+        };
+        firing.missed_periods = now.as_millis().saturating_sub(timer.due.as_millis()) / period;
+        let step = period.get().saturating_mul(firing.missed_periods.saturating_add(1));
+        timer.due = timer.due.saturating_add(Duration::from_millis(step));
+        timer.retry = None;
+        firing
+    }
+
+    /// Lets the first timer fire again after a pause, and returns its name.
+    pub(super) fn postpone_first(&mut self, now: WallTime) -> String {
+        let timer = self.first_mut().expect("a timer has failed");
+        let pause = timer.retry.map_or(PAUSE_MIN, |last| last.pause.saturating_mul(2));
+        let pause = pause.min(PAUSE_MAX);
+        timer.retry = Some(Retry { at: now.saturating_add(pause), pause });
+        timer.name.clone()
+    }
+
+    /// Gives the timers that were due in `before` their times back.
+    pub(super) fn keep_due(&mut self, before: &Self, now: WallTime) {
+        if self == before {
+            return;
+        }
+        for old in before.0.iter().filter(|old| old.due <= now) {
+            if let Some(timer) = self.get_mut(&old.name) {
+                timer.due = old.due;
+                timer.retry = old.retry;
+            }
+        }
+    }
+
+    fn insert(&mut self, timer: Timer) {
+        match self.get_mut(&timer.name) {
+            Some(old) => *old = timer,
+            None => Arc::make_mut(&mut self.0).push(timer),
+        }
+    }
+
+    fn get_mut(&mut self, name: &str) -> Option<&mut Timer> {
+        Arc::make_mut(&mut self.0).iter_mut().find(|timer| timer.name == name)
+    }
+
+    fn first_mut(&mut self) -> Option<&mut Timer> {
+        Arc::make_mut(&mut self.0).iter_mut().min_by_key(|timer| timer.next_attempt())
+    }
+}
+
+impl Timer {
+    fn next_attempt(&self) -> WallTime {
+        self.retry.map_or(self.due, |retry| retry.at.max(self.due))
+    }
+}

@@ -1,0 +1,406 @@
+//! Passes inputs to the machine of the shards, and carries out its outputs. It decides nothing.
+//!
+//! The task that has an input runs the machine itself, under the one lock of this module. It then
+//! carries out the outputs without the lock, because they run code of users.
+
+mod turn_task;
+
+use std::mem;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ordu_core::entity::store::{Attempt, Shard};
+use ordu_core::entity::{
+    Config, EntityId, Event, EventKind, Input, Now, Output, Report, Response, ShardId, Shards,
+    TurnId,
+};
+use ordu_core::{Map, Name, Set, Time};
+use tokio::select;
+use tokio::sync::{Notify, Semaphore, SetOnce};
+
+use crate::engine::mail::Mail;
+use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
+use crate::entity::kind::EntityKind;
+use crate::entity::turn::NodeShell;
+use crate::entity::{events, store_calls};
+use crate::instance::gate::Effect;
+use crate::node::Node;
+use crate::node::entity_store::LocalShards;
+use crate::node::local::LocalProcess;
+use crate::store::Store;
+use crate::telemetry::drops::Dropped;
+use crate::telemetry::entity_trace::EntityTrace;
+use crate::telemetry::observer::{Activity, Fact, Work};
+use crate::telemetry::queues::{QueueView, Queues};
+use crate::util::locks::lock;
+use crate::util::panics::{catch, catch_future, discard};
+
+/// How many turns wait for their first poll in the queue of the runtime. If the processors fall
+/// behind, the others wait in a queue of their own, so that commits and replies overtake them.
+const UNPOLLED_TURNS_MAX: usize = 32;
+
+pub(super) struct ShardDriver {
+    node: Node,
+    store: Arc<dyn Store>,
+    state: Mutex<DriverState>,
+    /// Wakes [`ShardDriver::run`].
+    has_work: Notify,
+    unpolled_turns: Arc<Semaphore>,
+    trace: Option<Arc<EntityTrace>>,
+}
+
+struct DriverState {
+    /// `None` after a panic.
+    machine: Option<Shards<NodeShell>>,
+    shards: Map<ShardId, Arc<ShardProcess>>,
+    releasing: Set<ShardId>,
+    /// The shards with a process that was dropped before their release.
+    orphans: Vec<ShardId>,
+    turns: Map<TurnId, Arc<TurnSignals>>,
+    /// How many effects are being carried out.
+    sending: usize,
+    /// When [`ShardDriver::run`] wakes; `None` while it is awake.
+    wakes_at: Option<Time>,
+}
+
+/// The child that stands for a shard in the cluster.
+struct ShardProcess {
+    shard: Shard,
+    local: LocalProcess,
+    kind: Arc<EntityKind>,
+    released: SetOnce<()>,
+}
+
+/// Keeps a shard on this node. Its drop releases the shard without a grace.
+pub(super) struct Ownership {
+    driver: Arc<ShardDriver>,
+    id: ShardId,
+    process: Arc<ShardProcess>,
+}
+
+/// An output, with what it needs from the tables of the driver.
+enum Duty {
+    Run(TurnTask),
+    Released(Arc<ShardProcess>),
+    Plain(Output<NodeShell>),
+}
+
+impl ShardDriver {
+    pub(super) fn new(
+        node: &Node,
+        store: Arc<dyn Store>,
+        mut config: Config,
+        trace: Option<Arc<EntityTrace>>,
+    ) -> Arc<Self> {
+        config.reports_steps = trace.is_some() || node.observer().is_some();
+        let mut seed = [0; 8];
+        node.runtime().fill_random(&mut seed);
+        let state = DriverState {
+            machine: Some(Shards::new(config, u64::from_le_bytes(seed), read_clocks(node))),
+            shards: Map::new(),
+            releasing: Set::new(),
+            orphans: Vec::new(),
+            turns: Map::new(),
+            sending: 0,
+            wakes_at: None,
+        };
+        Arc::new(Self {
+            node: node.clone(),
+            store,
+            state: Mutex::new(state),
+            has_work: Notify::new(),
+            unpolled_turns: Arc::new(Semaphore::new(UNPOLLED_TURNS_MAX)),
+            trace,
+        })
+    }
+
+    pub(super) fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
+    /// Runs `shard` for the child `local`.
+    pub(super) fn own(
+        self: &Arc<Self>,
+        local: &LocalProcess,
+        kind: &Arc<EntityKind>,
+        shard: Shard,
+        store_id: u64,
+    ) -> Ownership {
+        let id = ShardId(local.instance().id().number);
+        let process = Arc::new(ShardProcess {
+            shard: shard.clone(),
+            local: local.clone(),
+            kind: Arc::clone(kind),
+            released: SetOnce::new(),
+        });
+        lock(&self.state).shards.insert(id, Arc::clone(&process));
+        self.handle(Input::Own { id, shard, store_id });
+        Ownership { driver: Arc::clone(self), id, process }
+    }
+
+    /// Passes on the flushes and the ticks. Never completes.
+    pub(super) async fn run(self: &Arc<Self>) {
+        let runtime = self.node.runtime();
+        let mut alarm_at = runtime.now();
+        let mut alarm = runtime.sleep_until(alarm_at);
+        loop {
+            let has_rung = select! {
+                biased;
+                () = &mut alarm => true,
+                () = self.has_work.notified() => false,
+            };
+            if has_rung {
+                self.handle(Input::Tick);
+            }
+            // The tasks that are ready add their requests to the same operations.
+            tokio::task::yield_now().await;
+            let orphans = mem::take(&mut lock(&self.state).orphans);
+            for id in orphans {
+                self.handle(Input::Release { id, grace: Duration::ZERO });
+            }
+            self.handle(Input::Flush);
+            let Some(timeout) = self.go_to_sleep() else { return std::future::pending().await };
+            if has_rung || timeout < alarm_at {
+                alarm_at = timeout;
+                alarm = runtime.sleep_until(alarm_at);
+            }
+        }
+    }
+
+    /// Returns when [`run`](Self::run) must wake. From now on, an input wakes it if it must.
+    fn go_to_sleep(&self) -> Option<Time> {
+        let mut state = lock(&self.state);
+        let timeout = state.machine.as_ref()?.poll_timeout();
+        state.wakes_at = Some(timeout);
+        if state.take_wake() {
+            self.has_work.notify_one();
+        }
+        Some(timeout)
+    }
+
+    pub(super) fn handle(self: &Arc<Self>, input: Input<NodeShell>) {
+        for duty in self.step(input) {
+            self.carry_out(duty);
+        }
+    }
+
+    fn step(self: &Arc<Self>, input: Input<NodeShell>) -> Vec<Duty> {
+        let mut state = lock(&self.state);
+        state.note_input(&input);
+        let Some(machine) = &mut state.machine else { return Vec::new() };
+        // Under the lock, the clock never goes back between two inputs.
+        let now = read_clocks(&self.node);
+        if let Err(text) = catch(|| machine.handle(now, input)) {
+            let broken = state.machine.take();
+            drop(state);
+            tracing::error!(text, "the machine of the shards panicked; the node stops");
+            discard(broken);
+            self.node.engine().post(Mail::Abort);
+            return Vec::new();
+        }
+        let mut duties = Vec::new();
+        while let Some(output) = state.machine.as_mut().and_then(Shards::poll_output) {
+            if let (Some(trace), Output::Event(event)) = (&self.trace, &output) {
+                trace.record(event);
+            }
+            duties.extend(state.prepare(self, output));
+        }
+        let must_wake = state.take_wake();
+        drop(state);
+        if must_wake {
+            self.has_work.notify_one();
+        }
+        duties
+    }
+
+    fn carry_out(self: &Arc<Self>, duty: Duty) {
+        let output = match duty {
+            Duty::Run(task) => return task.spawn(self),
+            Duty::Released(process) => return drop(process.released.set(())),
+            Duty::Plain(output) => output,
+        };
+        match output {
+            Output::Respond(caller, response) => {
+                if matches!(response, Response::MailboxFull | Response::TooLate) {
+                    self.node.reporter().counters().count_overloaded_call();
+                }
+                caller.reply(Box::new(response));
+            }
+            Output::Send(entity, effect) => self.send(entity, effect),
+            Output::Store(attempt) => self.call_store(attempt),
+            Output::DropValue(value) => discard(value),
+            Output::DropEffect(effect) => discard(effect),
+            Output::Event(event) => {
+                self.observe_deletion(&event);
+                events::report(&self.node, &event);
+            }
+            Output::Run(_)
+            | Output::CallsAllowed(_)
+            | Output::AwaitReply(_)
+            | Output::Cancel(_)
+            | Output::Released(_) => unreachable!("`prepare` has handled this output"),
+        }
+    }
+
+    fn send(self: &Arc<Self>, entity: EntityId, effect: Effect) {
+        let driver = Arc::clone(self);
+        // The task outlives its shard, and a leave waits for it.
+        let open = self.node.open_calls().open_anyway();
+        self.node.runtime().spawn(Box::pin(async move {
+            if let Err(cause) = catch_future(effect).await.and_then(|result| result) {
+                let node = &driver.node;
+                let kind = entity.shard.kind();
+                node.reporter().record_drop(Dropped::Message, kind, entity.key.bytes(), &cause, 1);
+                node.entity_store().gauges().count_lost_messages(1);
+            }
+            driver.handle(Input::Sent(entity));
+            drop(open);
+        }));
+    }
+
+    fn call_store(self: &Arc<Self>, attempt: Attempt) {
+        let driver = Arc::clone(self);
+        // A leave waits for the effects of these turns.
+        let writes = 0 < store_calls::written_records(&attempt);
+        let open = writes.then(|| self.node.open_calls().open_anyway());
+        self.node.runtime().spawn(Box::pin(async move {
+            let result = store_calls::run(&driver.node, &*driver.store, &attempt).await;
+            driver.handle(Input::Stored { attempt: attempt.id, result });
+            drop(open);
+        }));
+    }
+
+    /// Shows a deletion from outside to a simulation, as a turn without code.
+    fn observe_deletion(&self, event: &Event) {
+        let EventKind::DeletionStaged { call, epoch, sequence } = event.kind else { return };
+        let watch = self.node.watch(|| {
+            let state = lock(&self.state);
+            let process = state.shards.values().find(|process| process.shard == event.shard)?;
+            Some(Activity::Turn {
+                process: process.local.instance().id().clone(),
+                kind: process.kind.name(),
+                key: Name::new(event.key.clone()?).ok(),
+                work: Work::Delete,
+                cause: Some((call.origin, call.number)),
+            })
+        });
+        watch.note(|| Fact::Staged { state: None, shard: event.shard.clone(), epoch, sequence });
+    }
+
+    fn read<T: Default>(&self, read: impl FnOnce(&Shards<NodeShell>) -> T) -> T {
+        lock(&self.state).machine.as_ref().map(read).unwrap_or_default()
+    }
+}
+
+impl DriverState {
+    fn note_input(&mut self, input: &Input<NodeShell>) {
+        if let Input::Release { id, .. } = input
+            && self.shards.contains_key(id)
+        {
+            self.releasing.insert(*id);
+        }
+        if let Input::Sent(_) = input {
+            self.sending -= 1;
+        }
+        if let Some(turn) = turn_task::finished_by(input) {
+            self.turns.remove(&turn);
+        }
+    }
+
+    /// Does the part of an output that must keep its order. Returns the rest.
+    fn prepare(&mut self, driver: &Arc<ShardDriver>, output: Output<NodeShell>) -> Option<Duty> {
+        match output {
+            Output::Run(turn) => {
+                let signals = TurnSignals::new(driver, turn.id, &self.shards[&turn.id.shard]);
+                self.turns.insert(turn.id, Arc::clone(&signals));
+                return Some(Duty::Run(TurnTask::new(turn, signals)));
+            }
+            Output::CallsAllowed(turn) => self.turns.get(&turn)?.allow_calls(),
+            Output::AwaitReply(turn) => self.turns.get(&turn)?.allow_reply(),
+            Output::Cancel(turn) => self.turns.remove(&turn)?.cancel(),
+            Output::Released(id) => {
+                self.releasing.remove(&id);
+                return self.shards.remove(&id).map(Duty::Released);
+            }
+            Output::Send(..) => {
+                self.sending += 1;
+                return Some(Duty::Plain(output));
+            }
+            Output::Respond(..)
+            | Output::Store(_)
+            | Output::DropValue(_)
+            | Output::DropEffect(_)
+            | Output::Event(_) => return Some(Duty::Plain(output)),
+        }
+        None
+    }
+
+    /// Returns `true` once, when the sleeping task of the driver is needed.
+    fn take_wake(&mut self) -> bool {
+        let Some(machine) = &self.machine else { return false };
+        self.wakes_at.take_if(|at| machine.needs_flush() || machine.poll_timeout() < *at).is_some()
+    }
+}
+
+impl LocalShards for ShardDriver {
+    fn report(&self) -> Report {
+        self.read(|machine| machine.report(read_clocks(&self.node)))
+    }
+
+    fn queues(&self, now: Time) -> Queues {
+        let mut queues = Queues::default();
+        for view in self.read(|machine| Vec::from_iter(machine.mailboxes(now))) {
+            queues.add_to_total(view.shard.kind(), view.length);
+            queues.offer(QueueView {
+                kind: view.shard.kind().to_owned(),
+                key: view.key.to_string(),
+                length: view.length,
+                waited: view.waited,
+            });
+        }
+        queues
+    }
+
+    fn store_trouble(&self, now: Time) -> Option<String> {
+        self.read(|machine| machine.store_trouble(now))
+    }
+
+    fn shorten_releases(self: Arc<Self>, grace: Duration) {
+        let releasing = lock(&self.state).releasing.clone();
+        for id in releasing {
+            self.handle(Input::Release { id, grace });
+        }
+    }
+
+    fn stop(self: Arc<Self>) {
+        self.handle(Input::Stop);
+        // These fail with the node, and then write their own log lines.
+        let sending = lock(&self.state).sending;
+        self.node.entity_store().gauges().count_lost_messages(sending);
+    }
+}
+
+impl Ownership {
+    pub(super) fn id(&self) -> ShardId {
+        self.id
+    }
+
+    pub(super) async fn released(&self) {
+        self.process.released.wait().await;
+    }
+}
+
+impl Drop for Ownership {
+    /// A destructor can run after its runtime has ended, so it leaves the input to the driver.
+    fn drop(&mut self) {
+        if !self.process.released.initialized() {
+            lock(&self.driver.state).orphans.push(self.id);
+            self.driver.has_work.notify_one();
+        }
+    }
+}
+
+fn read_clocks(node: &Node) -> Now {
+    let runtime = node.runtime();
+    Now::new(runtime.now().since(Time::ZERO), Duration::from_millis(runtime.wall().as_millis()))
+}

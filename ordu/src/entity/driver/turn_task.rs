@@ -1,0 +1,211 @@
+//! The task of a turn, and the signals that the machine gives it.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use ordu_core::Time;
+use ordu_core::entity::{EventKind, Finished, Input, Outcome, Output, Reply, Turn, TurnId, Work};
+use ordu_core::transport::BoxFuture;
+use tokio::select;
+use tokio::sync::SetOnce;
+
+use crate::entity::driver::{Duty, ShardDriver, ShardProcess};
+use crate::entity::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
+use crate::instance::gate::{Barrier, Gate};
+use crate::links::publications::Author;
+use crate::telemetry::drops::Dropped;
+use crate::telemetry::observer::Fact;
+use crate::util::panics::{Contained, catch_future};
+
+/// A task yields after this time, so that a busy entity does not keep its commits from the thread.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+
+pub(super) struct TurnTask {
+    turn: Box<Turn<NodeShell>>,
+    signals: Arc<TurnSignals>,
+}
+
+pub(super) struct TurnSignals {
+    driver: Weak<ShardDriver>,
+    id: TurnId,
+    shard: Arc<ShardProcess>,
+    has_asked_to_call: AtomicBool,
+    calls_allowed: SetOnce<()>,
+    reply_allowed: SetOnce<()>,
+    cancelled: SetOnce<()>,
+}
+
+impl TurnTask {
+    pub(super) fn new(turn: Box<Turn<NodeShell>>, signals: Arc<TurnSignals>) -> Self {
+        Self { turn, signals }
+    }
+
+    /// Runs this turn, and then those that follow from its end.
+    pub(super) fn spawn(self, driver: &Arc<ShardDriver>) {
+        let place = Arc::clone(&driver.unpolled_turns).try_acquire_owned();
+        let runtime = driver.node.runtime();
+        let driver = Arc::clone(driver);
+        runtime.spawn(Box::pin(async move {
+            match place {
+                Ok(place) => drop(place),
+                Err(_) => drop(driver.unpolled_turns.acquire().await),
+            }
+            let runtime = driver.node.runtime();
+            let mut now = runtime.now();
+            let mut slice_end = now + TIME_SLICE;
+            let mut task = self;
+            while let Some(next) = task.run(&driver, now).await {
+                task = next;
+                tokio::task::coop::consume_budget().await;
+                now = runtime.now();
+                if slice_end <= now {
+                    tokio::task::yield_now().await;
+                    now = runtime.now();
+                    slice_end = now + TIME_SLICE;
+                }
+            }
+        }));
+    }
+
+    /// Returns a next turn for this task.
+    async fn run(mut self, driver: &Arc<ShardDriver>, now: Time) -> Option<Self> {
+        let Turn { id, deadline, .. } = *self.turn;
+        let is_late =
+            matches!(self.turn.work, Work::Call { latest_start, .. } if latest_start <= now);
+        let ShardProcess { local, kind, .. } = &*self.signals.shard;
+        let gate = Gate::new(Arc::clone(&self.signals) as _);
+        let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate);
+        let outcome = if is_late {
+            Outcome::TooLate
+        } else {
+            match self.signals.guard(deadline, kind.run()(&mut run)).await {
+                Ok(result) => result.unwrap_or_else(Outcome::Failed),
+                Err(Interruption::Panic(message)) => Outcome::Failed(panicked(&message)),
+                Err(Interruption::Deadline | Interruption::Cancel) => Outcome::TimedOut,
+            }
+        };
+        let (later, watch) = run.into_rest();
+        let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
+        let mut next = None;
+        let value = self.turn.value.take();
+        for duty in driver.step(Input::TurnEnded { turn: id, value, outcome }) {
+            if let Duty::Plain(Output::Event(event)) = &duty
+                && let EventKind::TurnStaged { epoch, sequence, exists, .. } = event.kind
+            {
+                let state = self.turn.state.clone().filter(|_| exists);
+                watch.note(|| Fact::Staged { state, shard: event.shard.clone(), epoch, sequence });
+            }
+            match duty {
+                Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),
+                Duty::Run(_) | Duty::Released(_) | Duty::Plain(_) => driver.carry_out(duty),
+            }
+        }
+        drop(watch);
+        if let Some(later) = later {
+            Box::pin(self.reply_later(driver, later)).await;
+        }
+        next
+    }
+
+    async fn reply_later(self, driver: &Arc<ShardDriver>, mut later: LaterReply) {
+        let deadline = self.turn.context.as_ref().expect("only a call replies later").until;
+        let signals = &self.signals;
+        let reply = Box::pin(async move {
+            signals.reply_allowed.wait().await;
+            encode_reply(&*later.as_mut().await).map_err(|cause| cause.to_string())
+        });
+        let reply = match signals.guard(deadline, reply).await {
+            Ok(reply) => reply,
+            Err(Interruption::Panic(message)) => Err(panicked(&message).to_string()),
+            Err(Interruption::Deadline) => Err("its caller has stopped waiting".to_owned()),
+            Err(Interruption::Cancel) => return,
+        };
+        if let Err(cause) = &reply {
+            let kind = signals.shard.kind.name();
+            let key = self.turn.entity.key.bytes();
+            driver.node.reporter().record_drop(Dropped::Task, kind, key, cause, 1);
+        }
+        driver.handle(Input::Replied { turn: signals.id, reply });
+    }
+}
+
+/// Returns the turn that needs no signal after `input`.
+pub(super) fn finished_by(input: &Input<NodeShell>) -> Option<TurnId> {
+    if let Input::TurnEnded { turn, outcome, .. } = input {
+        let replies_later =
+            matches!(outcome, Outcome::Finished(Finished { reply: Reply::Later, .. }));
+        return (!replies_later).then_some(*turn);
+    }
+    if let Input::Replied { turn, .. } = input { Some(*turn) } else { None }
+}
+
+/// Why code of a user has not returned.
+enum Interruption {
+    Panic(String),
+    Deadline,
+    Cancel,
+}
+
+impl TurnSignals {
+    pub(super) fn new(
+        driver: &Arc<ShardDriver>,
+        id: TurnId,
+        shard: &Arc<ShardProcess>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            driver: Arc::downgrade(driver),
+            id,
+            shard: Arc::clone(shard),
+            has_asked_to_call: AtomicBool::new(false),
+            calls_allowed: SetOnce::new(),
+            reply_allowed: SetOnce::new(),
+            cancelled: SetOnce::new(),
+        })
+    }
+
+    pub(super) fn allow_calls(&self) {
+        self.calls_allowed.set(()).ok();
+    }
+
+    pub(super) fn allow_reply(&self) {
+        self.reply_allowed.set(()).ok();
+    }
+
+    pub(super) fn cancel(&self) {
+        self.cancelled.set(()).ok();
+    }
+
+    /// Runs code of a user. A panic of its destructors is caught too.
+    async fn guard<T>(
+        &self,
+        deadline: Time,
+        code: impl Future<Output = T> + Unpin,
+    ) -> Result<T, Interruption> {
+        let mut code = Contained::new(code);
+        let caught = pin!(catch_future(&mut *code));
+        select! {
+            biased;
+            _ = self.cancelled.wait() => Err(Interruption::Cancel),
+            result = self.shard.local.node().scheduler().limit(deadline, caught) => {
+                result.ok_or(Interruption::Deadline)?.map_err(Interruption::Panic)
+            }
+        }
+    }
+}
+
+impl Barrier for TurnSignals {
+    fn passed(self: Arc<Self>) -> BoxFuture<()> {
+        if !self.has_asked_to_call.swap(true, Ordering::Relaxed)
+            && let Some(driver) = self.driver.upgrade()
+        {
+            driver.handle(Input::AskToCall(self.id));
+        }
+        Box::pin(async move { *self.calls_allowed.wait().await })
+    }
+
+    fn author(&self) -> Author {
+        self.shard.local.instance().start().map(Author::of).unwrap_or_default()
+    }
+}

@@ -1,0 +1,41 @@
+//! Brings the events of the machine to the log, the metrics and the health.
+
+use std::fmt::Display;
+
+use ordu_core::entity::{Event, EventKind};
+
+use crate::node::Node;
+use crate::telemetry::drops::Dropped;
+
+pub(super) fn report(node: &Node, event: &Event) {
+    let kind = event.shard.kind();
+    let key = event.key.clone().unwrap_or_default();
+    let gauges = node.entity_store().gauges();
+    let dropped =
+        |what, cause: &dyn Display| node.reporter().record_drop(what, kind, &key, cause, 1);
+    match &event.kind {
+        EventKind::Fenced => gauges.count_fence(),
+        EventKind::TurnDiscarded(cause) => dropped(Dropped::Turn, cause),
+        EventKind::TurnLost(loss) => {
+            dropped(Dropped::Turn, loss);
+            gauges.count_lost_turn();
+        }
+        EventKind::ReplyLost(loss) => dropped(Dropped::Task, loss),
+        EventKind::EffectLost(loss) => {
+            dropped(Dropped::Message, loss);
+            gauges.count_lost_messages(1);
+            // It may have been a publication, so subscribers must see a gap.
+            node.links().interrupt();
+        }
+        EventKind::RecordDamaged(reason) => {
+            node.record_undecodable(format!("entity {key} of kind {kind:?}: {reason}"));
+        }
+        EventKind::Opened { .. }
+        | EventKind::TurnBegan { .. }
+        | EventKind::TurnEnded { .. }
+        | EventKind::TurnStaged { .. }
+        | EventKind::DeletionStaged { .. }
+        | EventKind::Committed { .. }
+        | EventKind::Released => (),
+    }
+}

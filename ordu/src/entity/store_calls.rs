@@ -1,0 +1,57 @@
+//! Runs operations of the store.
+
+use std::pin::pin;
+
+use ordu_core::Time;
+use ordu_core::entity::store::{Answer, Attempt, Failure, Operation};
+
+use crate::node::Node;
+use crate::store::{Store, StoreError};
+use crate::telemetry::repeats::counted;
+use crate::util::panics::catch_future;
+
+pub(super) async fn run(
+    node: &Node,
+    store: &dyn Store,
+    attempt: &Attempt,
+) -> Result<Answer, Failure> {
+    let operation = async {
+        match &attempt.operation {
+            Operation::Open(shards) => store.open(shards).await.map(Answer::Open),
+            Operation::Load(keys) => store.load(keys).await.map(Answer::Load),
+            Operation::Commit(commits) => store.commit(commits).await.map(Answer::Commit),
+            Operation::Due(queries) => store.due(queries).await.map(Answer::Due),
+        }
+    };
+    let answer = limited(node, attempt.deadline, operation).await?;
+    let records = written_records(attempt);
+    if 0 < records {
+        let latency = node.runtime().now().since(attempt.since);
+        node.entity_store().gauges().count_commit(latency, records);
+    }
+    Ok(answer)
+}
+
+pub(super) fn written_records(attempt: &Attempt) -> usize {
+    let Operation::Commit(commits) = &attempt.operation else { return 0 };
+    commits.iter().map(|commit| commit.writes.len()).sum()
+}
+
+/// Turns a panic or an endless wait of the store into a failure, and logs each failure.
+pub(super) async fn limited<T>(
+    node: &Node,
+    deadline: Time,
+    operation: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, Failure> {
+    let error = match node.scheduler().limit(deadline, pin!(catch_future(operation))).await {
+        Some(Ok(Ok(result))) => return Ok(result),
+        Some(Ok(Err(error))) => Failure::Error(error.to_string()),
+        Some(Err(text)) => Failure::Error(format!("it panicked: {text}")),
+        // The node has stopped.
+        None if node.runtime().now() < deadline => return Err(Failure::TimedOut),
+        None => Failure::TimedOut,
+    };
+    let repeats = node.reporter().repeats();
+    counted!(repeats, warn, "an operation of the store has failed; repeating it", %error);
+    Err(error)
+}
