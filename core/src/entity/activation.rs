@@ -22,7 +22,7 @@ pub(super) struct Activation<V> {
     /// the store has answered.
     record: Option<Result<EntityRecord, String>>,
     record_bytes: usize,
-    /// The record was read, or must be read, after all that has a lower ticket.
+    /// The read of the record follows all that has a lower ticket. The answer raises it.
     read_after: u64,
     /// The sequence of the commit with its last write; 0 while the record is as it was read.
     last_write: u64,

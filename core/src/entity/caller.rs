@@ -54,6 +54,8 @@ pub struct Retries {
     key: Name,
     began: Time,
     deadline: Time,
+    /// Until when an overloaded entity is tried again.
+    overload_deadline: Time,
     random: Random,
     /// Whether an attempt may have taken effect.
     is_in_doubt: bool,
@@ -94,7 +96,22 @@ impl Retries {
     /// Begins a call to the entity `key` of `kind`. `seed` spreads the pauses of concurrent calls.
     pub fn new(kind: Cow<'static, str>, key: Name, began: Time, deadline: Time, seed: u64) -> Self {
         let random = Random::new(seed);
-        Self { kind, key, began, deadline, random, is_in_doubt: false, store_trouble: None }
+        Self {
+            kind,
+            key,
+            began,
+            deadline,
+            overload_deadline: began + deadline.since(began) / 2,
+            random,
+            is_in_doubt: false,
+            store_trouble: None,
+        }
+    }
+
+    /// Tries an overloaded entity until the deadline, for a message that no user can repeat.
+    #[must_use]
+    pub fn insistent(self) -> Self {
+        Self { overload_deadline: self.deadline, ..self }
     }
 
     /// Takes the response to an attempt, or why the way to the shard has failed.
@@ -128,8 +145,9 @@ impl Retries {
             Response::Refused(failure) => self.fail(self.refused(failure)),
             Response::KeyReused => self.fail(CallError::IdempotencyKeyReused),
             Response::ReplyLost(reason) => self.fail(in_doubt(&reason)),
-            Response::TooLate => self.give_up(self.refused(CallFailure::Overloaded)),
-            Response::MailboxFull => self.wait_for_room(now, self.refused(CallFailure::Overloaded)),
+            Response::TooLate | Response::MailboxFull => {
+                self.wait_for_room(now, self.refused(CallFailure::Overloaded))
+            }
             // Under a new number, an attempt that has taken effect would do so again (rule 4).
             Response::BelowWatermark(_) if self.is_in_doubt => {
                 self.fail(in_doubt("the entity has forgotten it"))
@@ -166,7 +184,7 @@ impl Retries {
         let waited = now.since(self.began);
         let longest = waited.saturating_mul(4).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX);
         let at = now + Duration::from_millis(self.random.below(millis(longest)));
-        if at < self.began + self.deadline.since(self.began) / 2 {
+        if at < self.overload_deadline {
             Next::Repeat { at, correction: None }
         } else {
             self.give_up(error)

@@ -88,7 +88,7 @@ impl<T> CommitQueue<T> {
         is_new
     }
 
-    /// Closes the announced batch, and returns its sequence and its writes.
+    /// Seals the announced batch, and returns its sequence and its writes.
     pub(super) fn send(&mut self) -> (u64, Vec<(Key, Option<Record>)>) {
         let Progress::Announced(since) = self.first else {
             panic!("rule 2: a shard has one commit on its way");
@@ -128,9 +128,9 @@ impl<T> CommitQueue<T> {
         sequence <= self.confirmed
     }
 
-    /// Returns whether a turn or an output waits. A check of the epoch is no work.
+    /// Returns whether a write or an output waits. A check of the epoch is no work.
     pub(super) fn has_work(&self) -> bool {
-        self.batches.iter().any(|batch| !batch.held.is_empty())
+        self.batches.iter().any(|batch| 0 < batch.bytes || !batch.held.is_empty())
     }
 
     fn is_empty(&self) -> bool {
@@ -139,11 +139,15 @@ impl<T> CommitQueue<T> {
 
     /// Returns whether the store falls behind, so that a new turn could not commit soon.
     pub(super) fn is_congested(&self, now: Time) -> bool {
-        let waited = match self.first {
+        BATCHES_MAX <= self.batches.len() || WAIT_MAX <= self.waited(now)
+    }
+
+    /// Returns how long the first batch has been the first.
+    pub(super) fn waited(&self, now: Time) -> Duration {
+        match self.first {
             Progress::Unannounced => Duration::ZERO,
             Progress::Announced(since) | Progress::Sent(since) => now.since(since),
-        };
-        BATCHES_MAX <= self.batches.len() || WAIT_MAX <= waited
+        }
     }
 
     pub(super) fn typical_latency(&self) -> Duration {

@@ -82,7 +82,7 @@ pub enum EventKind {
     TurnDiscarded(DiscardCause),
     /// A turn was running, or its commit was not confirmed. It may run again on the next owner.
     TurnLost(Loss),
-    /// The work on a later reply was dropped. Its turn is durable.
+    /// The work on a later reply was dropped.
     ReplyLost(Loss),
     /// An effect never leaves, although its turn may have committed.
     EffectLost(Loss),
@@ -175,7 +175,7 @@ impl fmt::Display for Routine {
 pub struct Report {
     /// The shards that the node owns.
     pub shards: usize,
-    /// The entities in memory.
+    /// The entities in memory, also those that are just waking or going to sleep.
     pub awake: usize,
     /// The estimated memory of those that wait for a message.
     pub idle_bytes: usize,

@@ -9,6 +9,10 @@ use crate::entity::event::Routine;
 use crate::entity::idle::IdleEntities;
 use crate::entity::interface::{KindConfig, ShardId};
 use crate::messages::shedding::ServiceTime;
+use crate::types::Time;
+
+/// After this time without a run, a slow method gets another chance.
+const SERVICE_TIME_EXPIRY: Duration = Duration::from_secs(30);
 
 pub(super) struct KindState {
     config: KindConfig,
@@ -16,6 +20,8 @@ pub(super) struct KindState {
     service_times: ServiceTimes,
     /// How many entities handle a timer.
     firing: usize,
+    /// How many run their stop hook.
+    stopping: usize,
     /// The shards with a due timer. They take turns, so that no backlog starves another shard.
     due_shards: VecDeque<ShardId>,
 }
@@ -27,6 +33,7 @@ impl KindState {
             idle: IdleEntities::default(),
             service_times: ServiceTimes::default(),
             firing: 0,
+            stopping: 0,
             due_shards: VecDeque::new(),
         }
     }
@@ -66,6 +73,19 @@ impl KindState {
         }
     }
 
+    pub(super) fn begin_stop_hook(&mut self) {
+        self.stopping += 1;
+    }
+
+    /// Records that a turn does not run any more.
+    pub(super) fn end_turn(&mut self, routine: Routine) {
+        self.stopping -= usize::from(routine == Routine::Stop);
+    }
+
+    pub(super) fn stopping(&self) -> usize {
+        self.stopping
+    }
+
     pub(super) fn begin_timer(&mut self) {
         self.firing += 1;
     }
@@ -77,22 +97,35 @@ impl KindState {
 
 /// How long each routine has taken lately.
 #[derive(Default)]
-pub(super) struct ServiceTimes(Vec<(Routine, ServiceTime)>);
+pub(super) struct ServiceTimes(Vec<Runs>);
+
+struct Runs {
+    routine: Routine,
+    time: ServiceTime,
+    last_end: Time,
+}
 
 impl ServiceTimes {
-    pub(super) fn record(&mut self, routine: Routine, duration: Duration) {
-        let index = self.index_of(routine).unwrap_or_else(|| {
-            self.0.push((routine, ServiceTime::default()));
+    pub(super) fn record(&mut self, routine: Routine, began: Time, now: Time) {
+        let index = self.0.iter().position(|runs| runs.routine == routine).unwrap_or_else(|| {
+            self.0.push(Runs { routine, time: ServiceTime::default(), last_end: now });
             self.0.len() - 1
         });
-        self.0[index].1.record(duration);
+        self.0[index].time.record(now.since(began));
+        self.0[index].last_end = now;
     }
 
     pub(super) fn typical(&self, routine: Routine) -> Duration {
-        self.index_of(routine).map_or(Duration::ZERO, |index| self.0[index].1.typical())
+        self.runs_of(routine).map_or(Duration::ZERO, |runs| runs.time.typical())
     }
 
-    fn index_of(&self, routine: Routine) -> Option<usize> {
-        self.0.iter().position(|(known, _)| *known == routine)
+    /// Like [`typical`](Self::typical), but zero if the routine has not run for long.
+    pub(super) fn recent(&self, now: Time, routine: Routine) -> Duration {
+        let runs = self.runs_of(routine).filter(|runs| now <= runs.last_end + SERVICE_TIME_EXPIRY);
+        runs.map_or(Duration::ZERO, |runs| runs.time.typical())
+    }
+
+    fn runs_of(&self, routine: Routine) -> Option<&Runs> {
+        self.0.iter().find(|runs| runs.routine == routine)
     }
 }

@@ -65,7 +65,7 @@ impl<S: Shell> OwnedShard<S> {
 
     /// Joins the due shards of its kind, if a timer is due.
     pub(super) fn poll_timers(&mut self, cx: &mut Context<'_, S>) {
-        if !self.is_due && self.epoch.has_due_timer(cx.now, cx.wall) {
+        if !self.is_due && self.epoch.has_due_timer(cx) {
             self.is_due = true;
             cx.kind.push_due_shard(self.epoch.id().shard);
         }
@@ -74,7 +74,7 @@ impl<S: Shell> OwnedShard<S> {
     /// Takes its turn among the due shards.
     pub(super) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
         self.is_due = false;
-        if self.epoch.has_due_timer(cx.now, cx.wall) {
+        if self.epoch.has_due_timer(cx) {
             self.epoch.fire_timer(cx);
         }
     }

@@ -39,7 +39,7 @@ impl EntityRecord {
     ///
     /// # Errors
     ///
-    /// Returns the reason if the bytes are damaged, or have the format of a later release.
+    /// Returns the reason if the bytes are damaged, or have the format of a later version.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         let rest = bytes.strip_prefix(&[FORMAT]).ok_or("it has an unknown format; upgrade Ordu")?;
         decode_state(rest).map_err(|error| error.to_string())

@@ -5,7 +5,8 @@
 //!
 //! 1. For an eighth of the grace, the shard serves as usual, and hopes for a moment without turns.
 //! 2. Then it **closes**. It runs the stop hooks, and begins only turns that are much shorter than
-//!    the slow one. So even a shard that always has slow turns comes to an end.
+//!    the slow one, and only until the turns from before the close have ended. So even a shard that
+//!    always has slow turns comes to an end.
 
 use core::time::Duration;
 
@@ -18,36 +19,55 @@ const SLOW_TURN: Duration = Duration::from_millis(100);
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
 
 pub(super) struct Release {
-    /// `None` once the shard has closed.
-    closes_at: Option<Time>,
+    /// When the shard closes at the latest, or when it has closed.
+    close: Time,
+    is_closed: bool,
     deadline: Time,
+}
+
+/// The running turn that has begun first.
+pub(super) struct OldestTurn {
+    pub(super) began: Time,
+    /// How long its routine has taken lately.
+    pub(super) typical: Duration,
 }
 
 impl Release {
     pub(super) fn new(now: Time, grace: Duration) -> Self {
-        Self { closes_at: Some(now + grace / 8), deadline: now + grace }
+        Self { close: now + grace / 8, is_closed: false, deadline: now + grace }
     }
 
     /// Keeps the earlier of each two times.
     pub(super) fn shorten(&mut self, other: &Self) {
-        self.closes_at = self.closes_at.min(other.closes_at);
+        self.close = self.close.min(other.close);
         self.deadline = self.deadline.min(other.deadline);
     }
 
-    /// Returns whether work that typically takes `work` may begin beside a `running` turn.
-    pub(super) fn admits(&self, now: Time, work: Duration, running: Duration) -> bool {
+    /// Returns whether turns may begin that typically take the time `work` together.
+    pub(super) fn admits(&self, now: Time, work: Duration, oldest: Option<OldestTurn>) -> bool {
+        // Without a running turn, the next owner is only a commit away.
+        let Some(oldest) = oldest else { return false };
+        let length = now.since(oldest.began).max(oldest.typical);
         let with_margin = work.saturating_mul(2);
-        let delays_the_end = self.is_closed() && running <= with_margin;
-        SLOW_TURN <= running && !delays_the_end && now + with_margin < self.deadline
+        let delays_the_end = self.close < oldest.began || length <= with_margin;
+        if self.is_closed && delays_the_end {
+            return false;
+        }
+        SLOW_TURN <= length && now + with_margin < self.deadline
     }
 
     /// Returns `true` once, when the shard closes.
     pub(super) fn poll_close(&mut self, now: Time, has_turns: bool) -> bool {
-        self.closes_at.take_if(|closes_at| !has_turns || *closes_at <= now).is_some()
+        let closes = !self.is_closed && (!has_turns || self.close <= now);
+        if closes {
+            self.close = now;
+            self.is_closed = true;
+        }
+        closes
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.closes_at.is_none()
+        self.is_closed
     }
 
     pub(super) fn is_overdue(&self, now: Time) -> bool {

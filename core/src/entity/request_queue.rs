@@ -45,24 +45,26 @@ pub(super) trait Batched {
 
 pub(super) struct RequestQueue<T> {
     new: VecDeque<T>,
-    failed: VecDeque<Batch<T>>,
+    failed: VecDeque<RequestBatch<T>>,
     /// By the id of the attempt.
     sent: Map<u64, Sent<T>>,
     first_attempts: Pace,
     repetitions: Pace,
+    /// The timeout of a first attempt.
     timeout: Duration,
 }
 
-struct Batch<T> {
+struct RequestBatch<T> {
     requests: Vec<T>,
     /// The start of its first attempt.
     since: Time,
     /// Why its last attempt has failed.
     failure: Option<Failure>,
+    timeout: Duration,
 }
 
 struct Sent<T> {
-    batch: Batch<T>,
+    batch: RequestBatch<T>,
     at: Time,
 }
 
@@ -124,16 +126,20 @@ impl<T: Batched> RequestQueue<T> {
         let batch = self.take_failed(now).or_else(|| self.take_new(now, more))?;
         self.pace_of(&batch).on_their_way += 1;
         let batch = &mut self.sent.get_or_insert_with(id, || Sent { batch, at: now }).batch;
-        let deadline = now + self.timeout;
+        let deadline = now + batch.timeout;
         Some(Outgoing { requests: &mut batch.requests, since: batch.since, deadline })
     }
 
-    fn take_failed(&mut self, now: Time) -> Option<Batch<T>> {
+    fn take_failed(&mut self, now: Time) -> Option<RequestBatch<T>> {
         self.repetitions.ready_at().filter(|at| *at <= now)?;
         self.failed.pop_front()
     }
 
-    fn take_new(&mut self, now: Time, mut more: impl FnMut() -> Option<T>) -> Option<Batch<T>> {
+    fn take_new(
+        &mut self,
+        now: Time,
+        mut more: impl FnMut() -> Option<T>,
+    ) -> Option<RequestBatch<T>> {
         self.first_attempts.ready_at().filter(|at| *at <= now)?;
         let mut requests = Vec::new();
         let mut weight = 0;
@@ -143,12 +149,18 @@ impl<T: Batched> RequestQueue<T> {
             weight += request.weight();
             requests.push(request);
         }
-        (!requests.is_empty()).then_some(Batch { requests, since: now, failure: None })
+        (!requests.is_empty()).then_some(RequestBatch {
+            requests,
+            since: now,
+            failure: None,
+            timeout: self.timeout,
+        })
     }
 
     /// Pairs the requests of the attempt `id` with their results.
     pub(super) fn handle_answer<R>(&mut self, now: Time, id: u64, results: Vec<R>) -> Vec<(T, R)> {
-        let sent = self.sent.get(&id).expect("an answer has the type and the id of its attempt");
+        // The shell may have given the attempt up already.
+        let Some(sent) = self.sent.get(&id) else { return Vec::new() };
         if sent.batch.requests.len() != results.len() {
             let failure = Failure::Error("it has returned a wrong number of results".into());
             self.handle_failure(now, id, &failure);
@@ -165,16 +177,21 @@ impl<T: Batched> RequestQueue<T> {
 
     /// Does nothing if the attempt `id` belongs to another queue.
     pub(super) fn handle_failure(&mut self, now: Time, id: u64, failure: &Failure) {
-        let Some(Sent { batch, at }) = self.sent.remove(&id) else { return };
+        let Some(Sent { mut batch, .. }) = self.sent.remove(&id) else { return };
         if *failure == Failure::TimedOut {
-            self.timeout = now.since(at).saturating_mul(2).clamp(self.timeout, TIMEOUT_MAX);
+            batch.timeout = batch.timeout.saturating_mul(2).min(TIMEOUT_MAX);
         }
         self.pace_of(&batch).handle_failure(now);
-        let Batch { mut requests, since, .. } = batch;
+        let RequestBatch { mut requests, since, timeout, .. } = batch;
         let part_length = requests.len().div_ceil(PARTS);
         while !requests.is_empty() {
             let part = requests.drain(..part_length.min(requests.len())).collect();
-            self.failed.push_back(Batch { requests: part, since, failure: Some(failure.clone()) });
+            self.failed.push_back(RequestBatch {
+                requests: part,
+                since,
+                failure: Some(failure.clone()),
+                timeout,
+            });
         }
     }
 
@@ -189,7 +206,7 @@ impl<T: Batched> RequestQueue<T> {
         (SLOW <= waited).then(|| format!("it has not answered for {} s", waited.as_secs()))
     }
 
-    fn pace_of(&mut self, batch: &Batch<T>) -> &mut Pace {
+    fn pace_of(&mut self, batch: &RequestBatch<T>) -> &mut Pace {
         if batch.failure.is_some() { &mut self.repetitions } else { &mut self.first_attempts }
     }
 }

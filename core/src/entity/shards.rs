@@ -86,7 +86,7 @@ impl<S: Shell> Shards<S> {
     /// # Panics
     ///
     /// Panics if the shell breaks the contract of an [`Input`]: it owns a shard of an unknown kind,
-    /// uses an id twice, gives an answer of another type, or ends a start without a value.
+    /// uses an id twice, or ends a start without a value.
     pub fn handle(&mut self, now: Now, input: Input<S>) {
         self.now = now;
         match input {
@@ -180,7 +180,7 @@ impl<S: Shell> Shards<S> {
         self.ids.insert(shard.clone(), id);
         let owned = OwnedShard::new(self.now.time(), epoch, shard, kind, store_id);
         self.owned.insert(id, Box::new(owned));
-        self.with_shard(id, |_, _| ());
+        self.follow_up(id);
     }
 
     fn end_turn(&mut self, turn: TurnId, value: Option<S::Value>, outcome: Outcome<S>) {
@@ -217,13 +217,13 @@ impl<S: Shell> Shards<S> {
 
     fn flush(&mut self) {
         self.store.retain_epochs(|id| current(&self.owned, id).is_some());
-        let mut close = |id: EpochId| {
+        let mut seal = |id: EpochId| {
             let epoch = self.owned.get_mut(&id.shard)?.epoch_mut();
             (epoch.id() == id).then(|| epoch.take_commit())
         };
         let now = self.now.time();
         while !self.is_stopped
-            && let Some(attempt) = self.store.poll_attempt(now, self.tickets.next(), &mut close)
+            && let Some(attempt) = self.store.poll_attempt(now, self.tickets.next(), &mut seal)
         {
             self.outputs.push(Output::Store(attempt));
         }
@@ -297,7 +297,7 @@ impl<S: Shell> Shards<S> {
             kind.idle().next_to_evict().filter(is_old).cloned()
         };
         for index in 0..self.kinds.len() {
-            for _ in 0..SLEEPS_MAX {
+            for _ in self.kinds[index].stopping()..SLEEPS_MAX {
                 let Some(entity) = next_of(&self.kinds[index]) else { break };
                 self.evict(entity);
             }

@@ -106,16 +106,16 @@ impl StoreClient {
         times.into_iter().flatten()
     }
 
-    /// Begins the attempt `id`. `close` takes the announced commit of an epoch that still runs.
+    /// Begins the attempt `id`. `seal` takes the announced commit of an epoch that still runs.
     pub(super) fn poll_attempt(
         &mut self,
         now: Time,
         id: u64,
-        mut close: impl FnMut(EpochId) -> Option<Commit>,
+        mut seal: impl FnMut(EpochId) -> Option<Commit>,
     ) -> Option<Attempt> {
         let next_commit = || {
             let mut announced = core::iter::from_fn(|| self.announced.pop_front());
-            announced.find_map(|epoch| Some(Pending::new(epoch, close(epoch)?)))
+            announced.find_map(|epoch| Some(Pending::new(epoch, seal(epoch)?)))
         };
         attempt(id, self.commits.send(now, id, next_commit), Operation::Commit)
             .or_else(|| attempt(id, self.opens.send(now, id, || None), Operation::Open))

@@ -34,7 +34,7 @@ type Position = (WallTime, Key);
 pub(super) struct TimerQueue {
     by_time: BTreeSet<Position>,
     by_key: Map<Key, WallTime>,
-    /// `None` before the first page.
+    /// `None` before the first page, which sorts before all positions.
     horizon: Option<Position>,
     /// The horizon that the page on its way can reach. That page can miss a concurrent commit.
     next_horizon: Option<Position>,
@@ -68,14 +68,16 @@ impl TimerQueue {
         Some(DueQuery { shard: shard.clone(), after: self.horizon.clone(), until, limit: PAGE })
     }
 
-    pub(super) fn handle_page(&mut self, page: Vec<Position>) {
+    pub(super) fn handle_page(&mut self, page: Vec<Position>, shard: &Shard) {
         let reach = self.next_horizon.take().expect("a page follows its query");
         self.horizon = Some(match page.get(PAGE - 1) {
             Some(last) => reach.min(last.clone()),
             None => reach,
         });
         self.trim();
-        for (due, key) in page {
+        // The epoch of this shard does not cover a key that a faulty store adds.
+        let is_entity = |key: &Key| shard.hashes().contains(&key.hash()) && *key != shard.own_key();
+        for (due, key) in page.into_iter().filter(|(_, key)| is_entity(key)) {
             // The page can be older than the entry, or newer. The earlier time is safe.
             let earliest = self.by_key.get(&key).map_or(due, |known| due.min(*known));
             self.set(&key, Some(earliest));

@@ -9,7 +9,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::types::time::millis;
-use crate::types::{Blob, WallTime};
+use crate::types::{Blob, Map, WallTime};
 
 /// The pause before a failed timer fires again. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -130,8 +130,10 @@ impl Timers {
         if self == before {
             return;
         }
-        for old in before.0.iter().filter(|old| old.due <= now) {
-            if let Some(timer) = self.get_mut(&old.name) {
+        let due = before.0.iter().filter(|old| old.due <= now);
+        let due: Map<&str, &Timer> = due.map(|old| (old.name.as_str(), old)).collect();
+        for timer in Arc::make_mut(&mut self.0) {
+            if let Some(old) = due.get(timer.name.as_str()) {
                 timer.due = old.due;
                 timer.retry = old.retry;
             }

@@ -123,6 +123,9 @@ pub(super) async fn request(
     let seed = origin ^ call.id().number;
     let mut retries =
         Retries::new(kind.clone(), name.clone(), options.began, options.deadline, seed);
+    if options.is_admitted {
+        retries = retries.insistent();
+    }
     loop {
         node.note(|| Fact::Request(Some((origin, call.id().number))));
         let request = query.clone().into_request(node, name, call.id(), options.is_admitted);

@@ -4,6 +4,7 @@
 #![cfg(unix)]
 
 mod copy;
+mod locked_row;
 
 use std::time::Duration;
 

@@ -15,13 +15,27 @@ use crate::entity::idle::IdleEntity;
 use crate::entity::interface::{Arrival, Output, Shell, Turn, TurnId, Work};
 use crate::entity::mailboxes::{Content, Mail, Queued};
 use crate::entity::protocol::{Action, CallId, Response};
-use crate::entity::release::Release;
+use crate::entity::release::{OldestTurn, Release};
 use crate::entity::store::Key;
 use crate::messages::shedding::latest_start;
 use crate::types::{Blob, Time, WallTime};
 
 /// The reply that the dedup table keeps for the deletion of an entity that existed.
 const EXISTED: &[u8] = &[1];
+
+/// What an entity does next.
+enum Step {
+    /// It goes to sleep, with its stop hook if it has one.
+    Sleep,
+    /// It handles its first mail, which has this ticket.
+    Dispatch { ticket: u64 },
+    /// It has no mail.
+    Rest,
+    /// It has mail, but the shard admits no such turn now.
+    Block,
+    /// Its turn runs, or its record is on its way.
+    Wait,
+}
 
 impl<S: Shell> ShardEpoch<S> {
     pub(in crate::entity) fn handle_request(
@@ -45,9 +59,10 @@ impl<S: Shell> ShardEpoch<S> {
         self.enqueue(cx, key, since, Content::Request(queued));
     }
 
-    /// A shard that cannot commit fires no timer, which would only take the room of other shards.
-    pub(in crate::entity) fn has_due_timer(&self, now: Time, wall: WallTime) -> bool {
-        self.timers.next_due().is_some_and(|due| due <= wall) && !self.commits.is_congested(now)
+    /// A timer that could not run does not count, because it would take the room of other shards.
+    pub(in crate::entity) fn has_due_timer(&self, cx: &mut Context<'_, S>) -> bool {
+        self.timers.next_due().is_some_and(|due| due <= cx.wall)
+            && self.admits(cx, Some(Routine::Timer), false)
     }
 
     pub(in crate::entity) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
@@ -101,42 +116,54 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Lets an entity do all that it can, until it runs a turn or has to wait.
     pub(super) fn advance(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        while let Some(entity) = self.activations.get(key).filter(|entity| !entity.is_running()) {
-            let mail = self.mailboxes.first(key);
-            let next = mail.filter(|mail| !entity.is_loading() && self.admits(cx, entity, mail));
-            let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
-            let must_stop = is_closed && next.is_none() && cx.kind.config().has_stop_hook;
-            if entity.wants_to_sleep() || must_stop && entity.is_awake() {
-                self.sleep(cx, key);
-            } else if let Some(&Mail { ticket, .. }) = next {
-                self.dispatch(cx, key, ticket);
-            } else if mail.is_none() {
-                return self.rest(cx, key);
-            } else {
-                if !entity.is_loading() {
+        loop {
+            match self.next_step(cx, key) {
+                Step::Sleep => self.sleep(cx, key),
+                Step::Dispatch { ticket } => self.dispatch(cx, key, ticket),
+                Step::Rest => return self.rest(cx, key),
+                Step::Block => {
                     self.blocked.insert(key.clone());
+                    return;
                 }
-                return;
+                Step::Wait => return,
             }
         }
     }
 
-    fn admits(
-        &self,
-        cx: &mut Context<'_, S>,
-        entity: &Activation<S::Value>,
-        mail: &Mail<S>,
-    ) -> bool {
+    fn next_step(&self, cx: &mut Context<'_, S>, key: &Key) -> Step {
+        let Some(entity) = self.activations.get(key).filter(|entity| !entity.is_running()) else {
+            return Step::Wait;
+        };
+        if entity.wants_to_sleep() {
+            return Step::Sleep;
+        }
+        let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
+        let owes_stop_hook = entity.is_awake() && cx.kind.config().has_stop_hook;
+        match self.mailboxes.first(key) {
+            Some(_) if entity.is_loading() => Step::Wait,
+            Some(mail) if self.admits(cx, mail.content.method(), entity.is_awake()) => {
+                Step::Dispatch { ticket: mail.ticket }
+            }
+            _ if is_closed && owes_stop_hook => Step::Sleep,
+            Some(_) => Step::Block,
+            None => Step::Rest,
+        }
+    }
+
+    /// Returns whether an entity may handle mail now that runs `method`.
+    fn admits(&self, cx: &mut Context<'_, S>, method: Option<Routine>, is_awake: bool) -> bool {
         if self.commits.is_congested(cx.now) {
             return false;
         }
         let Some(release) = &self.release else { return true };
-        let Some(oldest) = self.running.values().next() else { return false };
         let times = cx.kind.service_times();
-        let running = cx.now.since(oldest.began).max(times.typical(oldest.purpose.routine()));
-        let hooks = if entity.is_awake() { &[][..] } else { &[Routine::Start, Routine::Stop] };
-        let routines = mail.content.method().into_iter().chain(hooks.iter().copied());
-        release.admits(cx.now, routines.map(|routine| times.typical(routine)).sum(), running)
+        let oldest = self.running.values().next().map(|turn| OldestTurn {
+            began: turn.began,
+            typical: times.typical(turn.purpose.routine()),
+        });
+        let hooks = if is_awake { &[][..] } else { &[Routine::Start, Routine::Stop] };
+        let work = method.iter().chain(hooks).map(|routine| times.typical(*routine)).sum();
+        release.admits(cx.now, work, oldest)
     }
 
     /// Keeps an entity without mail in memory, or removes it.
@@ -161,6 +188,7 @@ impl<S: Shell> ShardEpoch<S> {
         let entity = self.activation(key);
         entity.end_idle(cx.kind.idle_mut());
         if entity.is_awake() && cx.kind.config().has_stop_hook {
+            cx.kind.begin_stop_hook();
             let turn = self.begin_turn(cx, key, Purpose::Stop, Work::Stop);
             cx.outputs.push(Output::Run(turn));
         } else {
@@ -220,7 +248,7 @@ impl<S: Shell> ShardEpoch<S> {
         if !queued.is_delayed {
             return latest_start(at, deadline, Duration::ZERO);
         }
-        let turn = entity.service_times().typical(Routine::Method(method));
+        let turn = entity.service_times().recent(at, Routine::Method(method));
         latest_start(at, deadline, turn.saturating_add(self.commits.typical_latency()))
     }
 

@@ -35,6 +35,9 @@ pub(super) const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);
 /// A closing shard begins no further stop hook beside so many turns.
 const STOP_HOOKS_MAX: usize = 256;
 
+/// How long a released shard waits for one operation of the store. Another node may reach it.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
+
 pub(super) struct ShardEpoch<S: Shell> {
     id: EpochId,
     shard: Shard,
@@ -61,7 +64,9 @@ enum Phase {
     Waiting {
         until: Time,
     },
-    Opening,
+    Opening {
+        since: Time,
+    },
     Open {
         epoch: u64,
     },
@@ -153,7 +158,7 @@ impl<S: Shell> ShardEpoch<S> {
     /// Makes the requests to the store that the last input has caused.
     pub(super) fn poll_store(&mut self, cx: &mut Context<'_, S>) {
         if matches!(self.phase, Phase::Waiting { until } if until <= cx.now) {
-            self.phase = Phase::Opening;
+            self.phase = Phase::Opening { since: cx.now };
             cx.store.open(self.id, self.shard.clone());
         }
         if !self.is_open() {
@@ -181,7 +186,7 @@ impl<S: Shell> ShardEpoch<S> {
         is_loading || *key == self.shard.own_key()
     }
 
-    /// Closes the batch that was announced.
+    /// Seals the batch that was announced.
     pub(super) fn take_commit(&mut self) -> Commit {
         let (sequence, writes) = self.commits.send();
         Commit { shard: self.shard.clone(), epoch: self.epoch(), sequence, writes }
@@ -190,7 +195,7 @@ impl<S: Shell> ShardEpoch<S> {
     pub(super) fn handle_completion(&mut self, cx: &mut Context<'_, S>, completion: Completion) {
         match completion {
             Completion::Opened { epoch } => {
-                assert!(matches!(self.phase, Phase::Opening), "an epoch opens once");
+                assert!(matches!(self.phase, Phase::Opening { .. }), "an epoch opens once");
                 self.phase = Phase::Open { epoch };
                 self.report_step(cx, None, EventKind::Opened { epoch });
             }
@@ -207,7 +212,7 @@ impl<S: Shell> ShardEpoch<S> {
                 let refused = self.commits.take_sent();
                 self.abandon(cx, refused, Loss::Fenced, is_in_doubt);
             }
-            Completion::Page(page) => self.timers.handle_page(page),
+            Completion::Page(page) => self.timers.handle_page(page, &self.shard),
         }
     }
 
@@ -233,9 +238,8 @@ impl<S: Shell> ShardEpoch<S> {
                 EntityRecord::decode(bytes).map_err(|reason| format!("its record: {reason}"))
             }
             (Watermark::Damaged(reason), _) => Err(reason.clone()),
-            (Watermark::Unread | Watermark::Reading, _) => {
-                panic!("rule 4: the watermark precedes all records")
-            }
+            // The record is read again after the watermark.
+            (Watermark::Unread | Watermark::Reading, _) => return,
         };
         if let Err(reason) = &record {
             self.report(cx, Some(&key), EventKind::RecordDamaged(reason.clone()));
@@ -275,8 +279,16 @@ impl<S: Shell> ShardEpoch<S> {
         self.advance_blocked(cx);
     }
 
-    /// Tells callers what is wrong with the store, shortly before they would give up.
     pub(super) fn keep_house(&mut self, cx: &mut Context<'_, S>) {
+        // An operator may have repaired it.
+        if matches!(self.watermark, Watermark::Damaged(_)) {
+            self.watermark = Watermark::Unread;
+        }
+        self.tell_store_trouble(cx);
+    }
+
+    /// Tells callers what is wrong with the store, shortly before they would give up.
+    fn tell_store_trouble(&mut self, cx: &mut Context<'_, S>) {
         if !self.commits.is_congested(cx.now) {
             return;
         }
@@ -326,13 +338,22 @@ impl<S: Shell> ShardEpoch<S> {
         {
             self.advance(cx, &key);
         }
-        (self.running.is_empty() && !self.commits.has_work()).then_some(Loss::Released)
+        (self.running.is_empty() && !self.waits_for_store(cx.now)).then_some(Loss::Released)
+    }
+
+    fn waits_for_store(&self, now: Time) -> bool {
+        // An open that takes effect after the release would fence the next owner.
+        if let Phase::Opening { since } = self.phase {
+            return now.since(since) < STORE_WAIT_MAX;
+        }
+        self.commits.has_work() && self.commits.waited(now) < STORE_WAIT_MAX
     }
 
     /// Drops all entities, and sends their callers to the next owner. Returns what still waits for
     /// the commit that is on its way.
     pub(super) fn end(mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
         for (turn, running) in mem::take(&mut self.running) {
+            cx.kind.end_turn(running.purpose.routine());
             cx.outputs.push(Output::Cancel(turn));
             self.report(cx, Some(&running.key), EventKind::TurnLost(loss));
             if let Some(waiter) = running.purpose.into_waiter() {

@@ -15,8 +15,8 @@ use crate::entity::record::EntityRecord;
 use crate::entity::store::Key;
 use crate::types::Blob;
 
-/// How many mailboxes of unsent messages an entity may have while it handles the message of another
-/// entity. With the one that other turns get, two entities could block each other.
+/// An outbox holds as many effects as a mailbox holds requests. Hooks and the messages of entities
+/// may fill it to this multiple, or two entities with full outboxes would block each other.
 const BACKLOG_FOR_ENTITIES: usize = 64;
 
 impl<S: Shell> ShardEpoch<S> {
@@ -42,11 +42,13 @@ impl<S: Shell> ShardEpoch<S> {
         let running = self.running.remove(&turn).expect("the turn runs");
         let key = running.key.clone();
         let routine = running.purpose.routine();
-        let duration = cx.now.since(running.began);
+        cx.kind.end_turn(routine);
         let entity = self.activation(&key);
         entity.end_turn(value);
-        entity.service_times_mut().record(routine, duration);
-        cx.kind.service_times().record(routine, duration);
+        if !matches!(outcome, Outcome::Refused(_) | Outcome::TooLate) {
+            entity.service_times_mut().record(routine, running.began, cx.now);
+            cx.kind.service_times().record(routine, running.began, cx.now);
+        }
         match outcome {
             Outcome::Finished(finished) => self.finish(cx, turn, running, finished),
             Outcome::Failed(cause) => self.discard(cx, running, cause),
@@ -90,12 +92,14 @@ impl<S: Shell> ShardEpoch<S> {
         let mut step = EventKind::TurnEnded { turn: turn.number };
         if is_written {
             let sequence = self.write(&key);
-            self.commits.hold(Held::Turn(key.clone()));
             let exists = self.activation(&key).record().exists();
             step =
                 EventKind::TurnStaged { turn: turn.number, epoch: self.epoch(), sequence, exists };
         }
         self.report_step(cx, Some(&key), step);
+        if is_written || !finished.effects.is_empty() {
+            self.commits.hold(Held::Turn(key.clone()));
+        }
         for effect in finished.effects {
             self.commits.hold(Held::Effect(key.clone(), effect));
         }
@@ -164,14 +168,14 @@ impl<S: Shell> ShardEpoch<S> {
         cx: &mut Context<'_, S>,
         running: &Running<S>,
     ) -> Result<(), DiscardCause> {
-        let mailboxes = match running.purpose {
+        let multiple = match running.purpose {
             Purpose::Call(RunningCall { is_from_turn: false, .. }) | Purpose::Timer => 1,
             Purpose::Call(_) | Purpose::Start { .. } | Purpose::Inspect(_) | Purpose::Stop => {
                 BACKLOG_FOR_ENTITIES
             }
         };
         let unsent = cx.outputs.outboxes().unsent(&self.entity_id(&running.key));
-        if cx.config.mailbox_capacity.saturating_mul(mailboxes) <= unsent {
+        if cx.config.mailbox_capacity.saturating_mul(multiple) <= unsent {
             return Err(DiscardCause::Backlog { unsent });
         }
         Ok(())
@@ -287,7 +291,7 @@ impl<S: Shell> ShardEpoch<S> {
         self.finish_timer(cx, key);
     }
 
-    /// Leaves a damaged record as it is, for a release that can read it.
+    /// Leaves a damaged record as it is, for a version that can read it.
     pub(super) fn skip_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, reason: String) {
         self.timers.record_failure(key, DiscardCause::Undecodable { reason }.to_string());
         self.timers.skip(cx.wall);

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::entity::store::Operation;
 use crate::entity::tests::model::{Do, code, push, read};
 use crate::entity::tests::turns::runs_of;
-use crate::entity::tests::world::{Fate, World, reply};
+use crate::entity::tests::world::{Fate, World, action, reply};
 use crate::entity::{EventKind, Input, Loss, Response, Routine};
 
 fn release(world: &mut World, grace: u64) {
@@ -158,8 +158,58 @@ fn released_shard_is_never_opened_again() {
 
     world.set_fate(Fate::Refuse(10));
     world.own(0, &world.shard());
-    release(&mut world, 60_000);
+    release(&mut world, 0);
     world.pass(5_000);
     assert_eq!(world.operations.iter().filter(is_open).count(), 2);
     assert_eq!(world.report().shards, 0);
+}
+
+#[test]
+fn method_that_is_only_sometimes_slow_does_not_keep_a_shard_open() {
+    let mut world = World::simple();
+    for key in 0..200 {
+        if key == 20 {
+            release(&mut world, 16_000);
+        }
+        let takes_ms = if key % 10 == 0 { 2_500 } else { 1 };
+        let call = world.prepare(key, action(&push(1).taking(takes_ms)), 0);
+        world.attempt(0, call);
+        world.pass(100);
+    }
+    assert_eq!(world.times_of(&EventKind::Released), [8_500]);
+    assert_eq!(lost_turns(&world), []);
+}
+
+#[test]
+fn release_waits_five_seconds_for_the_store_and_reports_a_hook_that_only_sends() {
+    for is_open in [true, false] {
+        let mut world = World::with(|config| config.kinds[0].has_stop_hook = true);
+        world.stop_hook = code([Do::Send]);
+        world.call(0, &read());
+        world.set_fate(Fate::Refuse(0));
+        if !is_open {
+            world.own(0, &world.shard());
+        }
+        release(&mut world, 60_000);
+        world.pass(9_000);
+        assert_eq!(world.times_of(&EventKind::Released).last(), Some(&5_000));
+        world.store.open(&world.shard());
+        world.set_fate(Fate::Answer(0, 0));
+        world.pass(1_000);
+        assert_eq!(lost_turns(&world).len(), usize::from(is_open));
+    }
+}
+
+#[test]
+fn release_keeps_the_pause_of_a_failed_timer_and_takes_no_room_for_further_ones() {
+    let mut world = World::simple();
+    world.call(0, &code([Do::Arm(1, 0, code([Do::Fail]).taking(50))]));
+    world.call(1, &code([Do::Arm(1, 10, read())]));
+    release(&mut world, 60_000);
+    world.pass(20);
+    assert_eq!(world.queued(), 0);
+    world.pass(80);
+    world.own(0, &world.shard());
+    world.pass(1_000);
+    assert_eq!(runs_of(&world, Routine::Timer), [0, 100, 1_050]);
 }

@@ -44,6 +44,10 @@ fn call_that_nothing_delays_runs_however_slow_its_method_was() {
         world.begin(key, &read().taking(1));
         assert_eq!(world.call(key, code), response);
     }
+    // An entity that is never idle tries the method again after a while.
+    world.pass(30_000);
+    world.begin(0, &read().taking(1));
+    assert_eq!(world.call(0, &slow), reply(&[]));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::api::DiscardCause;
 use crate::entity::request_queue::{Batched, RequestQueue};
-use crate::entity::store::{Key, Operation, Record, Shard};
+use crate::entity::store::{Failure, Key, Operation, Record, Shard};
 use crate::entity::tests::model::{Do, code, push, read};
 use crate::entity::tests::world::{Fate, World, config, reply};
 use crate::entity::{EntityId, EventKind, Input, Response};
@@ -202,7 +202,9 @@ fn damaged_record_fails_the_calls_that_need_it_and_stays() {
         assert!(matches!(response, Response::Discarded(DiscardCause::Undecodable { .. })));
         assert_eq!(world.times(|kind| matches!(kind, EventKind::RecordDamaged(_))).len(), 1);
         assert_eq!(world.call(1, &push(1)), if is_own { response } else { reply(&[1]) });
-        assert_eq!(world.store.records[&damaged], record);
+        assert_eq!(world.store.records.remove(&damaged), Some(record));
+        world.pass(1_000);
+        assert_eq!(world.call(0, &push(1)), reply(&[1]));
     }
 }
 
@@ -218,6 +220,7 @@ fn answer_with_a_wrong_number_of_results_is_a_failure() {
     assert_eq!(queue.handle_answer(Time::ZERO, 1, vec![true, true]), []);
     assert!(queue.send(Time::ZERO, 2, || None).is_some());
     assert_eq!(queue.handle_answer(Time::ZERO, 2, vec![true]), [('a', true)]);
+    assert_eq!(queue.handle_answer(Time::ZERO, 1, vec![true]), []);
 }
 
 #[test]
@@ -234,4 +237,16 @@ fn shards_divide_the_hashes_without_a_gap() {
         next = u64::from(last) + 1;
     }
     assert_eq!(next, 1 << 32);
+}
+
+#[test]
+fn quick_batches_do_not_shorten_the_timeout_of_a_slow_one() {
+    let mut queue = RequestQueue::new();
+    for (id, request) in [(1, 's'), (2, 'q')] {
+        queue.push(request);
+        assert!(queue.send(Time::ZERO, id, || None).is_some());
+    }
+    queue.handle_failure(Time::ZERO, 1, &Failure::TimedOut);
+    queue.handle_answer(Time::ZERO, 2, vec![()]);
+    assert_eq!(queue.send(Time::ZERO, 3, || None).unwrap().deadline, Time::from_millis(6_000));
 }

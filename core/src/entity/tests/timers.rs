@@ -175,7 +175,7 @@ proptest! {
             commit(before, &mut queue, &mut stored);
             let page = query.map(|query| page(&stored, &query));
             commit(during, &mut queue, &mut stored);
-            page.into_iter().for_each(|page| queue.handle_page(page));
+            page.into_iter().for_each(|page| queue.handle_page(page, &shard));
             let fired = Vec::from_iter(from_fn(|| Some((queue.next_due()?, queue.pop()))));
             prop_assert!(fired.len() <= 256);
             for (at, key) in fired {
@@ -188,4 +188,14 @@ proptest! {
         }
         prop_assert!(stored.values().all(|due| 60_000 <= due.as_millis()));
     }
+}
+
+#[test]
+fn queue_ignores_keys_that_are_no_entities_of_its_shard() {
+    let shard = Shard::new("k", 0, 2);
+    let mut queue = TimerQueue::default();
+    queue.poll_query(WallTime::default(), &shard).unwrap();
+    let keys = [shard.own_key(), Key::from_parts(u32::MAX, "other".into())];
+    queue.handle_page(keys.map(|key| (WallTime::default(), key)).into(), &shard);
+    assert_eq!(queue.next_due(), None);
 }

@@ -286,3 +286,14 @@ fn entities_can_fill_the_budget_to_its_last_byte() {
         assert_eq!(world.report().awake, awake);
     }
 }
+
+#[test]
+fn slow_stop_hooks_run_in_a_bounded_number() {
+    let mut world = World::with(|config| config.kinds[0].has_stop_hook = true);
+    world.stop_hook = read().taking(95);
+    for key in 0..1_025 {
+        world.call(key, &read());
+    }
+    world.pass(61_000);
+    assert_eq!(runs_of(&world, Routine::Stop)[1_023..], [60_000, 60_100]);
+}

@@ -48,6 +48,7 @@ impl TurnTask {
         let runtime = driver.node.runtime();
         let driver = Arc::clone(driver);
         runtime.spawn(Box::pin(async move {
+            // This poll frees the place, or waits for one. See `UNPOLLED_TURNS_MAX`.
             match place {
                 Ok(place) => drop(place),
                 Err(_) => drop(driver.unpolled_turns.acquire().await),
@@ -83,6 +84,7 @@ impl TurnTask {
             match self.signals.guard(deadline, kind.run()(&mut run)).await {
                 Ok(result) => result.unwrap_or_else(Outcome::Failed),
                 Err(Interruption::Panic(message)) => Outcome::Failed(panicked(&message)),
+                // The machine ignores the outcome of a turn that it has cancelled.
                 Err(Interruption::Deadline | Interruption::Cancel) => Outcome::TimedOut,
             }
         };

@@ -123,7 +123,9 @@ async fn old_code_keeps_a_new_field_after_a_leave_or_a_failover() {
     let (old, by_old) = releases.old_node().await;
     let (new, by_new) = releases.join::<Extended>("new").await;
     let error = by_new.redeem(1).await.unwrap_err();
-    let (CallError::Failed { failure, .. } | CallError::Refused { failure, .. }) = &error else { panic!("{error}") };
+    let (CallError::Failed { failure, .. } | CallError::Refused { failure, .. }) = &error else {
+        panic!("{error}")
+    };
     assert!(matches!(failure, CallFailure::UnknownMethod { .. }), "{error}");
     assert_eq!(by_new.pay(0, 1).await, Ok(2));
     empty(&old).await;
