@@ -37,6 +37,12 @@ struct Jar {
 #[ordu::process(kind = "jar")]
 impl Jar {}
 
+#[derive(Default, Serialize, Deserialize)]
+struct Till;
+
+#[ordu::entity(kind = "till")]
+impl Till {}
+
 fn node() -> Node {
     idle_node(process(1).member_id.node(), None)
 }
@@ -52,6 +58,7 @@ fn golden_values_are_decoded_and_encoded_again() {
             "scalars" => again::<(i32, u128, f64, char, Blob, IpAddr, Duration)>,
             "options" => again::<(Vec<Option<Option<()>>>, Result<Jar, ()>)>,
             "handle" => again::<Handle<Jar>>,
+            "entity" => again::<TillHandle>,
             "placements" => again::<Vec<Placement>>,
             "restarts" => again::<Vec<Restart>>,
             "refusals" => again::<Vec<NoState>>,
