@@ -37,9 +37,11 @@ pub(crate) fn start_examples(
     argument: &str,
     on_line: impl Fn(usize, String) + Clone + Send + 'static,
 ) -> [Process; 3] {
-    let (program, mut seed) = (ordu_tests::example(example), None::<String>);
+    let program = ordu_tests::example(example);
+    let mut seed = None::<String>;
     std::array::from_fn(|node| {
-        let ((listens, listening), on_line) = (mpsc::channel(), on_line.clone());
+        let (listens, listening) = mpsc::channel();
+        let on_line = on_line.clone();
         let mut command = Command::new(&program);
         command.args([NAMES[node], argument]).args(&seed);
         let process =

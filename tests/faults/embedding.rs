@@ -19,7 +19,8 @@ fn run(example: &str) {
         }
     });
 
-    let (mut calls, mut hosts) = (BTreeSet::new(), BTreeMap::new());
+    let mut calls = BTreeSet::new();
+    let mut hosts = BTreeMap::new();
     wait_for("all nodes to call all children", TIMEOUT, || {
         for (caller, called, host) in replies.try_iter() {
             hosts.insert(called.clone(), host);

@@ -61,7 +61,8 @@ fn grace_periods_outlast_a_leave() {
 
 #[test]
 fn program_reads_every_variable() {
-    let (mut set, program) = (BTreeSet::new(), settings(PROGRAM));
+    let mut set = BTreeSet::new();
+    let program = settings(PROGRAM);
     for file in [MANIFEST, COMPOSE, UNIT] {
         set.extend(variables(&settings(file), "SHOP_"));
     }

@@ -82,7 +82,8 @@ impl NameServer {
         let address = socket.local_addr().unwrap();
         let ips = Arc::new(Mutex::new(ips.to_vec()));
         let asked = Arc::new(Mutex::new(0));
-        let (known, count) = (Arc::clone(&ips), Arc::clone(&asked));
+        let known = Arc::clone(&ips);
+        let count = Arc::clone(&asked);
         tokio::spawn(async move {
             let mut question = [0; 512];
             loop {
@@ -114,7 +115,8 @@ fn answer(question: &[u8], ips: &[IpAddr]) -> Vec<u8> {
     } else {
         message.metadata.response_code = ResponseCode::NXDomain;
     }
-    (message.metadata.authoritative, message.metadata.recursion_available) = (true, true);
+    message.metadata.authoritative = true;
+    message.metadata.recursion_available = true;
     message.to_vec().unwrap()
 }
 

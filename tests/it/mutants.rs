@@ -13,7 +13,8 @@ const MUTANTS_MIN: usize = 44;
 
 #[test]
 fn every_mutant_applies_to_the_sources() {
-    let (mutants, checker_mutants) = (read("bugs"), read("checker"));
+    let mutants = read("bugs");
+    let checker_mutants = read("checker");
     assert!(mutants.len() >= MUTANTS_MIN, "only {} mutants are left", mutants.len());
     assert!(mutants.iter().all(|mutant| mutant.hides.is_none()));
     assert!(!checker_mutants.is_empty(), "sim/mutants/checker is empty");

@@ -71,7 +71,8 @@ impl World {
     }
 
     fn add_store(self: &Arc<Self>, builder: NodeBuilder, index: usize) -> NodeBuilder {
-        let (world, disk) = (Arc::clone(self), self.machine(index).disk.clone());
+        let world = Arc::clone(self);
+        let disk = self.machine(index).disk.clone();
         if 0 < self.replicas {
             disk.set_delay(up_to(self.store_delay_ms) / 5);
             let names = (0..self.replicas).map(|index| host(index).id().to_string());
@@ -106,12 +107,14 @@ impl World {
         let ahead_ms = Arc::clone(&self.machine(index).clock_ahead_ms);
         let runtime: Arc<dyn Runtime> =
             Arc::new(MadsimRuntime::current().with_wall_offset(ahead_ms));
-        let (id, address) = (host(index).id(), |index| Lab::address(host(index)).to_string());
+        let id = host(index).id();
+        let address = |index| Lab::address(host(index)).to_string();
         let client = self.machines.len() - 1;
         loop {
             self.hub.kill(&id);
             sleep(up_to(300)).await;
-            let (world, clock) = (Arc::clone(&self), || TimeHandle::current().elapsed());
+            let world = Arc::clone(&self);
+            let clock = || TimeHandle::current().elapsed();
             let sink = move |entry| world.entries.lock().expect("no holder panics").push(entry);
             let load = Load::new(index, Arc::clone(&runtime), clock, sink);
             let own = Address::new(address(index)).expect("the address is valid");
@@ -154,7 +157,8 @@ impl World {
 
     /// Injects one fault at `index`, and ends it after a while.
     async fn disturb(&self, lab: &Lab, index: usize) {
-        let (id, duration) = (host(index).id(), up_to([500, 7_000, 7_000][below(3) as usize]));
+        let id = host(index).id();
+        let duration = up_to([500, 7_000, 7_000][below(3) as usize]);
         let last = |what| {
             self.log.note(format_args!("host {index}: {what} for {duration:?}"));
             sleep(duration)
@@ -289,7 +293,8 @@ fn seed_decides_a_run_on_own_disks() {
 }
 
 fn check(count: u64, has_disks: bool) {
-    let (mut calls, mut answered) = (0, 0);
+    let mut calls = 0;
+    let mut answered = 0;
     for seed in seeds(count) {
         // Porcupine needs threads, which a simulation forbids.
         let ((history, recovery), log) =
@@ -314,8 +319,10 @@ fn checker_rejects_each_broken_promise() {
     use Token::{Armed, Fired, Plain};
 
     let list = |tokens: &[Token]| Outcome::List(tokens.to_vec());
-    let (read, lost) = (|tokens| (Read, list(tokens)), |of| (of, Outcome::Unknown(String::new())));
-    let (append, delete) = (|| (Append, list(&[Plain(0)])), || (Delete, Outcome::Deleted(true)));
+    let read = |tokens| (Read, list(tokens));
+    let lost = |of| (of, Outcome::Unknown(String::new()));
+    let append = || (Append, list(&[Plain(0)]));
+    let delete = || (Delete, Outcome::Deleted(true));
     for (is_legal, calls) in [
         (true, vec![lost(Append), read(&[]), read(&[Plain(0)]), lost(Delete), read(&[])]),
         (true, vec![lost(Append), lost(Append), delete(), read(&[])]),

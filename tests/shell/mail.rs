@@ -65,7 +65,8 @@ async fn boot(log: &Log, medium: Medium) -> (Cluster, Host, Host) {
 /// Sends more messages during the move.
 async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: usize) {
     let (mut cluster, source, target) = boot(&log, medium).await;
-    let (old, new) = (cluster.node(source), cluster.node(target));
+    let old = cluster.node(source);
+    let new = cluster.node(target);
     for number in 0..count {
         slow_from(&old).add(number, "x".repeat(bytes)).send().await.expect("there is room");
     }
@@ -114,7 +115,8 @@ fn fast_sender_waits_for_a_slow_process() {
 fn stuck_process_refuses_only_its_own_senders() {
     on_seeds(1, async |log| {
         let (cluster, host, other) = boot(&log, Medium::Tcp).await;
-        let (node, mut sent) = (cluster.node(other), 0);
+        let node = cluster.node(other);
+        let mut sent = 0;
         slow_from(&node).sleep(30, String::new()).send().await.unwrap();
         let refusal = loop {
             match slow_from(&node).add(sent, String::new()).send().await {
@@ -151,7 +153,8 @@ fn confirmed_message_to_an_ending_child_is_counted() {
 /// messages follow the leave by `delay`. Checks that `lost` messages are dropped.
 async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Duration>, lost: u64) {
     let (cluster, source, target) = boot(&log, Medium::Mem).await;
-    let (old, new) = (cluster.node(source), cluster.node(target));
+    let old = cluster.node(source);
+    let new = cluster.node(target);
     let slow = slow_from(&old);
     slow.add(7, String::new()).await.expect("the child runs");
     let send = async {

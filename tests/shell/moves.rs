@@ -77,7 +77,8 @@ async fn grow(node: &Node, name: &str, bytes: usize) -> usize {
 fn leave_with_many_states() {
     on_seeds(1, async |log| {
         let cluster = boot(&log).await;
-        let (a, b) = (cluster.node(N1), cluster.node(N2));
+        let a = cluster.node(N1);
+        let b = cluster.node(N2);
         let start = |_| a.supervisor("default").start::<Table>(()).pinned().into_future();
         let mut tables = Vec::new();
         for started in Vec::from_iter((0..300).map(start).map(spawn)) {

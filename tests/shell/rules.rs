@@ -59,7 +59,8 @@ fn user_rule_selects_the_winner() {
         for host in [N1, N3] {
             let told = cluster.node(host).admin().conflicts();
             let [conflict] = &told[..] else { panic!("expected one conflict on {host}: {told:?}") };
-            let (winner, loser) = (&conflict.winner, &conflict.loser);
+            let winner = &conflict.winner;
+            let loser = &conflict.loser;
             assert_eq!((&winner.process, &loser.process), (&highest, &first), "{host}");
             assert!(loser.origin.stamp < winner.origin.stamp, "{host}: the winner is younger");
             assert_eq!([winner, loser].map(|of| of.precedence.as_bytes()), [b"2", b"1"]);

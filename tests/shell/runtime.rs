@@ -15,7 +15,8 @@ use crate::harness::converged;
 fn sleep_ends_in_time_on_both_clocks() {
     simulate(1, async |_| {
         let runtime = MadsimRuntime::current();
-        let (began, wall) = (runtime.now(), runtime.wall());
+        let began = runtime.now();
+        let wall = runtime.wall();
         assert!(WallTime::from_millis(1_500_000_000_000) < wall, "before July 2017: {wall}");
         for us in [1, 500, 1_000, 3_600_000_000] {
             let at = runtime.now() + Duration::from_micros(us);

@@ -133,9 +133,15 @@ impl Mutant {
     ///
     /// Fails if a part is missing or a line is misplaced.
     pub fn parse(name: &str, text: &str) -> Result<Self, String> {
-        let (mut promises, mut profile, mut seeds) = (Vec::new(), String::new(), 0);
-        let (mut is_described, mut hides, mut changes) = (false, None, Vec::new());
-        let (mut tests, mut file, mut lines) = (None, None, (1..).zip(text.lines()).peekable());
+        let mut promises = Vec::new();
+        let mut profile = String::new();
+        let mut seeds = 0;
+        let mut is_described = false;
+        let mut hides = None;
+        let mut changes = Vec::new();
+        let mut tests = None;
+        let mut file = None;
+        let mut lines = (1..).zip(text.lines()).peekable();
         while let Some((number, line)) = lines.next() {
             if line == "<<<<" {
                 let file = file.clone().ok_or("a block precedes its FILE line")?;
@@ -190,7 +196,9 @@ impl Replacement {
             places = renamed(&self.before, text);
         }
         let [(place, names)] = places.as_slice() else {
-            let (file, before, count) = (self.file.display(), &self.before, places.len());
+            let file = self.file.display();
+            let before = &self.before;
+            let count = places.len();
             return Err(format!("{file} contains this {count} times, not once:\n{before}"));
         };
         let mut after = String::new();
@@ -209,7 +217,8 @@ impl Replacement {
 /// Returns the places of `text` with the code of `before` but for some names, and for each place
 /// the present name for each old one. Only the places with the fewest new names count.
 fn renamed<'a>(before: &'a str, text: &'a str) -> Vec<(Range<usize>, BTreeMap<&'a str, &'a str>)> {
-    let (wanted, found) = (tokens(before), tokens(text));
+    let wanted = tokens(before);
+    let found = tokens(text);
     let mut best = (usize::MAX, Vec::new());
     for window in found.windows(wanted.len().max(1)) {
         let mut names = BTreeMap::new();
@@ -236,7 +245,8 @@ fn renamed<'a>(before: &'a str, text: &'a str) -> Vec<(Range<usize>, BTreeMap<&'
 
 /// Returns the places of all words, texts and signs in Rust code, without comments.
 fn tokens(code: &str) -> Vec<Range<usize>> {
-    let (mut tokens, mut at) = (Vec::new(), 0);
+    let mut tokens = Vec::new();
+    let mut at = 0;
     while let Some(first) = code[at..].chars().next() {
         let rest = &code[at..];
         let length = if rest.starts_with("//") {

@@ -55,7 +55,8 @@ impl Work {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let ((tasks, times), began) = (self.load(), Instant::now());
+        let (tasks, times) = self.load();
+        let began = Instant::now();
         (0..tasks).map(|_| repeat(times)).collect::<JoinSet<()>>().join_all().await;
         let seconds = began.elapsed().as_secs_f64() / (tasks * times) as f64;
         if tasks == 1 { seconds * 1e6 } else { 1.0 / seconds }

@@ -120,8 +120,11 @@ impl Bench {
     }
 
     async fn answer(&self, request: Request) -> Result<Value, Failure> {
-        let (began, node, holder) = (wall_nanos(), self.node.clone(), self.holder.clone());
-        let (registry, supervisor) = (node.registry("default"), node.supervisor("default"));
+        let began = wall_nanos();
+        let node = self.node.clone();
+        let holder = self.holder.clone();
+        let registry = node.registry("default");
+        let supervisor = node.supervisor("default");
         match request {
             Request::Register { prefix, count, concurrency } => {
                 let name = move |number| format!("{prefix}{number}");
@@ -192,8 +195,10 @@ impl Bench {
 
     /// Polls on a separate thread, which does not delay the node.
     async fn wait_until(&self, condition: Condition) -> Result<(), Failure> {
-        let (node, stopped) = (self.node.clone(), Arc::clone(&self.stopped));
-        let (registry, supervisor) = (node.registry("default"), node.supervisor("default"));
+        let node = self.node.clone();
+        let stopped = Arc::clone(&self.stopped);
+        let registry = node.registry("default");
+        let supervisor = node.supervisor("default");
         let holds = move || match &condition {
             Condition::Stopped(count) => *count <= stopped.load(Ordering::Relaxed),
             Condition::Members(count) => {
@@ -222,7 +227,9 @@ impl Bench {
 
     /// See [`Request::Select`].
     fn select(&self, prefix: &str, count: usize, rounds: usize) -> Result<f64, Failure> {
-        let (registry, began, mut found) = (self.node.registry("default"), Instant::now(), 0);
+        let registry = self.node.registry("default");
+        let began = Instant::now();
+        let mut found = 0;
         for number in (0..count).cycle().take(count * rounds) {
             found += registry.select().prefix(format!("{prefix}{number}")).entries()?.len();
         }
@@ -259,7 +266,8 @@ impl Bench {
     async fn call_for(&self, to: NodeId, duration: Duration) -> Result<(usize, usize), Failure> {
         const INTERVAL: Duration = Duration::from_millis(5);
         let sum = self.sum_on(to).await?;
-        let (mut ticks, mut calls) = (tokio::time::interval(INTERVAL), JoinSet::new());
+        let mut ticks = tokio::time::interval(INTERVAL);
+        let mut calls = JoinSet::new();
         for _ in 0..=duration.as_millis() / INTERVAL.as_millis() {
             ticks.tick().await;
             calls.spawn(sum.add(1).timeout(Duration::from_secs(1)).into_future());
@@ -272,8 +280,8 @@ impl Bench {
     async fn rebalance(&self, count: usize) -> Result<(f64, f64), Failure> {
         let supervisor = self.node.supervisor("default");
         let moves = supervisor.plan_moves().timeout(TIMEOUT).await.moves.len();
-        let (mut ticks, mut calls) =
-            (tokio::time::interval(Duration::from_millis(1)), JoinSet::new());
+        let mut ticks = tokio::time::interval(Duration::from_millis(1));
+        let mut calls = JoinSet::new();
         let began = Instant::now();
         supervisor.resume_moves().await?;
         let converged = tokio::spawn(self.node.wait_converged().timeout(TIMEOUT).into_future());
@@ -300,10 +308,12 @@ impl Bench {
 
     /// Starts a process for each name, which runs until it is told to stop.
     async fn spawn_named(&self, prefix: String, count: usize) -> Result<(), Failure> {
-        let (node, stopped) = (self.node.clone(), Arc::clone(&self.stopped));
+        let node = self.node.clone();
+        let stopped = Arc::clone(&self.stopped);
         run_concurrently(count, 64, move |number| {
             let name = format!("{prefix}{number}");
-            let (node, stopped) = (node.clone(), Arc::clone(&stopped));
+            let node = node.clone();
+            let stopped = Arc::clone(&stopped);
             async move {
                 let process = node.spawn_fn(|context: Context| async move {
                     context.stopped().await;
@@ -372,7 +382,8 @@ where
     let next = Arc::new(AtomicUsize::new(0));
     let mut workers = JoinSet::new();
     for _ in 0..concurrency {
-        let (next, work) = (Arc::clone(&next), work.clone());
+        let next = Arc::clone(&next);
+        let work = work.clone();
         workers.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);

@@ -56,7 +56,8 @@ fn drill(turn: Duration, has_newcomer: bool) -> Result<String, String> {
     }
     cluster.await_converged();
 
-    let (began, is_released) = (Instant::now(), AtomicBool::new(false));
+    let began = Instant::now();
+    let is_released = AtomicBool::new(false);
     let newcomer = thread::scope(|scope| {
         scope.spawn(|| throttle(&cluster.nodes, turn, &is_released));
         let newcomer = has_newcomer.then(|| (cluster.start_node(3), began.elapsed()));
@@ -75,7 +76,8 @@ fn drill(turn: Duration, has_newcomer: bool) -> Result<String, String> {
 
     let released = Instant::now();
     let failovers = await_whole(&cluster.nodes, CHILDREN, RECOVERY_MAX);
-    let (failovers, took) = (failovers.map_err(|of| format!("{joined}{of}"))?, released.elapsed());
+    let failovers = failovers.map_err(|of| format!("{joined}{of}"))?;
+    let took = released.elapsed();
     Ok(format!("{joined}one cluster {took:.1?} after the release; {failovers} failovers"))
 }
 

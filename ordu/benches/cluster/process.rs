@@ -63,7 +63,8 @@ impl Cluster {
 
     /// Starts the node for `index` with all nodes as seeds, and waits until it is ready.
     pub(crate) fn start_node(&self, index: usize) -> NodeProcess {
-        let (node, seeds) = (id(index), self.nodes.iter().map(|of| of.address.clone()).collect());
+        let node = id(index);
+        let seeds = self.nodes.iter().map(|of| of.address.clone()).collect();
         let (secret, pem) = match &self.channel {
             Channel::Plain => (None, None),
             Channel::Noise(secret) => (Some(secret.clone()), None),

@@ -93,7 +93,8 @@ pub(crate) fn watching(node: &str, paths: &[PathBuf]) -> NodeBuilder {
 pub(crate) async fn probe(node: &Node, credentials: Credentials) -> Option<RejectionKind> {
     let name = NodeId::new("probe").expect("the name is valid");
     let mut config = Config::new("ordu", name, (Ipv4Addr::LOCALHOST, 0).into());
-    (config.credentials, config.limits.handshake) = (Some(credentials), TIMEOUT);
+    config.credentials = Some(credentials);
+    config.limits.handshake = TIMEOUT;
     let probe = Tcp::bind(Arc::new(TokioNet::current()), config).await.expect("a port is free");
     probe.dial(&node.local_addr());
     let event = tokio::time::timeout(TIMEOUT, probe.next()).await.expect("the node answers");
@@ -136,13 +137,16 @@ pub(crate) async fn rotate(all: &Generations, folder: &Path, rate: u32, pause: D
     let echo = echo.timeout(TIMEOUT).await.expect("the child starts");
     echo.echo(0).timeout(TIMEOUT).await.expect("the nodes are connected");
 
-    let (mut replies, mut calls, began) = (JoinSet::new(), 0, Instant::now());
+    let mut replies = JoinSet::new();
+    let mut calls = 0;
+    let began = Instant::now();
     let call_forever = async {
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
         loop {
             ticks.tick().await;
             calls += 1;
-            let (call, number) = (echo.echo(calls).fail_fast().timeout(TIMEOUT), calls);
+            let call = echo.echo(calls).fail_fast().timeout(TIMEOUT);
+            let number = calls;
             replies.spawn(async move { call.await.is_ok_and(|reply| reply == number) });
         }
     };

@@ -167,12 +167,12 @@ impl Route {
         let open = node.open_calls().open();
         let is_admitted =
             open.is_some() || options.is_admitted || matches!(self.find(), Ok(Place::Here(_)));
-        if !is_admitted
-            || !node.is_ready() && node.lifecycle().ready_by(options.deadline).await.is_none()
+        let was_ready = node.is_ready();
+        if !is_admitted || !was_ready && node.lifecycle().ready_by(options.deadline).await.is_none()
         {
             return Err(Box::new(RequestError::NotReady.into()));
         }
-        let mut attempted_at = options.began;
+        let mut attempted_at = if was_ready { options.began } else { node.runtime().now() };
         loop {
             let error = match self.begin(unread, options, attempted_at) {
                 Ok(Attempt::Sent) => return Ok(Value::nothing()),

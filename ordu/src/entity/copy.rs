@@ -140,11 +140,11 @@ fn mark_shard(shards: u32) -> Shard {
     Shard::new(MARK, 0, shards)
 }
 
-/// Returns the number of entities. Each new shard gets the highest floor of its kind, which covers
-/// the calls of all removed records.
+/// Returns the number of entities. Each new shard gets the highest watermark of its kind, which
+/// covers the calls of all removed records.
 async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64, CopyError> {
     let mut after = None;
-    let mut floors = Map::<String, u64>::new();
+    let mut watermarks = Map::<String, u64>::new();
     let mut entities = 0;
     while let Some(page) = source.next_page(&mut after).await? {
         let mut writes = Vec::new();
@@ -153,11 +153,11 @@ async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64,
                 return Err(CopyError::SourceInUse);
             }
             if key.bytes().is_empty() {
-                let floor = EntityRecord::decode(&record.bytes)
+                let watermark = EntityRecord::decode(&record.bytes)
                     .map(|own| own.high_watermark())
                     .map_err(|reason| CopyError::SourceUnreadable { kind: kind.clone(), reason })?;
-                let highest = floors.get_or_default(kind);
-                *highest = floor.max(*highest);
+                let highest = watermarks.get_or_default(kind);
+                *highest = watermark.max(*highest);
             } else {
                 entities += u64::from(record.is_listed);
                 writes.push((kind, key, Some(record)));
@@ -165,9 +165,9 @@ async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64,
         }
         target.write(writes).await?;
     }
-    for (kind, floor) in floors {
+    for (kind, watermark) in watermarks {
         let own = |shard: Shard| {
-            (kind.clone(), shard.own_key(), Some(EntityRecord::empty(floor).encode()))
+            (kind.clone(), shard.own_key(), Some(EntityRecord::empty(watermark).encode()))
         };
         target.write(Vec::from_iter(target.shards_of(&kind).map(own))).await?;
     }

@@ -19,7 +19,8 @@ impl Peers for NodePeers {
     }
 
     async fn call(&self, to: &NodeId, request: &[u8], timeout: Duration) -> Option<Payload> {
-        let (node, link) = (&self.0, self.0.links().get(to)?);
+        let node = &self.0;
+        let link = self.0.links().get(to)?;
         let deadline = node.runtime().now() + timeout;
         let send = || link.call_store(request, timeout);
         let mut call = node.links().with_room(deadline, timeout, send).await.ok()?;

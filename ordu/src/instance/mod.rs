@@ -414,7 +414,7 @@ impl Instance {
     /// process was told to stop during the last poll of its start, its grace period applies.
     ///
     /// Returns why the process refuses some of the messages that have moved with its child.
-    pub(crate) fn set_running(&self) -> Vec<CallFailure> {
+    pub(crate) fn set_running(self: &Arc<Self>) -> Vec<CallFailure> {
         let mut state = lock(&self.state);
         let mut refused = Vec::new();
         let is_first = state.phase == ProcessPhase::Starting;
@@ -424,11 +424,15 @@ impl Instance {
         let has_limit = state.stop_by.is_some() || state.lease.0.is_some();
         self.is_limited.store(has_limit, Ordering::Release);
         let moved = state.handover.take_messages(&self.kind).into_iter();
+        let arrived = state.messages.len();
         for message in moved.rev() {
             match message {
                 Ok(delivery) => state.messages.push_front(delivery.since(self.runtime().now())),
                 Err(failure) => refused.push(failure),
             }
+        }
+        if arrived < state.messages.len() {
+            self.end_exemption(state);
         }
         refused
     }

@@ -28,6 +28,9 @@ const SWEEPS_PER_TIMEOUT: u32 = 64;
 /// The longest pause between two sweeps, so that an idle process soon loses the task.
 const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// Each run of a method with this service time is measured.
+const SLOW_METHOD: Duration = Duration::from_millis(1);
+
 /// What an inbox knows about its load.
 #[derive(Default)]
 pub(super) struct Load {
@@ -41,7 +44,7 @@ pub(super) struct Load {
     methods: Vec<MethodLoad>,
 }
 
-/// The last runs of one method behind which a message has waited.
+/// The last measured runs of one method.
 #[derive(Clone, Copy, Default)]
 struct MethodLoad {
     service_time: ServiceTime,
@@ -114,7 +117,11 @@ impl Instance {
     pub(super) fn end_method(&self, state: &mut InstanceState) -> Option<Time> {
         let UserCode::Method(method) = state.code else { return None };
         state.code = UserCode::Idle;
-        let began = state.load.call_began.take().filter(|_| !state.messages.is_empty())?;
+        let began = state.load.call_began.take()?;
+        // A lone run is worth a reading of the clock only if it can correct a slow service time.
+        if state.messages.is_empty() && state.load.typical_time(method, began) < SLOW_METHOD {
+            return None;
+        }
         let now = self.runtime().now();
         state.load.record_run(method, began, now);
         Some(now)
@@ -153,6 +160,13 @@ impl Instance {
         self.counters.count_overloaded_call();
         // A refused call drops its arguments if its caller is gone, and that can panic.
         drop(catch(|| call.refuse(CallFailure::Overloaded)));
+    }
+
+    /// Treats the calls in the inbox as waiting, because other messages now stand before them.
+    pub(super) fn end_exemption(self: &Arc<Self>, mut state: MutexGuard<'_, InstanceState>) {
+        if std::mem::take(&mut state.load.is_next_exempt) {
+            self.sweep_by(state, Time::ZERO);
+        }
     }
 
     /// Unlocks the state, and makes sure that a sweep happens by `at`.

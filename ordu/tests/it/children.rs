@@ -28,7 +28,8 @@ struct Starter;
 #[ordu::process(kind = "starter", stateless)]
 impl Starter {
     fn new(plan: Plan, cx: &mut Context<Self>) -> Result<Self, StartError> {
-        let (own, supervisor) = (cx.child_id().unwrap(), cx.node().supervisor("default"));
+        let own = cx.child_id().unwrap();
+        let supervisor = cx.node().supervisor("default");
         match plan {
             Plan::Ignore => return Err(StartError::ignore()),
             Plan::Refuse => return Err(StartError::new("no room")),
@@ -51,7 +52,8 @@ async fn nodes<const N: usize>() -> [Node; N] {
 #[tokio::test(start_paused = true)]
 async fn refused_start_leaves_no_child() {
     let [a] = nodes().await;
-    let (supervisor, began) = (a.supervisor("default"), Instant::now());
+    let supervisor = a.supervisor("default");
+    let began = Instant::now();
     let unknown = StartChildError::UnknownKind { kind: "gost".into() };
     assert_eq!(supervisor.start_fn("gost", ()).await.unwrap_err(), unknown);
     assert_eq!(supervisor.ensure_fn("g", "gost", ()).await.unwrap_err(), unknown);
@@ -79,8 +81,9 @@ async fn ensure_returns_the_existing_child() {
     let other = c.supervisor("other").ensure::<Counter>("cart", ()).await.unwrap();
     assert_eq!(other.add(0).await, Ok(0));
 
-    let (child, kind, expected) =
-        (cart.as_handle().child_id().unwrap(), "counter".into(), "starter".into());
+    let child = cart.as_handle().child_id().unwrap();
+    let kind = "counter".into();
+    let expected = "starter".into();
     let found = b.supervisor("default").ensure::<Starter>("cart", Plan::Nest(0)).await;
     assert_eq!(found.unwrap_err(), StartChildError::OtherKind { child, kind, expected });
 }
@@ -90,7 +93,8 @@ async fn ensure_returns_the_existing_child() {
 #[tokio::test(start_paused = true)]
 async fn panicked_child_restarts_but_finished_child_does_not() {
     let [a] = nodes().await;
-    let (supervisor, mut events) = (a.supervisor("default"), a.events());
+    let supervisor = a.supervisor("default");
+    let mut events = a.events();
     let child = supervisor.start::<Counter>(()).restart(Restart::Transient).await.unwrap();
     let first = child.as_handle().process_id().unwrap();
     assert_eq!(child.panic().await, Err(CallFailure::Ended.at(first.clone())));
@@ -121,7 +125,8 @@ async fn handle_follows_its_child_until_it_ends() {
         assert_eq!(child.as_handle().process_id(), Some(after));
     }
 
-    let (timeout, began) = (Duration::from_millis(300), Instant::now());
+    let timeout = Duration::from_millis(300);
+    let began = Instant::now();
     assert_eq!(child.hang().timeout(timeout).await, Err(CallError::TimedOut { timeout }));
     assert!(timeout <= began.elapsed());
     child.as_handle().terminate().await.unwrap();

@@ -27,7 +27,8 @@ async fn rotation_fails_no_call() {
 /// The second step of a rotation changes only how a node dials.
 #[tokio::test]
 async fn node_dials_with_the_first_secret_of_its_file() {
-    let (all, folder) = (Generations::secrets(), tempdir().unwrap());
+    let all = Generations::secrets();
+    let folder = tempdir().unwrap();
     let a = started(Node::builder("a").credentials(all.credentials("a", &[NEW]))).await;
     for (generations, joins) in [([OLD, NEW], false), ([NEW, OLD], true)] {
         let b = watching("b", &all.write(folder.path(), "b", &generations));
@@ -41,7 +42,8 @@ async fn node_dials_with_the_first_secret_of_its_file() {
 
 #[tokio::test]
 async fn expired_certificate_in_unchanged_files_is_reported() {
-    let (authority, folder) = (Authority::new("shop"), tempdir().unwrap());
+    let authority = Authority::new("shop");
+    let folder = tempdir().unwrap();
     let paths = Generations::authorities().write(folder.path(), "a", &[OLD]);
     let mut params = CertificateParams::new(["a".to_owned()]).unwrap();
     let mut lifetime = Duration::from_secs(1);
@@ -128,7 +130,8 @@ async fn invalid_file_keeps_the_old_credentials() {
 
 #[tokio::test]
 async fn method_replaces_the_credentials_if_they_fit() {
-    let (secrets, authorities) = (Generations::secrets(), Generations::authorities());
+    let secrets = Generations::secrets();
+    let authorities = Generations::authorities();
     let node = started(Node::builder("a").credentials(secrets.credentials("a", &[OLD]))).await;
     let with_secret = async || probe(&node, secrets.credentials("probe", &[OLD])).await;
 
@@ -196,7 +199,8 @@ async fn show_everything(paths: &[PathBuf]) {
     probe(&a, Generations::secrets().credentials("probe", &[OLD])).await.unwrap();
 
     let private = &of_a[of_a.len() / 2];
-    let (content, next) = (fs::read(private).unwrap(), private.with_extension("next"));
+    let content = fs::read(private).unwrap();
+    let next = private.with_extension("next");
     fs::write(&next, &content).unwrap();
     truncate(&next);
     fs::rename(&next, private).unwrap();

@@ -42,7 +42,8 @@ async fn replay_of_requested_dump_restores_the_state() {
 
 #[tokio::test]
 async fn conflict_is_dumped_on_both_nodes() {
-    let (network, folder) = (Network::new(), tempdir().unwrap());
+    let network = Network::new();
+    let folder = tempdir().unwrap();
     let [a, b] = recording(&network, folder.path(), Payloads::Kept).await;
     let files = || fs::read_dir(&folder).unwrap().count();
     network.hub.cut(a.id(), b.id());
@@ -54,7 +55,8 @@ async fn conflict_is_dumped_on_both_nodes() {
     for node in ["a", "b"] {
         let path = folder.path().join(format!("{node}.000001.conflict.flight"));
         wait_until("a dump", async || read(&path).is_some()).await;
-        let (dump, mut has_conflict) = (read(&path).unwrap(), false);
+        let dump = read(&path).unwrap();
+        let mut has_conflict = false;
         let replayed = dump.replay_with(|_, _, outputs| {
             has_conflict |= outputs.iter().any(|output| format!("{output:?}").contains("Conflict"));
         });

@@ -46,7 +46,8 @@ async fn listener(node: &Node, tell: mpsc::UnboundedSender<u64>) -> ProcessId {
 async fn processes_join_and_leave_groups() {
     let node = lone_node().await;
     let rooms = node.groups("rooms");
-    let (a, b) = (idle(&node).await, idle(&node).await);
+    let a = idle(&node).await;
+    let b = idle(&node).await;
     assert_eq!(rooms.members("lobby"), Ok(vec![]));
     rooms.join("lobby", &a).metadata("one").await.unwrap();
     rooms.join("lobby", &b).await.unwrap();
@@ -67,7 +68,8 @@ async fn processes_join_and_leave_groups() {
 
     let refused = WriteError::NoProcess { process: some_process() };
     assert_eq!(rooms.join("lobby", some_process()).await, Err(refused));
-    let (bytes, max) = ((64 << 10) + 1, 64 << 10);
+    let bytes = (64 << 10) + 1;
+    let max = 64 << 10;
     let refused = RequestError::TooLarge { what: "metadata".into(), bytes, max };
     assert_eq!(rooms.join("lobby", &b).metadata(vec![0; bytes]).await, Err(refused.into()));
     assert_eq!(lobby(&rooms), [member(&a, "two")]);
@@ -81,7 +83,8 @@ async fn published_message_reaches_all_group_members() {
     let node = lone_node().await;
     let rooms = node.groups("rooms");
     let (tell, mut told) = mpsc::unbounded_channel();
-    let (here, there) = (listener(&node, tell.clone()).await, listener(&node, tell).await);
+    let here = listener(&node, tell.clone()).await;
+    let there = listener(&node, tell).await;
     let publish = async |group: &str, number: u64| {
         let sent = rooms.publish(group, &number).await.unwrap();
         assert_eq!(sent.unreachable, 0);

@@ -45,7 +45,8 @@ impl Network {
     ) -> (NodeBuilder, Mem) {
         let random = self.nodes.fetch_add(1, Ordering::Relaxed) + 1;
         let runtime = Arc::new(Machine { origin: self.origin, random, ahead_ms });
-        let (node, address) = (node_id(name), Address::new(at).unwrap());
+        let node = node_id(name);
+        let address = Address::new(at).unwrap();
         let config = Config { cluster: "ordu".into(), node, address };
         let transport = Mem::bind(&self.hub, runtime.clone(), config).unwrap();
         (Node::builder(name).runtime(runtime), transport)
@@ -143,7 +144,8 @@ pub(crate) async fn wait_until(what: &str, mut is_so: impl AsyncFnMut() -> bool)
 pub(crate) async fn problems(node: &Node) -> Vec<Problem> {
     let problems = node.health().await.problems;
     for problem in &problems {
-        let (code, guide) = (problem.code(), include_str!("../../../docs/src/monitoring.md"));
+        let code = problem.code();
+        let guide = include_str!("../../../docs/src/monitoring.md");
         assert_eq!(serde_json::to_value(problem).unwrap()["code"], code);
         assert!(guide.contains(&format!("| `{code}` |")), "the guide omits {code}");
     }

@@ -74,10 +74,12 @@ async fn wrong_certificate_is_named_on_both_sides() {
 
 #[tokio::test]
 async fn other_cluster_is_named() {
-    let (host, guest) = (Node::builder("a"), Node::builder("b").cluster("bank"));
+    let host = Node::builder("a");
+    let guest = Node::builder("b").cluster("bank");
     check_refusal(host, guest, ["other-cluster"; 2]).await;
     // The key depends on the name of the cluster, so the host cannot read that name.
-    let (host, guest) = (with_secret("a", 1), with_secret("b", 1).cluster("bank"));
+    let host = with_secret("a", 1);
+    let guest = with_secret("b", 1).cluster("bank");
     let reason = check_refusal(host, guest, ["wrong-secret", "other-cluster"]).await;
     assert!(reason.contains("cluster"), "{reason}");
 }
@@ -107,7 +109,8 @@ async fn invalid_connections_are_closed_without_effect() {
     let counter = node.supervisor("default").start::<Counter>(()).await.unwrap();
     let address = node.local_addr().to_string();
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 4_096], &[0; 64], b"\x00\x01x"] {
-        let (mut stranger, mut answer) = (TcpStream::connect(&address).unwrap(), Vec::new());
+        let mut stranger = TcpStream::connect(&address).unwrap();
+        let mut answer = Vec::new();
         stranger.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         // The node may close the connection before it has read everything.
         drop(stranger.write_all(garbage));
@@ -205,7 +208,8 @@ async fn failing_discovery_is_reported_until_it_works() {
 
 #[tokio::test(start_paused = true)]
 async fn clocks_are_reported_while_they_differ() {
-    let (network, ahead_ms) = (Network::new(), Arc::new(AtomicU64::new(2_000)));
+    let network = Network::new();
+    let ahead_ms = Arc::new(AtomicU64::new(2_000));
     let a = started(network.node("a")).await;
     let b = started(network.node_at("b", "b", Arc::clone(&ahead_ms)).seeds(["a"])).await;
     for (node, expected) in [(&a, 2_000), (&b, -2_000)] {
@@ -250,7 +254,8 @@ async fn children_are_reported_while_they_cannot_run() {
     let child = start.budget(Budget { failures: 0, nodes: 1, ..Budget::default() }).await.unwrap();
     child.fail().send().await.unwrap();
     pass(2).await;
-    let (supervisor, children) = ("toys".to_owned(), vec![child.as_handle().child_id().unwrap()]);
+    let supervisor = "toys".to_owned();
+    let children = vec![child.as_handle().child_id().unwrap()];
     let quarantined = Problem::Quarantined {
         supervisor: supervisor.clone(),
         count: 1,
@@ -258,7 +263,8 @@ async fn children_are_reported_while_they_cannot_run() {
         reason: "as ordered".into(),
     };
     assert_eq!(problems(&a).await, [quarantined]);
-    let (machine, totals) = (a.fresh_stats().await.machine, b.stats().totals);
+    let machine = a.fresh_stats().await.machine;
+    let totals = b.stats().totals;
     assert_eq!((machine.quarantined, totals.quarantines, totals.failures), (1, 1, 1));
     a.supervisor("toys").release(child.as_handle().child_id().unwrap()).await.unwrap();
     pass(2).await;
@@ -266,7 +272,8 @@ async fn children_are_reported_while_they_cannot_run() {
 
     assert_eq!(b.leave().await, Err(LeaveError::StateLost { children: 1 }));
     pass(1).await;
-    let (name, kind) = (None, "puppet".to_owned());
+    let name = None;
+    let kind = "puppet".to_owned();
     let stranded = Problem::Stranded { supervisor, count: 1, children, name, kind };
     assert_eq!(problems(&a).await, [stranded]);
     assert_eq!((a.fresh_stats().await.machine.stranded, b.stats().totals.lost_states), (1, 1));
@@ -300,7 +307,8 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
 #[tokio::test(start_paused = true)]
 async fn full_journal_is_reported_until_it_has_room() {
     let a = started(Network::new().node("a").configure(|of| of.journal_bytes_max = 1 << 20)).await;
-    let (registry, mut count) = (a.registry("default"), 0);
+    let registry = a.registry("default");
+    let mut count = 0;
     while registry.put_meta(format!("key/{count}"), vec![7; 60_000]).await.is_ok() {
         count += 1;
     }

@@ -27,7 +27,8 @@ async fn config_error(node: NodeBuilder) -> ConfigError {
 
 #[tokio::test]
 async fn error_names_the_invalid_setting() {
-    let (node, exclusive) = (isolated_node, SupervisorConfig::exclusive);
+    let node = isolated_node;
+    let exclusive = SupervisorConfig::exclusive;
     let kind = |node: NodeBuilder| node.kind_fn("x", async |_: Context| ());
     for (node, text) in [
         (Node::builder(""), "node id is empty"),

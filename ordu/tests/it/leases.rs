@@ -31,7 +31,8 @@ impl VoterStorage for Disk {
     }
 
     async fn save(&self, record: &[u8]) -> io::Result<()> {
-        let (file, record) = (self.0.clone(), record.to_vec());
+        let file = self.0.clone();
+        let record = record.to_vec();
         spawn_blocking(move || Handle::current().block_on(file.save(&record))).await?
     }
 }
@@ -105,7 +106,8 @@ async fn partitioned_or_stopped_holder_is_replaced() {
     let nodes: [Node; 3] = bank.start(1).await;
     let mut holder = bank.holder_after(0, &nodes).await;
     for _ in 0..3 {
-        let (old, mut events) = (holder.id(), holder.events());
+        let old = holder.id();
+        let mut events = holder.events();
         nodes.iter().for_each(|peer| bank.network.hub.cut(old, peer.id()));
         assert_ne!(bank.holder_after(20, &nodes).await.id(), old);
         let mut events = std::iter::from_fn(|| events.next().now_or_never().flatten());

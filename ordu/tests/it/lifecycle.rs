@@ -43,7 +43,8 @@ impl Guest {
 
     #[ordu(stop)]
     async fn stop(&mut self, _reason: StopReason, cx: &mut Context<Self>) {
-        let (registry, name) = (self.node.registry("default"), format!("lobby/{}", self.name));
+        let registry = self.node.registry("default");
+        let name = format!("lobby/{}", self.name);
         let change = registry.update(name, &self.process, |_| "leaves").await;
         let is_done = change.is_ok() && self.register_and_join("door").await.is_ok();
         cx.env().lock().unwrap().push((self.name.clone(), is_done));
@@ -56,7 +57,8 @@ impl Guest {
 async fn process_can_register_names_during_start_and_stop() {
     let results = StopResults::default();
     let node = started(isolated_node().kind::<Guest>(Arc::clone(&results))).await;
-    let (registry, groups) = (node.registry("default"), node.groups("default"));
+    let registry = node.registry("default");
+    let groups = node.groups("default");
     let guest = |name: &str| node.supervisor("default").ensure::<Guest>(name, name.to_owned());
 
     let start = tokio::spawn(guest("a").into_future());

@@ -53,7 +53,8 @@ async fn callers_on_all_nodes_learn_why_a_call_fails() {
         assert!(matches!(error, CallError::MalformedReply { .. }), "{error}");
         let unknown = CallFailure::UnknownMethod { method: "wave".into() };
         assert_eq!(changed.wave().await, Err(failed(unknown)));
-        let (kind, expected) = ("counter".to_owned(), "relay".to_owned());
+        let kind = "counter".to_owned();
+        let expected = "relay".to_owned();
         let other = caller.handle::<Relay>(&process).pass(vec![]).await;
         assert_eq!(other, Err(failed(CallFailure::OtherKind { kind, expected })));
 
@@ -161,7 +162,8 @@ async fn calls_in_a_circle_fail_at_once() {
 async fn process_refuses_messages_for_another_kind() {
     let node = started(isolated_node().kind::<Relay>(())).await;
     let child = node.supervisor("default").ensure::<Relay>("relay", ()).await.unwrap();
-    let (kind, expected) = ("relay".to_owned(), "counter".to_owned());
+    let kind = "relay".to_owned();
+    let expected = "counter".to_owned();
     let error =
         CallFailure::OtherKind { kind, expected }.at(child.as_handle().process_id().unwrap());
     for mistaken in

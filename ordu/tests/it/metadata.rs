@@ -11,7 +11,8 @@ use crate::harness::lone_node;
 async fn invalid_write_does_not_change_metadata() {
     let node = lone_node().await;
     let carts = node.registry("carts");
-    let (bytes, max) = ((64 << 10) + 1, 64 << 10);
+    let bytes = (64 << 10) + 1;
+    let max = 64 << 10;
     carts.put_meta("big", vec![7; max]).await.unwrap();
     let refused = carts.put_meta("big", vec![0; bytes]).await;
     let too_large = RequestError::TooLarge { what: "value".into(), bytes, max };
@@ -29,7 +30,8 @@ async fn invalid_write_does_not_change_metadata() {
 #[tokio::test(start_paused = true)]
 async fn full_registry_refuses_new_metadata() {
     let node = lone_node().await;
-    let (carts, other) = (node.registry("carts"), node.registry("default"));
+    let carts = node.registry("carts");
+    let other = node.registry("default");
     let max = 1_024;
     for number in 0..max {
         carts.put_meta(format!("key {number}"), "1").await.unwrap();

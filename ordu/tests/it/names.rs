@@ -30,14 +30,16 @@ pub(crate) async fn assert_name_is_refused(
 #[tokio::test(start_paused = true)]
 async fn every_operation_refuses_invalid_names() {
     let node = lone_node().await;
-    let (supervisor, groups) = (node.supervisor("default"), node.groups("rooms"));
+    let supervisor = node.supervisor("default");
+    let groups = node.groups("rooms");
     let process = idle(&node).await;
     for (name, source) in [
         ("", NameError::Empty),
         (&"x".repeat(513), NameError::TooLong { bytes: 513, max: 512 }),
         ("a\u{7}", NameError::ControlCharacter { character: '\u{7}', at: 1 }),
     ] {
-        let (text, error) = (source.to_string(), RequestError::BadName(source));
+        let text = source.to_string();
+        let error = RequestError::BadName(source);
         assert_name_is_refused(&node, ["default", name], &process, &error).await;
         assert_eq!(supervisor.get::<Counter>(name).add(1).await, Err(error.clone().into()));
         assert_eq!(groups.join(name, &process).await, Err(error.clone().into()));
@@ -60,7 +62,8 @@ async fn operations_on_undeclared_registry_fail() {
         name: "crats".into(),
         declared: declared.map(str::to_owned).into(),
     };
-    let (registry, unknown) = (node.registry("crats"), among(["carts", "default"]));
+    let registry = node.registry("crats");
+    let unknown = among(["carts", "default"]);
     let error = RequestError::from(unknown.clone());
     assert_name_is_refused(&node, ["crats", "x"], &process, &error).await;
     let freed = registry.unregister_matching(&process, |_, _| true).await.unwrap_err();
@@ -77,7 +80,8 @@ async fn operations_on_undeclared_registry_fail() {
     // Methods that cannot fail return nothing, because another node may have declared the registry.
     assert_eq!((registry.count(), registry.names_of(&process)), (0, vec![]));
 
-    let (groups, unknown) = (node.groups("crats"), among(["default", "rooms"]));
+    let groups = node.groups("crats");
+    let unknown = among(["default", "rooms"]);
     assert_eq!(groups.join("x", &process).await, Err(RequestError::from(unknown.clone()).into()));
     assert_eq!(groups.members("x"), Err(unknown.clone()));
     assert_eq!(groups.groups_of(&process), Err(unknown.clone()));

@@ -60,11 +60,13 @@ async fn operations_on_a_stopped_node_fail_immediately() {
     assert_eq!(events.next().await, None);
     assert_eq!(node.events().next().await, None);
 
-    let (error, process) = (|| RequestError::NotReady, some_process());
+    let error = || RequestError::NotReady;
+    let process = some_process();
     assert_name_is_refused(&node, ["default", "x"], &process, &error()).await;
     let freed = node.registry("default").unregister_matching(&process, |_, _| true).await;
     assert_eq!(freed, Err(error().into()));
-    let (supervisor, groups) = (node.supervisor("default"), node.groups("default"));
+    let supervisor = node.supervisor("default");
+    let groups = node.groups("default");
     assert_eq!(supervisor.start::<Counter>(()).await.map(drop), Err(error().into()));
     let child = supervisor.child(ChildId::from_bytes([1; 16]));
     assert_eq!(child.terminate().await, Err(error().into()));

@@ -141,6 +141,10 @@ async fn slow_method_runs_on_an_idle_child_and_does_not_count_against_others() {
     assert_eq!(first, Ok(()));
     assert!(is_refused(&second), "{second:?}");
     assert_eq!(other, Ok([0, 1, 2, 3].into()));
+
+    // A lone run corrects the service time too.
+    desk.serve(5, 10).await.unwrap();
+    assert_eq!(tokio::join!(biased; desk.tickets(), desk.serve(6, 10)).1, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -33,19 +33,23 @@ async fn snapshot_is_consistent_during_updates() {
     }
     let stop = Arc::new(AtomicBool::new(false));
     let reader = std::thread::spawn({
-        let (registry, stop) = (registry.clone(), Arc::clone(&stop));
+        let registry = registry.clone();
+        let stop = Arc::clone(&stop);
         move || {
-            let (mut asked, mut seen) = (0, 0_u64);
+            let mut asked = 0;
+            let mut seen = 0_u64;
             while !stop.load(Ordering::Relaxed) {
                 let names = registry.snapshot().unwrap();
                 let number =
                     |name: &str| names[name.as_bytes()].value.to_string().parse::<u64>().unwrap();
-                let (left, right) = (number("left"), number("right"));
+                let left = number("left");
+                let right = number("right");
                 assert!(left == right || left == right + 1, "left is {left}, right is {right}");
                 // The third name exists only between the two updates.
                 assert!(names.contains_key(b"between".as_slice()) <= (left == right + 1));
                 assert!(seen <= left, "left is {left} after {seen}");
-                (asked, seen) = (asked + 1, left);
+                asked = asked + 1;
+                seen = left;
             }
             asked
         }

@@ -91,7 +91,8 @@ async fn pair() -> (Node, Node, Arc<Slow>) {
     let network = Network::new();
     let node = |name| {
         let (builder, inner) = network.bind(name, name, Arc::default());
-        let (inner, (queue, mut frames)) = (Arc::new(inner), mpsc::unbounded_channel());
+        let inner = Arc::new(inner);
+        let (queue, mut frames) = mpsc::unbounded_channel();
         let slow = Arc::new(Slow { inner: Arc::clone(&inner), queue, room: usize::MAX.into() });
         tokio::spawn(async move {
             while let Some((due, peer, frame)) = frames.recv().await {
@@ -215,7 +216,8 @@ async fn reply_follows_a_waiting_bundle() {
 #[tokio::test(start_paused = true)]
 async fn end_report_follows_a_waiting_bundle() {
     let (a, b, slow) = pair().await;
-    let ((local, remote), (ending, _)) = (spawn(&b, &a).await, spawn(&a, &b).await);
+    let (local, remote) = spawn(&b, &a).await;
+    let (ending, _) = spawn(&a, &b).await;
     send_into_full_queue(&slow, &remote, 3).await;
     let process = ending.as_handle().process_id().unwrap();
     let (end, ()) = tokio::join!(b.monitor(&process), async {
@@ -228,7 +230,8 @@ async fn end_report_follows_a_waiting_bundle() {
 #[tokio::test(start_paused = true)]
 async fn broken_sessions_do_not_overfill_a_mailbox() {
     let (a, b, slow) = pair().await;
-    let ((local, remote), mut sent) = (spawn(&b, &a).await, 0);
+    let (local, remote) = spawn(&b, &a).await;
+    let mut sent = 0;
     local.count_after(100).send().await.unwrap();
     for _ in 0..5 {
         while remote.add(String::new()).send().await.is_ok() {

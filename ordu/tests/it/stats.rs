@@ -40,7 +40,9 @@ pub(crate) async fn check(node: &Node, expected: &[(&str, u32)]) {
 async fn guide_lists_all_metrics() {
     let mut table = "| name | type | labels | meaning |\n|---|---|---|---|\n".to_owned();
     for metric in started(Network::new().node("a")).await.stats().metrics() {
-        let (name, kind, labels) = (metric.name, metric.kind.as_str(), metric.labels.join(", "));
+        let name = metric.name;
+        let kind = metric.kind.as_str();
+        let labels = metric.labels.join(", ");
         writeln!(table, "| `{name}` | {kind} | {labels} | {} |", metric.help).unwrap();
     }
     let guide = include_str!("../../../docs/src/monitoring.md");
@@ -172,12 +174,14 @@ impl PlacementStrategy for Blocking {
 
 #[tokio::test]
 async fn blocked_state_machine_is_reported_and_measured() {
-    let (gate, entered) = (Arc::<tokio::sync::Mutex<()>>::default(), Arc::new(Notify::new()));
+    let gate = Arc::<tokio::sync::Mutex<()>>::default();
+    let entered = Arc::new(Notify::new());
     let strategy = Blocking { gate: Arc::clone(&gate), entered: Arc::clone(&entered) };
     let node = started(Node::builder("a").kind::<Puppet>(()).placement_strategy(strategy)).await;
     let closed = gate.lock().await;
     let start = node.supervisor("default").start::<Puppet>(());
-    let (start, runtime) = (start.placement(Placement::User("blocking".into())), Handle::current());
+    let start = start.placement(Placement::User("blocking".into()));
+    let runtime = Handle::current();
     let start = tokio::task::spawn_blocking(move || runtime.block_on(start.into_future()));
     entered.notified().await;
 

@@ -89,7 +89,8 @@ async fn full_send_queue_is_a_gap() {
     let [a, b] = network.pair(|node| node).await;
     let mut texts = a.groups("default").subscribe::<String>("texts").await.unwrap();
     network.hub.delay(b.id(), a.id(), Duration::from_millis(100));
-    let (groups, mut sent) = (b.groups("default"), 0);
+    let groups = b.groups("default");
+    let mut sent = 0;
     while groups.publish("texts", &"x".repeat(100_000)).await.unwrap().unreachable == 0 {
         sent += 1;
     }

@@ -112,7 +112,8 @@ async fn destructor_can_call_while_the_runtime_shuts_down() {
 
     let (a, runtime) = node_with_runtime().await;
     let child = a.supervisor("default").start::<Counter>(()).await.unwrap();
-    let ((sender, polled), handle) = (oneshot::channel(), child.clone());
+    let (sender, polled) = oneshot::channel();
+    let handle = child.clone();
     let guard = OnDrop(Some(move || drop(sender.send(handle.add(0).into_future().now_or_never()))));
     runtime.spawn(async move {
         std::future::pending::<()>().await;

@@ -45,7 +45,8 @@ async fn start_in_order(network: &Network) -> Vec<Node> {
 /// Measures the longest wait of a call to an exclusive child, while each voter restarts twice.
 #[tokio::test(start_paused = true)]
 async fn rolling_restart_that_waits_for_readiness_stalls_no_exclusive_child() {
-    let (network, count) = (Network::new(), 8);
+    let network = Network::new();
+    let count = 8;
     let mut nodes = start_in_order(&network).await;
     let caller = started(member(&network, "caller").seeds(VOTERS)).await;
     pass(10).await;
@@ -79,7 +80,8 @@ async fn rolling_restart_that_waits_for_readiness_stalls_no_exclusive_child() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_restarted_voter_waits_and_it_needs_no_majority() {
-    let (network, began) = (Network::new(), Instant::now());
+    let network = Network::new();
+    let began = Instant::now();
     let nodes = start_in_order(&network).await;
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
     nodes[1].leave().await.unwrap();
@@ -101,8 +103,8 @@ async fn only_a_restarted_voter_waits_and_it_needs_no_majority() {
 /// B124. Children stop when the second voter is lost, and start again when it returns.
 #[tokio::test(start_paused = true)]
 async fn children_run_while_enough_nodes_are_up() {
-    let (network, mode) =
-        (Network::new(), || SupervisorConfig::with_quorum("carts", Quorum::Voters));
+    let network = Network::new();
+    let mode = || SupervisorConfig::with_quorum("carts", Quorum::Voters);
     let node = |name| network.node(name).kind::<Counter>(()).voters(["a", "b"]).supervisor(mode());
     let a = started(node("a")).await;
     let carts = a.supervisor("carts");

@@ -76,7 +76,8 @@ fn same_seed_prints_same_hash() {
 #[test]
 fn soak_prints_summary_and_resumes() {
     let scratch = scratch("soak");
-    let (summary, junit) = (scratch.join("summary.json"), scratch.join("junit.xml"));
+    let summary = scratch.join("summary.json");
+    let junit = scratch.join("junit.xml");
     let soak = |seeds: &str| {
         let options = ["--base-seed", "40", "--profile", "crossing-names", "--seeds", seeds];
         let files = ["--summary", summary.to_str().unwrap(), "--junit", junit.to_str().unwrap()];

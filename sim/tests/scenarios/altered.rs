@@ -46,7 +46,8 @@ fn maker(
     alter_output: impl Fn(&Node, Output) -> Vec<Output> + Copy + Send + 'static,
 ) -> MachineMaker {
     Box::new(move |config, seed, now| {
-        let (node, outputs) = (Node::new(config, seed, now), VecDeque::new());
+        let node = Node::new(config, seed, now);
+        let outputs = VecDeque::new();
         Box::new(AlteredNode { node, outputs, edit_input, alter_output, is_checked })
     })
 }

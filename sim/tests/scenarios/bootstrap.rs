@@ -60,7 +60,8 @@ fn requests_fail_until_node_is_ready() {
         let refused = Reply::Start(Err(RequestError::NotReady.into()));
         assert_eq!(world.reply(start), Some(&refused));
         let stranger = world.lookup(N1, "cart").expect("n1 knows the name").process.clone();
-        let (key, replicas) = (name("colour"), Replicas::One);
+        let key = name("colour");
+        let replicas = Replicas::One;
         let delete = Command::WriteMeta { scope: scope(), key, value: None, replicas };
         for command in [register("cart", &stranger, replicas), delete] {
             let write = world.request(N3, command);

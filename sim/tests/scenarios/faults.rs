@@ -41,7 +41,8 @@ fn old_frames_have_no_effect() {
         let sum = world.count(N1, "cart", 0);
 
         // For two minutes only old frames arrive.
-        let (runs, events) = (world.runs().len(), world.events().len());
+        let runs = world.runs().len();
+        let events = world.events().len();
         world.run_for(MINUTE * 2 + secs(5));
         world.assert_converged();
         assert_eq!(world.runs().len(), runs);
@@ -78,7 +79,8 @@ fn half_open_session_is_detected() {
 /// lets the cluster converge. Returns the number of cuts above two seconds.
 fn flap(world: &mut World, left: &[Host], right: &[Host], closes_sessions: bool) -> usize {
     let mut random = Random::new(world.seed());
-    let (end, mut long_cuts) = (world.now() + MINUTE, 0);
+    let end = world.now() + MINUTE;
+    let mut long_cuts = 0;
     let cut = if closes_sessions { World::partition_closed } else { World::partition };
     while world.now() < end {
         let away = millis(100 + random.below(4_900));

@@ -36,7 +36,8 @@ fn earlier_generation_behind_a_split_is_not_merged() {
     for mut world in clusters(16, 3) {
         let child = world.start_child(N1, cart()).unwrap().child;
         assert_eq!(world.count(N1, "cart", 100), Ok(100));
-        let (alone, rest) = (home(&world, child), others(&world, home(&world, child)));
+        let alone = home(&world, child);
+        let rest = others(&world, home(&world, child));
         split(&mut world, &[alone], &rest);
 
         assert_eq!(world.terminate(rest[0], child), Ok(()));

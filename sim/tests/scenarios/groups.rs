@@ -80,7 +80,8 @@ fn partitioned_group_merges_without_conflict() {
 #[test]
 fn group_members_disappear_with_their_node() {
     for mut world in clusters(10, 3) {
-        let (here, there) = (world.spawn(N1), world.spawn(N3));
+        let here = world.spawn(N1);
+        let there = world.spawn(N3);
         world.join_group(N1, "lobby", &here, "").unwrap();
         world.join_group(N1, "lobby", &there, "").unwrap();
         world.run_until_converged(CONVERGENCE);

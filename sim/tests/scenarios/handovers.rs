@@ -173,7 +173,8 @@ fn unread_state_of_a_quarantined_child_moves_with_each_leave() {
     for seed in seeds(4) {
         let budget = Budget { failures: 0, nodes: 2, ..Budget::default() };
         let (mut world, child) = failing_counter(seed, 3, Some(budget));
-        let (source, rest) = (home(&world, child), others(&world, home(&world, child)));
+        let source = home(&world, child);
+        let rest = others(&world, home(&world, child));
         assert_eq!(leave(&mut world, source), Ok(()));
         world.start(source);
         world.run_for(LONG);
@@ -463,7 +464,8 @@ fn ballast(bytes: usize) -> ChildSpec {
 /// S36 checks the content. The first chunks are lost.
 #[test]
 fn state_of_a_loser_reaches_the_winner_up_to_the_limit() {
-    let (max, above) = (STATE_BYTES_MAX, STATE_BYTES_MAX + 1);
+    let max = STATE_BYTES_MAX;
+    let above = STATE_BYTES_MAX + 1;
     let too_large = vec![StateLoss::TooLarge { bytes: above, max }];
     for (bytes, merged, lost) in [(0, 0, vec![]), (max, 2 * max, vec![]), (above, above, too_large)]
     {
@@ -510,7 +512,8 @@ fn oversized_state_tries_to_move_once_for_each_drain() {
 fn states_move_in_chunks_up_to_the_limit() {
     for seed in seeds(1) {
         let mut world = before_n2_starts(with_ballast(World::builder(seed, 2), Behaviour::ok()));
-        let (max, bytes) = (STATE_BYTES_MAX, STATE_BYTES_MAX + 1);
+        let max = STATE_BYTES_MAX;
+        let bytes = STATE_BYTES_MAX + 1;
         let lengths = [0, 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX + 1, max, bytes];
         let children = lengths.map(|bytes| world.start_child(N1, ballast(bytes)).unwrap().child);
         world.start(N2);

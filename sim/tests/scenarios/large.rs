@@ -31,7 +31,8 @@ impl Large {
 
     /// Returns whether all running nodes see exactly each other, and each child runs once.
     fn is_whole(&self) -> bool {
-        let (world, up) = (&self.world, self.world.up());
+        let world = &self.world;
+        let up = self.world.up();
         let sees_all = |host: &Host| {
             let members = world.members(*host).values();
             let alive = members.filter(|member| member.status != MemberStatus::Down);
@@ -47,12 +48,14 @@ impl Large {
     /// Runs `act`, and waits until the cluster is whole. That may take `within`, and `kilobytes`
     /// from each node to each of its peers.
     fn step(&mut self, what: &str, (within, kilobytes): (Duration, u64), act: impl Fn(&mut Self)) {
-        let (began, before) = (self.world.now(), self.world.sent_bytes());
+        let began = self.world.now();
+        let before = self.world.sent_bytes();
         act(self);
         while self.world.now().since(began) <= within && !self.is_whole() {
             self.world.run_for(millis(50));
         }
-        let (took, nodes) = (self.world.now().since(began), self.hosts.len() as u64);
+        let took = self.world.now().since(began);
+        let nodes = self.hosts.len() as u64;
         let sent = (self.world.sent_bytes() - before) / nodes / 1_000;
         println!("{nodes} nodes {what}: {took:.1?}, {sent} kB from each node");
         assert!(took <= within && sent <= kilobytes * nodes, "{what}");
@@ -60,7 +63,8 @@ impl Large {
 
     fn assert_idle(&mut self) {
         self.world.run_for(secs(4));
-        let (before, runs) = (self.world.sent_bytes(), self.world.runs().len());
+        let before = self.world.sent_bytes();
+        let runs = self.world.runs().len();
         self.world.run_for(secs(10));
         let sent = (self.world.sent_bytes() - before) / self.world.up().len() as u64 / 10;
         println!("{} nodes idle: {sent} bytes a second from each", self.world.up().len());
@@ -161,7 +165,8 @@ fn journals_of_stopped_members_go_although_members_keep_restarting() {
 fn forwarded_write_learns_that_all_hold_it() {
     let few_tables = |_, config: &mut Config| config.tuning.heartbeat_rows = 1;
     for mut world in clusters_with(8, 12, |builder| builder.configure(few_tables)) {
-        let (process, began) = (world.spawn(N2), world.now());
+        let process = world.spawn(N2);
+        let began = world.now();
         assert_eq!(world.register_on(N1, "x", &process, Replicas::All), Ok(()));
         assert!(world.now().since(began) < SHORT);
     }

@@ -341,7 +341,8 @@ fn leases_of_evicted_node_must_expire() {
     for mut world in worlds(10, 5) {
         let children = start_leased(&mut world, 15);
         let holder = home(&world, children[0]);
-        let (held, at) = (children_on(&world, holder, &children), world.now());
+        let held = children_on(&world, holder, &children);
+        let at = world.now();
         let rest = isolate(&mut world, holder);
         world.run_for(millis(200));
         world.evict(rest[0], holder, true).expect("the eviction succeeds");

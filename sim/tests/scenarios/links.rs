@@ -234,7 +234,8 @@ fn half_open_session_loses_frames_until_reconnect() {
     for seed in seeds(10) {
         let mut world = idle_world(seed, 2);
         world.half_open(N1, N2);
-        let (forgetful, faithful) = (Inputs::record(&mut world, N1, secs(60)), Inputs::take(N2));
+        let forgetful = Inputs::record(&mut world, N1, secs(60));
+        let faithful = Inputs::take(N2);
         assert_eq!((forgetful.disconnects(), forgetful.heartbeats(N2)), (1, vec![]));
         assert_eq!((faithful.disconnects(), faithful.heartbeats(N1)), (0, vec![]));
 

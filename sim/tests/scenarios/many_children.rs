@@ -56,7 +56,8 @@ fn join_of_a_large_cluster_disturbs_no_request_and_no_child() {
 
         world.start(N4);
         for round in 0..60 {
-            let (host, began) = ([N1, N2, N3][round % 3], world.now());
+            let host = [N1, N2, N3][round % 3];
+            let began = world.now();
             assert_eq!(world.count(host, &format!("cart/{round}"), 1), Ok(1));
             assert!(world.explain(host, children[round]).is_ok());
             let job = world.start_child(host, spec("ok")).unwrap();
@@ -82,7 +83,8 @@ fn ten_thousand_conflicts_spend_no_failure_budget() {
     let none = Budget { failures: 0, within: secs(3_600), nodes: 1 };
     for mut world in clusters(1, 4) {
         let bystanders = start_children(&mut world, "ok", 8);
-        let (left, right) = ([N1, N2], [N3, N4]);
+        let left = [N1, N2];
+        let right = [N3, N4];
         split(&mut world, &left, &right);
         for number in 0..CHILDREN {
             let twin = ChildSpec { budget: Some(none), ..named("ok", &format!("twin {number}")) };

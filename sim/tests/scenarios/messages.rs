@@ -101,7 +101,8 @@ fn monitors_and_calls_end_with_their_node() {
 /// arrives twice or late, which every world checks (S45 and S46).
 #[test]
 fn bad_links_lose_messages_but_repeat_none() {
-    let (mut sent, mut arrived) = (0, 0);
+    let mut sent = 0;
+    let mut arrived = 0;
     for mut world in clusters(10, 3) {
         let process = world.spawn(N3);
         world.join_group(N3, "lobby", &process, "").unwrap();

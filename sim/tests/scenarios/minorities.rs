@@ -56,7 +56,8 @@ fn start_before_n3_notices(world: &mut World, kind: &str, within: Duration) -> V
 fn minority_stops_its_children_in_time() {
     for (seed, quorum) in seeds_and_rules(5) {
         let (mut world, children) = world(seed, 5, quorum, 20);
-        let (small, large) = ([N4, N5], [N1, N2, N3]);
+        let small = [N4, N5];
+        let large = [N1, N2, N3];
         let moved = load(&world, &small);
         world.partition(&small, &large);
         wait(&mut world, STOP_TIMEOUT, |world| load(world, &small) == 0);

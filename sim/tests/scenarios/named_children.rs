@@ -9,7 +9,8 @@ use crate::drift::{run_until_voters_grant, with_clock_drift};
 /// the child that all members return.
 fn ensure_on_all_members(world: &mut World, placement: &Placement) -> ChildId {
     let specs = [N1, N2, N3].map(|host| {
-        let (placement, args) = (placement.clone(), Blob::from(host.number().to_string()));
+        let placement = placement.clone();
+        let args = Blob::from(host.number().to_string());
         (host, ChildSpec { placement, args, ..cart() })
     });
     let children = start_at_once(world, specs);

@@ -68,7 +68,8 @@ fn conflict_winner_does_not_depend_on_sync_order() {
 #[test]
 fn late_registration_is_refused_with_the_holder() {
     for mut world in clusters(10, 3) {
-        let (first, second) = (world.spawn(N2), world.spawn(N2));
+        let first = world.spawn(N2);
+        let second = world.spawn(N2);
         world.run_until_converged(CONVERGENCE);
         // N1 receives the request before it can know of the registration on N2.
         world.request(N2, register("cart", &first, Replicas::One));
@@ -108,7 +109,8 @@ fn name_loss_reports_restart_and_failover() {
 #[test]
 fn holder_can_update_value_on_any_node() {
     for mut world in clusters(10, 3) {
-        let (holder, other) = (world.spawn(N1), world.spawn(N2));
+        let holder = world.spawn(N1);
+        let other = world.spawn(N2);
         world.register(N1, "cart", &holder).unwrap();
         world.run_until_converged(CONVERGENCE);
 

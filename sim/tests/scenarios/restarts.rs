@@ -35,7 +35,8 @@ fn restart_skips_the_backoff() {
         world.run_until_converged(CONVERGENCE);
         world.end_process(&started.process, Some("killed"));
         for _ in 2..=6 {
-            let (host, child) = (others(&world, at)[0], started.child);
+            let host = others(&world, at)[0];
+            let child = started.child;
             let answer =
                 in_less_than(&mut world, secs(20), |world| world.restart_child(host, child));
             assert_eq!(answer, Err(ChildError::TimedOut { child }), "the start fails");

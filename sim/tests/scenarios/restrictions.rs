@@ -36,7 +36,8 @@ fn cordoned_node_keeps_its_children_and_receives_no_others() {
         set_cordon(&mut world, N2, None);
         start_children(&mut world, "ok", 30);
         assert!(load < world.load(N2));
-        let (node, cordon) = (Host::new(9).id(), Some(Cordon::Closed));
+        let node = Host::new(9).id();
+        let cordon = Some(Cordon::Closed);
         let unknown = write(&mut world, Command::SetCordon { node: node.clone(), cordon });
         assert_eq!(unknown, Err(WriteError::UnknownNode { node }));
     }
@@ -77,7 +78,10 @@ fn rollout_moves_a_share_of_the_children_and_back() {
             assert_intact(&world, &children);
             children.iter().copied().filter(|&child| home(&world, child) == N3).collect()
         };
-        let (none, some, more, all) = (roll_out(0), roll_out(30), roll_out(70), roll_out(100));
+        let none = roll_out(0);
+        let some = roll_out(30);
+        let more = roll_out(70);
+        let all = roll_out(100);
         assert!(none.is_empty() && (1..40).contains(&some.len()), "{}", some.len());
         assert!(some.iter().all(|child| more.contains(child)) && some.len() < more.len());
         assert_eq!((all.len(), roll_out(30)), (60, some));

@@ -18,7 +18,8 @@ fn chaos(seed: u64, steps: u32) -> World {
     ];
     for _ in 0..steps {
         let mut host = || Host::new(1 + random.below(4) as u16);
-        let (a, b) = (host(), host());
+        let a = host();
+        let b = host();
         let up = world.up().contains(&a);
         match random.below(18) {
             0 if up => world.kill(a),
@@ -73,7 +74,8 @@ fn sessions_open_and_close_in_turn() {
         let _world = chaos(seed, 60);
         for host in [N1, N2, N3, N4] {
             let mut open = BTreeSet::new();
-            let (mut incarnation, mut last) = (Incarnation::NONE, Time::ZERO);
+            let mut incarnation = Incarnation::NONE;
+            let mut last = Time::ZERO;
             for entry in Inputs::take(host).0 {
                 assert!(last <= entry.at, "the clock of {host} goes back");
                 last = entry.at;

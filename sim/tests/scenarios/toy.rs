@@ -108,7 +108,8 @@ impl Toy {
     fn send_heartbeats(&mut self, now: Time) {
         self.heartbeat_at = now + HEARTBEAT_INTERVAL;
         self.heartbeat += 1;
-        let (incarnation, heartbeat) = (self.incarnation, self.heartbeat);
+        let incarnation = self.incarnation;
+        let heartbeat = self.heartbeat;
         let empty = Heartbeat { rows: Vec::new(), is_table: true };
         for message in [Message::Heartbeat(empty), Message::Probe(Probe { id: heartbeat })] {
             for to in &self.peers {

@@ -87,7 +87,8 @@ fn lose_voters(behaviour: Behaviour, works_for: Duration) -> Process {
     let c = runtime.block_on(describe("c").seeds([b.local_addr()]).start()).unwrap();
 
     let mut command = this_test("leases::expiry::run_second_process");
-    let (setup, (tell, works)) = ((behaviour, b.local_addr().to_string()), mpsc::channel());
+    let setup = (behaviour, b.local_addr().to_string());
+    let (tell, works) = mpsc::channel();
     let on_report = move |()| _ = tell.send(());
     let node = NodeProcess::with_reports(command.stderr(Stdio::piped()), &setup, on_report);
     let mut process = node.unwrap().process;
@@ -103,7 +104,8 @@ fn assert_runs_for(process: &mut Process, duration: Duration) {
 }
 
 fn assert_aborts(mut process: Process) {
-    let (status, said) = (process.wait(LEASE + Duration::from_secs(10)), process.errors().unwrap());
+    let status = process.wait(LEASE + Duration::from_secs(10));
+    let said = process.errors().unwrap();
     assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{status}: {said}");
     assert!(said.contains("ordu: aborting: the lease of process a"), "{said}");
     assert!(said.contains("on_lease_expiry"), "{said}");

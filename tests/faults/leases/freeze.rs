@@ -17,10 +17,12 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 #[test]
 fn resumed_node_does_not_poll_expired_child() {
     let all = Arc::new(Mutex::new(Vec::new()));
-    let (sink, writes) = (Arc::clone(&all), || all.lock().unwrap().clone());
+    let sink = Arc::clone(&all);
+    let writes = || all.lock().unwrap().clone();
     let nodes = start_examples("exclusive", &LEASE.as_millis().to_string(), move |host, line| {
         let (token, at) = line.split_once(' ').unwrap();
-        let (token, at) = (token.parse().unwrap(), Duration::from_micros(at.parse().unwrap()));
+        let token = token.parse().unwrap();
+        let at = Duration::from_micros(at.parse().unwrap());
         sink.lock().unwrap().push(LedgerWrite { at, host, token });
     });
 

@@ -34,7 +34,8 @@ fn isolate_holder(cluster: &mut Cluster, cut: impl Fn(&Cluster, usize, usize)) {
     cluster.wait_until("a cart on each side", |all| {
         all[holder].carts_running == 1 && all[near].carts_running + all[far].carts_running == 1
     });
-    let (alone, majority) = (cluster.add(holder), cluster.add(near));
+    let alone = cluster.add(holder);
+    let majority = cluster.add(near);
     assert!(!alone.is_subset(&majority) && !majority.is_subset(&alone), "the carts must differ");
 
     cluster.network.heal();

@@ -106,7 +106,8 @@ impl Network {
 
     /// Replaces the IP address of `host`. Its connections stay open, but carry no more packets.
     pub(super) fn change_ip(&mut self, host: usize) {
-        let (name, new) = (&self.hosts[host], format!("192.0.2.{}", 101 + host));
+        let name = &self.hosts[host];
+        let new = format!("192.0.2.{}", 101 + host);
         run(&format!("ip -n {name} address del {}/24 dev eth0", self.ips[host]));
         run(&format!("ip -n {name} address add {new}/24 dev eth0"));
         self.ips[host] = new;
@@ -114,7 +115,8 @@ impl Network {
 
     /// Delays each packet from and to `host`, with the tool that `ORDU_NETWORKS_DELAY` names.
     pub(super) fn delay(&mut self, host: usize, delay: Duration) {
-        let (hub, ms) = (&self.hub, delay.as_millis());
+        let hub = &self.hub;
+        let ms = delay.as_millis();
         if env::var("ORDU_NETWORKS_DELAY").is_ok_and(|tool| tool == "netem") {
             run(&format!("tc -n {hub} qdisc add dev port{host} root netem delay {ms}ms"));
             run(&format!("tc -n {} qdisc add dev eth0 root netem delay {ms}ms", self.hosts[host]));

@@ -184,7 +184,9 @@ async fn run_node() {
     let carts = join_all((0..CARTS).map(ensure)).await;
 
     // Each request asks for the items.
-    let (runtime, all, address) = (Handle::current(), carts.clone(), node.local_addr());
+    let runtime = Handle::current();
+    let all = carts.clone();
+    let address = node.local_addr();
     let input = tokio::task::spawn_blocking(move || {
         requests(address)
             .for_each(|((), caller)| caller.answer(runtime.block_on(items(&all, release))));

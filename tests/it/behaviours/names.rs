@@ -15,7 +15,8 @@ use super::harness::{Clerk, on_all_transports, spawn_idle};
 #[test]
 fn registered_name_has_one_holder_on_all_nodes() {
     on_all_transports(async |_, [a, b, c]| {
-        let (mine, other) = (spawn_idle(&a).await, spawn_idle(&b).await);
+        let mine = spawn_idle(&a).await;
+        let other = spawn_idle(&b).await;
         let carts = a.registry("carts");
         carts.register("cart/1", &mine).value("red").replicated(Replicas::All).await.unwrap();
         carts.register("cart/2", &mine).replicated(Replicas::All).await.unwrap();
@@ -44,7 +45,8 @@ fn registered_name_has_one_holder_on_all_nodes() {
 #[test]
 fn only_holder_can_unregister_its_names() {
     on_all_transports(async |harness, [a, b, c]| {
-        let (mine, other) = (spawn_idle(&a).await, spawn_idle(&c).await);
+        let mine = spawn_idle(&a).await;
+        let other = spawn_idle(&c).await;
         for (node, name) in [(&a, "cart/1"), (&b, "cart/2"), (&c, "keep")] {
             node.registry("carts").register(name, &mine).replicated(Replicas::All).await.unwrap();
         }
@@ -83,7 +85,8 @@ fn only_holder_can_unregister_its_names() {
 #[test]
 fn only_holder_can_update_values() {
     on_all_transports(async |_, [a, b, c]| {
-        let (mine, other) = (spawn_idle(&a).await, spawn_idle(&b).await);
+        let mine = spawn_idle(&a).await;
+        let other = spawn_idle(&b).await;
         let register = a.registry("carts").register("sum", &mine).value("0");
         register.replicated(Replicas::All).await.unwrap();
         let add = |old: &Blob| (old.to_string().parse::<u64>().unwrap() + 1).to_string();
@@ -102,7 +105,8 @@ fn only_holder_can_update_values() {
 
         let updated = carts.update("none", &carts.get::<Clerk>("none"), add).await;
         assert_eq!(updated, Err(WriteError::NotFound));
-        let (bytes, max) = ((64 << 10) + 1, 64 << 10);
+        let bytes = (64 << 10) + 1;
+        let max = 64 << 10;
         let too_large = || RequestError::TooLarge { what: "value".into(), bytes, max };
         let updated = carts.update("sum", &mine, move |_| vec![0; bytes]).await;
         assert_eq!(updated, Err(too_large().into()));
@@ -119,8 +123,8 @@ fn only_holder_can_update_values() {
 fn children_are_reachable_by_address() {
     on_all_transports(async |harness, [a, b, c]| {
         let carts = c.registry("carts");
-        let (by_name, by_alias) =
-            (c.supervisor("default").get::<Clerk>("cart/7"), carts.get::<Clerk>("alias"));
+        let by_name = c.supervisor("default").get::<Clerk>("cart/7");
+        let by_alias = carts.get::<Clerk>("alias");
         for unused in [&by_name, &by_alias] {
             assert_eq!(unused.add(1).await, Err(CallError::NotFound));
             assert_eq!(unused.add(1).send().await, Err(CallError::NotFound));
@@ -205,7 +209,8 @@ fn names_are_freed_when_their_process_ends() {
                 panic!("unexpected event")
             };
             assert_eq!((taken, found.process), (name(), process.clone()));
-            let (loss, process) = (DeletionReason::Ended, process.clone());
+            let loss = DeletionReason::Ended;
+            let process = process.clone();
             let freed = NameEvent::Freed { name: name(), process, loss };
             assert_eq!(names.next().await, Some(freed));
         }

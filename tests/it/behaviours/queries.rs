@@ -15,7 +15,8 @@ fn queries_return_same_names_on_every_node() {
     on_all_transports(async |_, [a, b, c]| {
         let all = |node: &Node| node.registry("carts").select().entries().unwrap();
         assert_eq!(all(&b), []);
-        let (first, second) = (spawn_idle(&a).await, spawn_idle(&c).await);
+        let first = spawn_idle(&a).await;
+        let second = spawn_idle(&c).await;
         for number in 0..10 {
             let process = if number % 2 == 0 { &first } else { &second };
             let name = format!("cart/{number}");

@@ -57,7 +57,8 @@ impl<'a> Row<'a> {
     fn read(line: &'a str) -> Option<Self> {
         let mut cells = line.strip_prefix("| B")?.split(" | ");
         let number = cells.next()?.trim().parse().ok()?;
-        let (behaviour, state) = (cells.next()?.trim(), cells.next()?.trim());
+        let behaviour = cells.next()?.trim();
+        let state = cells.next()?.trim();
         Some(Self { number, behaviour, state })
     }
 
@@ -72,7 +73,8 @@ fn tests_by_behaviour() -> BTreeMap<u16, BTreeSet<String>> {
     let mut tests_by_behaviour = BTreeMap::<u16, BTreeSet<String>>::new();
     let is_searched = |path: &str| TESTS.iter().any(|folder| path.starts_with(folder));
     for (path, code) in sources("", &["rs"]).into_iter().filter(|(path, _)| is_searched(path)) {
-        let (mut comment, mut is_test) = (String::new(), false);
+        let mut comment = String::new();
+        let mut is_test = false;
         for line in code.lines().map(str::trim) {
             if let Some(text) = line.strip_prefix("///") {
                 comment += text;
@@ -85,7 +87,8 @@ fn tests_by_behaviour() -> BTreeMap<u16, BTreeSet<String>> {
                         tests_by_behaviour.entry(number).or_default().insert(test);
                     }
                 }
-                (comment, is_test) = (String::new(), false);
+                comment = String::new();
+                is_test = false;
             }
         }
     }

@@ -134,7 +134,9 @@ type Sightings<'a> = BTreeMap<Token, (Duration, &'a [Token])>;
 impl History {
     pub(super) fn new(mut entries: Vec<Entry>) -> Self {
         entries.sort_by_key(|(at, ..)| *at);
-        let (mut calls, mut lists, mut indices) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut calls = Vec::new();
+        let mut lists = Vec::new();
+        let mut indices = BTreeMap::new();
         for (at, host, event) in entries {
             match event {
                 Event::Begin(call, request) => {
@@ -162,7 +164,8 @@ impl History {
     pub(super) fn violations(&self) -> Vec<String> {
         let mut violations = Vec::new();
         for key in 0..KEYS {
-            let (mut seen, mut fork) = (Sightings::new(), None);
+            let mut seen = Sightings::new();
+            let mut fork = None;
             for (at, _, list) in self.lists.iter().filter(|of| of.1 == key) {
                 for (index, token) in list.iter().enumerate() {
                     // By induction, equal predecessors mean equal lists.
@@ -180,7 +183,9 @@ impl History {
     }
 
     fn operations(&self, key: u64, mut seen: Sightings<'_>) -> Vec<Operation<Lists>> {
-        let (mut steps, mut written, mut blind) = (Vec::new(), Vec::new(), [0; 2]);
+        let mut steps = Vec::new();
+        let mut written = Vec::new();
+        let mut blind = [0; 2];
         let mut next_blind = |is_write: bool| {
             blind[usize::from(is_write)] += 1;
             (Duration::MAX, Step::Blind { is_write, rank: blind[usize::from(is_write)] })
@@ -254,7 +259,8 @@ impl Model for Lists {
     }
 
     fn step((list, blind): &Self::State, step: &Step) -> (bool, Self::State) {
-        let (mut blind, is) = (*blind, |other: &[Token]| list.as_deref() == Some(other));
+        let mut blind = *blind;
+        let is = |other: &[Token]| list.as_deref() == Some(other);
         let (is_legal, list) = match step {
             Step::Read(read) => (is(read), list.clone()),
             Step::Append(before, Token::Beat(of, _) | Token::Fired(of))

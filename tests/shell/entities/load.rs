@@ -93,7 +93,8 @@ impl List {
     fn beat(&mut self, number: u64, set_ms: u64, period_ms: u64, cx: &mut Turn<Self>) {
         let periods = self.periods.entry(number).or_default();
         *periods += 1 + cx.missed_periods();
-        let (due, now) = (set_ms + *periods * period_ms, cx.wall_time().as_millis());
+        let due = set_ms + *periods * period_ms;
+        let now = cx.wall_time().as_millis();
         // On a real machine, any time can pass between the firing and this line.
         if now < due || cx.env().runtime.is_simulated() && due + period_ms + 1 < now {
             self.tokens.push(Token::Miscounted(number));
@@ -201,7 +202,8 @@ impl Load {
     }
 
     fn draw(&self) -> Request {
-        let (key, number) = (self.below(KEYS), self.below(1 << 48));
+        let key = self.below(KEYS);
+        let number = self.below(1 << 48);
         // A write tells an old owner that it is fenced, so the hosts take turns in only reading.
         let only_reads = (self.clock)().as_secs() / 5 % 3 == self.host as u64;
         let action = match self.below(16) {
@@ -227,7 +229,8 @@ impl Load {
         request: Request,
         timeout: Duration,
     ) -> Result<Outcome, CallError> {
-        let (list, call) = (list(node, request.key), self.below(u64::MAX));
+        let list = list(node, request.key);
+        let call = self.below(u64::MAX);
         self.record(Event::Begin(call, request));
         let result = match (request.action, request.number % 8) {
             (Action::Read, 0) => list.show(request.key).timeout(timeout).await,

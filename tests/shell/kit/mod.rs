@@ -84,7 +84,8 @@ fn assert_fails(simulation: Simulation, class: Class, words: &str) {
 fn no_answered_item_is_lost_in_splits_and_freezes_under_any_rule() {
     for rule in [Rule::oldest, Rule::newest] {
         let all_items = eventually("no item is lost", |moment| {
-            let (cart, answered) = (moment.child::<Cart>("cart/7")?, moment.shared::<Answered>());
+            let cart = moment.child::<Cart>("cart/7")?;
+            let answered = moment.shared::<Answered>();
             assert!(answered.lock().expect("no client panics").is_subset(&cart.0));
             Ok(())
         });
@@ -262,7 +263,8 @@ struct Room {
 impl Room {
     #[ordu(start)]
     fn count_guests(&mut self) {
-        (self.wakes, self.count) = (self.wakes + 1, self.guests.len());
+        self.wakes = self.wakes + 1;
+        self.count = self.guests.len();
     }
 
     #[ordu(stop)]
@@ -378,8 +380,8 @@ fn open_shows_the_failure_and_its_calls_in_the_page() {
     let mut test = test.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(test.stderr.take().unwrap()).lines().map(Result::unwrap);
     let url = lines.find(|line| line.starts_with("open http://")).expect("the page opens");
-    let (mut stream, mut page) =
-        (TcpStream::connect(url.split('/').nth(2).unwrap()).unwrap(), String::new());
+    let mut stream = TcpStream::connect(url.split('/').nth(2).unwrap()).unwrap();
+    let mut page = String::new();
     stream.write_all(b"GET /api/snapshot HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     stream.read_to_string(&mut page).unwrap();
     test.kill().and_then(|()| test.wait()).unwrap();

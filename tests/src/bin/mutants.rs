@@ -86,7 +86,8 @@ fn options() -> Options {
 fn run(options: &Options) -> Result<bool, String> {
     let directory = root().join("sim/mutants");
     let read = |kind| Mutant::read_all(&directory.join(kind));
-    let (mutants, checker_mutants) = (read("bugs")?, read("checker")?);
+    let mutants = read("bugs")?;
+    let checker_mutants = read("checker")?;
     let named = |name: &String| {
         let mutant = mutants.iter().find(|mutant| mutant.name == *name);
         mutant.ok_or_else(|| format!("no mutant {name:?} in {}", directory.display()))
@@ -113,8 +114,8 @@ fn run(options: &Options) -> Result<bool, String> {
         let is_expected = failure.is_some() == clean.is_none();
         remarks.extend((!is_expected).then(|| "WRONG".to_owned()));
         let name = clean.map_or(mutant.name.clone(), |it| format!("{} under {it}", mutant.name));
-        let (failure, seconds) =
-            (failure.as_deref().unwrap_or("nothing"), began.elapsed().as_secs());
+        let failure = failure.as_deref().unwrap_or("nothing");
+        let seconds = began.elapsed().as_secs();
         let remarks = remarks.join(", ");
         print_line(&format!("{name:width$} {seeds:>11} {failure:10} {seconds:>7}  {remarks}"))?;
         Ok(is_expected)
@@ -210,7 +211,8 @@ impl Workspace {
                 return Ok(Finding { seeds: String::new(), failure, remarks: vec![remark] });
             }
         };
-        let (mut next, end) = (options.base, options.base.saturating_add(seeds));
+        let mut next = options.base;
+        let end = options.base.saturating_add(seeds);
         let mut remarks = vec![format!("undetected after {seeds} seeds")];
         while next < end
             && let Some((seed, promise)) = self.soak(&switched_on, profile, next, end - next)?
@@ -316,7 +318,8 @@ fn copy_files(
     }
     for entry in fs::read_dir(&from).map_err(about)? {
         let entry = entry.map_err(about)?;
-        let (name, path) = (entry.file_name(), directory.join(entry.file_name()));
+        let name = entry.file_name();
+        let path = directory.join(entry.file_name());
         if entry.path().is_dir() {
             if name != "target" && name != ".git" && name != "corpus" {
                 copy_files(&path, tree, mutated)?;
@@ -341,8 +344,8 @@ fn run_with_timeout(command: &mut Command) -> Result<Option<(String, String)>, S
     let about = |error: io::Error| format!("cannot run the command: {error}");
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(about)?;
     let (out, err) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
-    let (out, err) =
-        (thread::spawn(|| read_until_failure(out)), thread::spawn(|| read_until_failure(err)));
+    let out = thread::spawn(|| read_until_failure(out));
+    let err = thread::spawn(|| read_until_failure(err));
     let began = Instant::now();
     while !out.is_finished() && began.elapsed() < RUN_TIMEOUT {
         thread::sleep(Duration::from_millis(10));

@@ -114,14 +114,16 @@ fn outside<'a>(source: &'a str, bodies: &[Range<usize>]) -> Vec<&'a str> {
 /// Returns the places of the bodies of all functions in `source`, with their braces. A function
 /// inside another one counts as a part of its body.
 fn bodies(source: &str) -> Vec<Range<usize>> {
-    let (mut bodies, mut tokens) = (Vec::new(), tokens(source).into_iter().peekable());
+    let mut bodies = Vec::new();
+    let mut tokens = tokens(source).into_iter().peekable();
     while let Some(token) = tokens.next() {
         // In the type of a function pointer, a parenthesis follows.
         let is_named = |next: &Range<usize>| source[next.clone()].starts_with(is_in_name);
         if source[token] != *"fn" || !tokens.peek().is_some_and(is_named) {
             continue;
         }
-        let (mut depth, mut start) = (0_usize, None);
+        let mut depth = 0_usize;
+        let mut start = None;
         for token in tokens.by_ref() {
             match &source[token.clone()] {
                 "(" | "[" | "{" => {
@@ -154,7 +156,9 @@ mod tests {
             before: before.to_owned(),
             after: after.to_owned(),
         };
-        let (a, b, c) = (change("1", "2"), change("1", "3"), change("u8 {", "u16 {"));
+        let a = change("1", "2");
+        let b = change("1", "3");
+        let c = change("u8 {", "u16 {");
         let source = "const A: fn(u8) = b; fn f(x: [u8; 4]) -> u8 { if x { 1 } } fn g() {}";
         let switched = add_switches(source, &[("a", vec![&a]), ("b", vec![&b])]).unwrap();
         let copies = "if crate::mutants::is_on(\"a\") { if x { 2 } } else \

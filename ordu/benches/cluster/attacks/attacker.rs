@@ -64,7 +64,8 @@ pub(super) async fn run(attack: Attack, address: &str, secret: Vec<u8>, duration
 
     let address = Address::new(address).expect("the address is valid");
     attacker.tcp.dial(&address);
-    let (mut rounds, end) = (tokio::time::interval(ROUND), tokio::time::sleep(duration));
+    let mut rounds = tokio::time::interval(ROUND);
+    let end = tokio::time::sleep(duration);
     tokio::pin!(end);
     loop {
         tokio::select! {
@@ -98,7 +99,8 @@ impl Attacker {
 
     /// Sends a message to the victim. Returns `false` if the session or its queue does not take it.
     fn send(&self, message: Message) -> bool {
-        let (incarnation, lane) = (self.me.incarnation(), message.lane());
+        let incarnation = self.me.incarnation();
+        let lane = message.lane();
         let frame =
             encode_frame(&Envelope { incarnation, heartbeat: self.round, to: None, message });
         self.victim.as_ref().is_some_and(|to| self.tcp.send(to.node(), lane, frame.into()).is_ok())
@@ -108,8 +110,10 @@ impl Attacker {
         let Some(victim) = self.victim.clone() else { return };
         self.round += 1;
         if attack != Attack::Idle {
-            let (member_id, counter, head, link) =
-                (self.me.key(), self.round, self.sent, Link::Open);
+            let member_id = self.me.key();
+            let counter = self.round;
+            let head = self.sent;
+            let link = Link::Open;
             let row = HeartbeatRow { member_id, counter, age_ms: 0, head, link, silent_ms: 0 };
             self.send(Message::Heartbeat(Heartbeat { rows: vec![row], is_table: true }));
         }
@@ -143,7 +147,8 @@ impl Attacker {
         let key = |class| Blob::from([&[class][..], &scope.to_bytes(), &child.to_bytes()].concat());
         if self.round == 1 {
             // The core does not export the types of entries, so tuples stand for them.
-            let (stamp, empty) = (Stamp::default(), Blob::default());
+            let stamp = Stamp::default();
+            let empty = Blob::default();
             let rank = (1_u64, stamp, None::<Origin>, 0_u32, None::<u64>, 0_u64, &empty);
             let claim = (FORMAT, rank, u64::MAX, false, false, 0_u64, None::<()>, &empty);
             self.journal.put(key(CLAIM), encode(&claim).into());
@@ -161,9 +166,11 @@ impl Attacker {
     /// supersedes another.
     fn write_one_key(&mut self) {
         const METADATA: u8 = 7;
-        let (scope, write) = (Scope::named("default"), Write { value: None, seen: Vec::new() });
+        let scope = Scope::named("default");
+        let write = Write { value: None, seen: Vec::new() };
         for _ in 0..1_000 {
-            let (stamp, writer) = (1_u64.to_be_bytes(), self.journal.head().to_be_bytes());
+            let stamp = 1_u64.to_be_bytes();
+            let writer = self.journal.head().to_be_bytes();
             let key = [&[METADATA][..], &scope.to_bytes(), &stamp, &writer, b"pile"].concat();
             self.journal.put(key.into(), encode(&(FORMAT, &write)).into());
         }

@@ -56,7 +56,8 @@ fn measure(attack: Option<Attack>) -> String {
     calls(Duration::ZERO).wait(10 * DURATION);
     let before: u64 = victim.call(&Request::Incarnation);
 
-    let (began, cpu_before) = (Instant::now(), cpu_seconds(&victim.process));
+    let began = Instant::now();
+    let cpu_before = cpu_seconds(&victim.process);
     let calls = calls(DURATION);
     match attack {
         Some(attack) => attacker::run(attack, &victim.address, secret, DURATION),

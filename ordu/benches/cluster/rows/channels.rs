@@ -39,7 +39,8 @@ pub(super) fn rotations(report: ReportRow<'_>) {
         let load = runtime.block_on(rotate(&all, &folder, 500, Duration::from_secs(1)));
         let value = f64::from(load.calls) / load.duration.as_secs_f64();
         report(Row { work, value, unit: "calls/s", target: "500" });
-        let (work, value) = ("… of these, failed", load.failed as f64);
+        let work = "… of these, failed";
+        let value = load.failed as f64;
         report(Row { work, value, unit: "calls", target: "0" });
     }
 }

@@ -107,7 +107,8 @@ fn conflicts_after_split(report: ReportRow<'_>) {
     // A node reads its wall clock in steps, so ages that are close can be in either order.
     std::thread::sleep(Duration::from_millis(200));
     cluster.run(1, &spawn_named);
-    let (healed, met) = (cluster.heal(), cluster.await_members(2));
+    let healed = cluster.heal();
+    let met = cluster.await_members(2);
     let last_stopped = cluster.run(1, &Await(Condition::Stopped(SPLIT_COUNT))).ended;
     let work = "1,000 names on both sides of a split, heal, until the last loser is told to stop";
     let value = last_stopped.saturating_sub(met) as f64 / 1e6;
@@ -123,7 +124,8 @@ fn recovery_after_split(report: ReportRow<'_>) {
     cluster.cut(1);
     cluster.await_members(1);
     let sent = cluster.traffic();
-    let (healed, met) = (cluster.heal(), cluster.await_members(2));
+    let healed = cluster.heal();
+    let met = cluster.await_members(2);
     let found = cluster.run(1, &Await(Condition::Names(SPLIT_COUNT))).ended;
     let sent = cluster.traffic() - sent;
     let work = "1,000 names behind a split, heal, until all are found again";
@@ -155,7 +157,8 @@ fn on_three_nodes(report: ReportRow<'_>) {
     report(Row { work: visible, value, unit: "µs p99", target: "≤ 5,000" });
 
     let known = visible_us.len();
-    let (resident, sent) = (cluster.nodes[2].process.memory("VmRSS"), cluster.traffic());
+    let resident = cluster.nodes[2].process.memory("VmRSS");
+    let sent = cluster.traffic();
     let prefix = "spread/".to_owned();
     let names = Await(Condition::Names(known + COUNT));
     let arrival = cluster.begin(1..3, &names);
@@ -178,7 +181,8 @@ fn on_three_nodes(report: ReportRow<'_>) {
     let work = "lookup of a remote name, 10k names";
     let value = cluster.nodes[2].call(&lookup);
     report(Row { work, value, unit: "ns", target: "the same as local" });
-    let (work, value) = ("idle, three nodes, 10k names", cluster.idle_traffic() / 2.0);
+    let work = "idle, three nodes, 10k names";
+    let value = cluster.idle_traffic() / 2.0;
     report(Row { work, value, unit: "bytes/s per link", target: "≤ 500" });
 }
 

@@ -20,7 +20,8 @@ pub(super) fn moves(report: ReportRow<'_>) {
 /// Measures the rebalancing after a third node has joined, while one node calls all children.
 pub(super) fn rebalancing(report: ReportRow<'_>) {
     let options = Options { rebalances: true, ..Options::default() };
-    let (mut cluster, count) = (Cluster::start_with(2, Channel::noise(), options), 10 * COUNT);
+    let mut cluster = Cluster::start_with(2, Channel::noise(), options);
+    let count = 10 * COUNT;
     cluster.run(0, &Request::StartMovable { count });
     cluster.await_converged();
     cluster.join();

@@ -154,7 +154,8 @@ impl Run<'_> {
 
     /// The first host restarts, and can then reach only those that have missed the last writes.
     fn restart_in_a_split(&self, hosts: &[usize], loses_disk: bool) {
-        let (host, (behind, ahead)) = (hosts[0], hosts[1..].split_at(hosts.len() / 2));
+        let host = hosts[0];
+        let (behind, ahead) = hosts[1..].split_at(hosts.len() / 2);
         let node = &mut self.nodes.lock().unwrap()[host];
         self.cut(behind, true, true);
         self.pass(4_000..6_000);
@@ -203,7 +204,8 @@ impl Run<'_> {
     fn inject(&self, fault: Fault, host: usize) {
         let size = self.network.ips.len();
         let hosts = Vec::from_iter((host..host + size).map(|host| host % size));
-        let (minority, majority) = (&hosts[..size / 2], &hosts[..=size / 2]);
+        let minority = &hosts[..size / 2];
+        let majority = &hosts[..=size / 2];
         let last = |ms| {
             self.pass(ms);
             assert!(0 < self.network.dropped());
@@ -272,14 +274,16 @@ fn run(network: Network, server: Option<&TestServer>, fault: Fault, seed: u64) -
     println!("{fault:?} runs in {}", folder.display());
     fs::create_dir(&folder).and_then(|()| fs::write(folder.join("history"), "")).unwrap();
     server.inspect(|server| drop(server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public")));
-    let (size, (nodes, proxy)) = (network.ips.len(), Default::default());
+    let size = network.ips.len();
+    let (nodes, proxy) = Default::default();
     let run = Run { nodes, network, server, proxy, folder, random: Random::new(seed).into() };
     let _listener = server.map(|server| run.proxy.listen(&run.folder, server.port()));
     let nodes = || run.nodes.lock().unwrap();
     nodes().extend((0..size).map(|host| run.start_node(host)));
     tell(nodes().iter(), &Request::Ready);
     run.pass(2_000..3_000);
-    let (began, host) = (now(), run.draw(0..size));
+    let began = now();
+    let host = run.draw(0..size);
     run.inject(fault, host);
     let ended = now();
     run.pass(2_000..3_000);
@@ -341,8 +345,8 @@ fn entities_keep_their_promise_on_their_own_disks() {
 
 fn check(count: u64, has_server: bool) {
     let Some(prefix) = Network::prefix() else { return };
-    let (seeds, runs) =
-        (Mutex::new(ordu_sim::seeds(count)), Mutex::new(BTreeMap::<_, Vec<_>>::new()));
+    let seeds = Mutex::new(ordu_sim::seeds(count));
+    let runs = Mutex::new(BTreeMap::<_, Vec<_>>::new());
     let lane = || {
         let server = has_server.then(|| TestServer::start(&[])).flatten();
         if let Some(server) = &server {
@@ -367,8 +371,10 @@ fn check(count: u64, has_server: bool) {
         let mut calls: Vec<_> = runs.iter().flatten().flatten().collect();
         calls.sort_by_key(|call| wait_of(call));
         let Some(longest) = calls.last().copied().map(wait_of) else { continue };
-        let (count, failed) = (calls.len(), calls.iter().filter(|call| has_failed(call)).count());
-        let (runs, p99) = (runs.iter().flatten().count(), wait_of(calls[count * 99 / 100]));
+        let count = calls.len();
+        let failed = calls.iter().filter(|call| has_failed(call)).count();
+        let runs = runs.iter().flatten().count();
+        let p99 = wait_of(calls[count * 99 / 100]);
         let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
         println!("{fault:?}, {size} nodes: {runs} runs, {failed} of {count} calls fail, {waits}");
     }

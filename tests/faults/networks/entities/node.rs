@@ -38,7 +38,8 @@ fn run_node() {
     let Some((host, ips, url, history)) = setup else { return };
     let seeds = Vec::from_iter(ips.iter().map(|ip| format!("{ip}:{PORT}")));
     // The test does not wait for the start, which can need the other nodes.
-    let (requests, runtime) = (ordu_launcher::requests(&seeds[host]), runtime(2));
+    let requests = ordu_launcher::requests(&seeds[host]);
+    let runtime = runtime(2);
     let history = File::options().append(true).open(history).unwrap();
     let sink = move |entry| {
         // A kill can cut a line off, so each entry begins a new one.
@@ -64,7 +65,8 @@ fn run_node() {
         thread::sleep(5 * PAUSE);
     };
     runtime.block_on(async { node.wait_ready().await }).unwrap();
-    let (callers, own) = (Arc::clone(&load), node.clone());
+    let callers = Arc::clone(&load);
+    let own = node.clone();
     let mut callers = runtime.spawn(async move { callers.run(&own, 4 * PAUSE).await });
     for (request, caller) in requests {
         if matches!(request, Request::Leave | Request::Check) {

@@ -27,7 +27,8 @@ impl Proxy {
     pub(super) fn listen(self: &Arc<Self>, folder: &Path, port: u16) -> Runtime {
         let runtime = crate::common::runtime(1);
         let bind = async { UnixListener::bind(folder.join(".s.PGSQL.5432")).unwrap() };
-        let (listener, proxy) = (runtime.block_on(bind), Arc::clone(self));
+        let listener = runtime.block_on(bind);
+        let proxy = Arc::clone(self);
         runtime.spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 tokio::spawn(Arc::clone(&proxy).relay(client, port));
@@ -49,8 +50,8 @@ impl Proxy {
         server.set_nodelay(true)?;
         let mut is_doomed = false;
         loop {
-            let (mut request, mut answer) =
-                (Vec::with_capacity(1 << 16), Vec::with_capacity(1 << 16));
+            let mut request = Vec::with_capacity(1 << 16);
+            let mut answer = Vec::with_capacity(1 << 16);
             let length = tokio::select! {
                 length = client.read_buf(&mut request) => length?,
                 length = server.read_buf(&mut answer) => length?,
