@@ -67,6 +67,17 @@ fn clusters_converge_after_random_faults_on_tcp() {
     run_under_stress(Medium::Tcp);
 }
 
+/// A restart repairs a wrong view, so faults can hide one.
+#[test]
+fn views_stay_right_without_faults() {
+    simulation(Medium::Mem)
+        .client(SECOND, clients::request)
+        .faults([])
+        .duration(120 * SECOND)
+        .seeds(2)
+        .run();
+}
+
 #[test]
 fn repeated_message_is_detected() {
     for medium in Medium::ALL {

@@ -213,3 +213,44 @@ fn release_keeps_the_pause_of_a_failed_timer_and_takes_no_room_for_further_ones(
     world.pass(1_000);
     assert_eq!(runs_of(&world, Routine::Timer), [0, 100, 1_050]);
 }
+
+#[test]
+fn release_does_not_wait_for_a_check_of_the_epoch() {
+    let mut world = World::simple();
+    world.set_fate(Fate::Answer(900, 0));
+    world.pass(3_000);
+    release(&mut world, 60_000);
+    assert_eq!(world.times_of(&EventKind::Released), [3_000]);
+}
+
+#[test]
+fn no_stop_hook_runs_before_the_close() {
+    let mut world = World::with(|config| config.kinds[0].has_stop_hook = true);
+    world.begin(0, &read().taking(50_000));
+    release(&mut world, 8_000);
+    world.call(1, &read());
+    assert_eq!(runs_of(&world, Routine::Stop), []);
+}
+
+#[test]
+fn kind_without_a_stop_hook_loses_only_its_running_turns() {
+    let mut world = World::simple();
+    world.call(0, &read());
+    for key in 1..=256 {
+        world.begin(key, &read().taking(50_000));
+    }
+    release(&mut world, 100);
+    world.pass(100);
+    assert_eq!(lost_turns(&world).len(), 256);
+}
+
+#[test]
+fn turn_that_ends_after_its_epoch_changes_nothing() {
+    let mut world = World::simple();
+    world.begin(0, &code([Do::Push(1), Do::Send]).taking(4_000));
+    world.pass(0);
+    world.store.open(&world.shard());
+    world.pass(5_000);
+    assert_eq!(world.alive, 0);
+    assert_eq!(world.call(0, &read()), reply(&[]));
+}

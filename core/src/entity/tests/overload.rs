@@ -112,6 +112,9 @@ fn busy_mailbox_gets_the_memory_of_its_handled_requests_back() {
         world.begin(0, &work);
     }
     assert_eq!(world.queued(), 4);
+    world.pass(10);
+    let calls = [(); 2].map(|()| world.begin(0, &work));
+    assert_eq!(calls.map(|call| world.wait(call)), [reply(&[]), Response::MailboxFull]);
 }
 
 #[test]

@@ -147,6 +147,7 @@ fn callers_learn_in_time_what_is_wrong_with_the_store() {
     ] {
         assert_eq!(world.wait(call), Response::StoreUnavailable(reason.into()));
         assert_eq!(world.millis(), at);
+        assert_eq!(world.machine().store_trouble(Time::from_millis(at)).as_deref(), Some(reason));
     }
 }
 
@@ -249,4 +250,12 @@ fn quick_batches_do_not_shorten_the_timeout_of_a_slow_one() {
     queue.handle_failure(Time::ZERO, 1, &Failure::TimedOut);
     queue.handle_answer(Time::ZERO, 2, vec![()]);
     assert_eq!(queue.send(Time::ZERO, 3, || None).unwrap().deadline, Time::from_millis(6_000));
+}
+
+#[test]
+fn operation_has_at_most_4096_shards() {
+    let mut world = World::new(&config(1), 1, 4_097);
+    world.pass(3_000);
+    let lengths = Vec::from_iter(batches(&world).into_iter().map(|(_, length)| length));
+    assert_eq!(lengths, [4_096, 1].repeat(3));
 }

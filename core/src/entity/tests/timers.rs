@@ -199,3 +199,21 @@ fn queue_ignores_keys_that_are_no_entities_of_its_shard() {
     queue.handle_page(keys.map(|key| (WallTime::default(), key)).into(), &shard);
     assert_eq!(queue.next_due(), None);
 }
+
+#[test]
+fn queue_keeps_256_entries_and_reads_on_when_a_page_fits() {
+    let shard = Shard::new("k", 0, 1);
+    let now = WallTime::default();
+    let mut queue = TimerQueue::default();
+    queue.poll_query(now, &shard).unwrap();
+    queue.handle_page(Vec::new(), &shard);
+    for key in 0..300 {
+        queue.set(&Key::new(key.to_string()), Some(WallTime::from_millis(key)));
+    }
+    for _ in 0..128 {
+        assert_eq!(queue.poll_query(now, &shard), None);
+        queue.pop();
+    }
+    let (after, _) = queue.poll_query(now, &shard).unwrap().after.unwrap();
+    assert_eq!(after.as_millis(), 255);
+}

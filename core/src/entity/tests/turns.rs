@@ -154,7 +154,7 @@ fn discarded_turn_leaves_no_trace_and_keeps_the_unconfirmed_turn_before_it() {
 #[test]
 fn largest_reply_leaves() {
     let response = World::simple().call(0, &code([Do::PadReply(REPLY_BYTES_MAX)]));
-    assert!(matches!(response, Response::Reply(reply) if reply.len() == REPLY_BYTES_MAX));
+    assert!(matches!(&response, Response::Reply(reply) if reply.len() == 1_044_416));
 }
 
 #[test]
@@ -249,6 +249,7 @@ fn each_kind_sleeps_after_its_own_time() {
     assert_eq!(world.report().awake, 1);
     world.pass(1_000);
     assert_eq!(world.report().awake, 0);
+    assert_eq!(runs_of(&world, Routine::Stop).len(), 1);
 }
 
 #[test]
@@ -284,6 +285,7 @@ fn entities_can_fill_the_budget_to_its_last_byte() {
     for (key, awake) in [(0, 1), (1, 2), (2, 2)] {
         world.call(key, &read());
         assert_eq!(world.report().awake, awake);
+        assert_eq!(world.report().idle_bytes, awake * 768);
     }
 }
 
@@ -296,4 +298,15 @@ fn slow_stop_hooks_run_in_a_bounded_number() {
     }
     world.pass(61_000);
     assert_eq!(runs_of(&world, Routine::Stop)[1_023..], [60_000, 60_100]);
+}
+
+#[test]
+fn sleeping_entity_stays_until_its_write_is_confirmed() {
+    let mut world = World::simple();
+    world.call(0, &read());
+    world.set_fate(Fate::Answer(100, 0));
+    world.begin(0, &code([Do::Push(1), Do::Sleep]));
+    world.pass(1);
+    world.set_fate(Fate::Answer(0, 0));
+    assert_eq!(world.call(0, &push(2)), reply(&[1, 2]));
 }

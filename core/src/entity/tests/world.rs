@@ -423,6 +423,9 @@ impl World {
         let Some(turn) = self.running.remove(&(node, id)) else { return };
         let Turn { entity, work, value, state, timers, deadline, .. } = *turn;
         let before = unpack(state.as_ref());
+        if let (Work::Inspect { bytes }, Some(state)) = (&work, &state) {
+            assert!(state.len() < *bytes, "a record contains its state");
+        }
         match work {
             Work::Start => assert_eq!(value, None),
             Work::Inspect { .. } if value.is_none() => (),
