@@ -235,6 +235,7 @@ async fn leave_that_drops_committed_sends_says_so() {
     }
     let result = leaving.leave().await;
     let Err(LeaveError::CutOff { turns: 0, messages }) = result else { panic!("{result:?}") };
+    assert_eq!(leaving.dropped_messages(), messages as u64);
     pass(100).await;
     assert!(10 <= shop.charges() + messages);
     assert_eq!(leaving.dropped_messages(), messages as u64);

@@ -57,8 +57,8 @@ struct DriverState {
     /// The shards with a process that was dropped before their release.
     orphans: Vec<ShardId>,
     turns: Map<TurnId, Arc<TurnSignals>>,
-    /// How many effects are being carried out.
-    sending: usize,
+    /// The entities with an effect that is being carried out.
+    sending: Set<EntityId>,
     /// When [`ShardDriver::run`] wakes; `None` while it is awake.
     wakes_at: Option<Time>,
 }
@@ -101,7 +101,7 @@ impl ShardDriver {
             releasing: Set::new(),
             orphans: Vec::new(),
             turns: Map::new(),
-            sending: 0,
+            sending: Set::new(),
             wakes_at: None,
         };
         Arc::new(Self {
@@ -247,15 +247,21 @@ impl ShardDriver {
         // The task outlives its shard, and a leave waits for it.
         let open = self.node.open_calls().open_anyway();
         self.node.runtime().spawn(Box::pin(async move {
-            if let Err(cause) = catch_future(effect).await.and_then(|result| result) {
-                let node = &driver.node;
-                let kind = entity.shard.kind();
-                node.reporter().record_drop(Dropped::Message, kind, entity.key.bytes(), &cause, 1);
-                node.entity_store().gauges().count_lost_messages(1);
+            let result = catch_future(effect).await.and_then(|result| result);
+            // Otherwise the stop of the node has reported it.
+            let is_open = lock(&driver.state).sending.remove(&entity);
+            if is_open && let Err(cause) = result {
+                driver.report_lost_effect(&entity, &cause);
             }
             driver.handle(Input::Sent(entity));
             drop(open);
         }));
+    }
+
+    fn report_lost_effect(&self, entity: &EntityId, cause: &str) {
+        let kind = entity.shard.kind();
+        self.node.reporter().record_drop(Dropped::Message, kind, entity.key.bytes(), &cause, 1);
+        self.node.entity_store().gauges().count_lost_messages(1);
     }
 
     fn call_store(self: &Arc<Self>, attempt: Attempt) {
@@ -299,9 +305,6 @@ impl DriverState {
         {
             self.releasing.insert(*id);
         }
-        if let Input::Sent(_) = input {
-            self.sending -= 1;
-        }
         if let Some(turn) = turn_task::finished_by(input) {
             self.turns.remove(&turn);
         }
@@ -322,8 +325,8 @@ impl DriverState {
                 self.releasing.remove(&id);
                 return self.shards.remove(&id).map(Duty::Released);
             }
-            Output::Send(..) => {
-                self.sending += 1;
+            Output::Send(ref entity, _) => {
+                self.sending.insert(entity.clone());
                 return Some(Duty::Plain(output));
             }
             Output::Respond(..)
@@ -374,9 +377,11 @@ impl LocalShards for ShardDriver {
 
     fn stop(self: Arc<Self>) {
         self.handle(Input::Stop);
-        // These fail with the node, and then write their own log lines.
-        let sending = lock(&self.state).sending;
-        self.node.entity_store().gauges().count_lost_messages(sending);
+        // The program can end before the tasks of these effects notice the stop.
+        let sending = mem::take(&mut lock(&self.state).sending);
+        for entity in sending {
+            self.report_lost_effect(&entity, "its node has stopped before the receiver answered");
+        }
     }
 }
 
