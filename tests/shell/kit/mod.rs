@@ -263,7 +263,7 @@ struct Room {
 impl Room {
     #[ordu(start)]
     fn count_guests(&mut self) {
-        self.wakes = self.wakes + 1;
+        self.wakes += 1;
         self.count = self.guests.len();
     }
 
