@@ -48,7 +48,7 @@ async fn snapshot_is_consistent_during_updates() {
                 // The third name exists only between the two updates.
                 assert!(names.contains_key(b"between".as_slice()) <= (left == right + 1));
                 assert!(seen <= left, "left is {left} after {seen}");
-                asked = asked + 1;
+                asked += 1;
                 seen = left;
             }
             asked
