@@ -285,6 +285,8 @@ impl<S: Shell> Shards<S> {
             let candidates = self.kinds.iter().filter_map(|kind| kind.idle().next_to_evict());
             let oldest = candidates.min_by_key(|entity| entity.since);
             self.evict(oldest.expect("idle entities take the memory").clone());
+            // The visit to its shard can have found a due timer.
+            self.fire_timers();
         }
     }
 
