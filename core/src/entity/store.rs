@@ -1,5 +1,8 @@
 //! What the machine asks of a store.
 //!
+//! A store keeps ordered **rows**. Each row belongs to one entity, and has a key within it. The row
+//! with the empty key is the **record** of the entity. The store knows no other meaning of a key.
+//!
 //! Each operation must be linearizable. It can fail or hang at any point, and can still take effect
 //! afterwards. The machine repeats it.
 
@@ -12,6 +15,12 @@ use core::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{Blob, Time, WallTime, hash64};
+
+/// The longest [key of a row](RowId::row).
+pub const ROW_KEY_BYTES_MAX: usize = 1_024;
+
+/// A [`Page`] ends with the row by which its keys and its bytes reach this size.
+pub const PAGE_BYTES: usize = 256 << 10;
 
 /// One attempt at an [`Operation`].
 #[derive(Clone, Debug)]
@@ -32,12 +41,12 @@ pub enum Operation {
     /// Raise the epoch of each shard durably. The first epoch is 1. Each commit of an older epoch
     /// takes effect before this operation ends, or never.
     Open(Vec<Shard>),
-    /// Read each record and the epoch of its shard, both of one moment.
-    Load(Vec<(Shard, Key)>),
+    /// Read rows of an entity and the epoch of its shard, both of one moment.
+    Read(Vec<Read>),
     /// Apply each commit of the current epoch of its shard, durably and all at once. Skip its
     /// writes if a commit with writes, that epoch and the same or a higher sequence was applied.
     Commit(Vec<Commit>),
-    /// Find the records with timers that are due soon.
+    /// Find the rows that are due soon.
     Due(Vec<DueQuery>),
 }
 
@@ -46,12 +55,12 @@ pub enum Operation {
 pub enum Answer {
     /// The new epochs.
     Open(Vec<u64>),
-    /// The epoch of each shard, and the bytes of each record that exists.
-    Load(Vec<(u64, Option<Blob>)>),
+    /// A page for each read.
+    Read(Vec<Page>),
     /// Whether each commit has the current epoch.
     Commit(Vec<bool>),
-    /// A page for each query, in the order of its pairs.
-    Due(Vec<Vec<(WallTime, Key)>>),
+    /// The sorted rows for each query.
+    Due(Vec<Vec<DueRow>>),
 }
 
 /// Why an [`Attempt`] has no answer. It may still take effect.
@@ -65,17 +74,124 @@ pub enum Failure {
     TimedOut,
 }
 
-/// Asks for the first records of a shard by their [due time](Record::due), and then by their key.
+/// Asks for rows of one entity.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Read {
+    /// The shard of the entity.
+    pub shard: Shard,
+    /// The entity.
+    pub key: Key,
+    /// Which of its rows the page has.
+    pub rows: Selection,
+}
+
+impl Read {
+    /// Asks for the record of the entity `key`.
+    pub fn record(shard: Shard, key: Key) -> Self {
+        Self { shard, key, rows: Selection::One(Blob::default()) }
+    }
+}
+
+/// The rows that a [`Read`] asks for.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Selection {
+    /// The row with this key.
+    One(Blob),
+    /// The first rows of a range.
+    Range {
+        /// The keys of the rows.
+        range: RowRange,
+        /// Whether the page begins with the highest key, and falls.
+        is_reversed: bool,
+        /// The most rows in the page, from 1.
+        limit: usize,
+    },
+}
+
+impl Selection {
+    /// Takes the rows of a page from all selected `rows`, which have the order of the page.
+    pub fn take_page(&self, rows: impl IntoIterator<Item = (Blob, Blob)>) -> Vec<(Blob, Blob)> {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        for (row, value) in rows {
+            bytes += row.len() + value.len();
+            page.push((row, value));
+            if self.is_full(page.len(), bytes) {
+                break;
+            }
+        }
+        page
+    }
+
+    /// Returns whether a page ends with so many `rows`, which have so many `bytes` with their keys.
+    pub fn is_full(&self, rows: usize, bytes: usize) -> bool {
+        match self {
+            Self::One(_) => 1 <= rows,
+            Self::Range { limit, .. } => *limit <= rows || PAGE_BYTES <= bytes,
+        }
+    }
+}
+
+/// The keys of rows from `start` up to `end`, in the order of their bytes. It can be empty.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct RowRange {
+    /// The lowest key in the range.
+    pub start: Blob,
+    /// The lowest key above the range.
+    pub end: Blob,
+}
+
+impl RowRange {
+    /// Returns whether no key lies in the range.
+    pub fn is_empty(&self) -> bool {
+        self.end <= self.start
+    }
+
+    /// Returns whether the key `row` lies in the range.
+    pub fn contains(&self, row: &Blob) -> bool {
+        self.start <= *row && *row < self.end
+    }
+}
+
+/// The answer to a [`Read`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Page {
+    /// The epoch of the shard; 0 if it was never opened.
+    pub epoch: u64,
+    /// The key and the bytes of each row. They end exactly when the page
+    /// [is full](Selection::is_full), or when no further row is selected.
+    pub rows: Vec<(Blob, Blob)>,
+}
+
+impl Page {
+    /// Returns the bytes of the row that [`Selection::One`] has found.
+    pub fn into_bytes(mut self) -> Option<Blob> {
+        self.rows.pop().map(|(_, bytes)| bytes)
+    }
+}
+
+/// Asks for the first rows of a shard, in the order of [`DueRow`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DueQuery {
-    /// The shard of the records.
+    /// The shard of the entities.
     pub shard: Shard,
-    /// Only records that follow this pair count.
-    pub after: Option<(WallTime, Key)>,
-    /// Only records that are due before this time count.
+    /// Only rows that follow this one count.
+    pub after: Option<DueRow>,
+    /// Only rows that are due before this time count.
     pub until: WallTime,
-    /// The most records in the page. A shorter page is the last one.
+    /// The most rows in the answer. A shorter answer is the last one.
     pub limit: usize,
+}
+
+/// A row with a [due time](Row::due). The order is that of the fields.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct DueRow {
+    /// Its due time.
+    pub due: WallTime,
+    /// Its entity.
+    pub key: Key,
+    /// Its key within the entity.
+    pub row: Blob,
 }
 
 /// The entities of one kind within a range of hashes.
@@ -119,6 +235,16 @@ impl Shard {
         first(self.number) as u32..=next.saturating_sub(1) as u32
     }
 
+    /// Returns the id of the record of the entity `key`.
+    pub fn record_id(&self, key: Key) -> RowId {
+        self.row_id(key, Blob::default())
+    }
+
+    /// Returns the id of a row of the entity `key`.
+    pub fn row_id(&self, key: Key, row: Blob) -> RowId {
+        RowId { kind: Arc::clone(&self.kind), key, row }
+    }
+
     /// Returns the key of the record that the shard keeps for itself.
     pub fn own_key(&self) -> Key {
         Key::from_parts(*self.hashes().start(), Blob::default())
@@ -132,7 +258,7 @@ impl fmt::Display for Shard {
     }
 }
 
-/// Identifies a record within its kind. Keys are ordered by their hash, and then by their bytes.
+/// Identifies an entity within its kind. Keys are ordered by their hash, and then by their bytes.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Key {
     hash: u32,
@@ -166,26 +292,52 @@ impl Key {
     }
 }
 
-/// What a store keeps of one entity.
+/// Identifies a row in a store.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct RowId {
+    /// The kind of its entity.
+    pub kind: Arc<str>,
+    /// Its entity.
+    pub key: Key,
+    /// Its key within the entity: up to [`ROW_KEY_BYTES_MAX`] bytes, and none for the record.
+    pub row: Blob,
+}
+
+impl RowId {
+    /// Returns whether the row is the record of its entity.
+    pub fn is_record(&self) -> bool {
+        self.row.is_empty()
+    }
+}
+
+/// What a store keeps under a [`RowId`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Record {
-    /// The state, the timers and the recent calls: up to 5 MiB.
+pub struct Row {
+    /// Up to 8 MiB, and possibly none.
     pub bytes: Blob,
-    /// When the entity must wake.
+    /// When the shard must look at the row.
     pub due: Option<WallTime>,
-    /// `false` for the remains of a deleted entity.
+    /// Whether a scan of the kind finds the entity. Only a record is ever listed.
     pub is_listed: bool,
+}
+
+impl Row {
+    /// Returns a row that is neither due nor listed.
+    pub fn plain(bytes: Blob) -> Self {
+        Self { bytes, due: None, is_listed: false }
+    }
 }
 
 /// The changes of some turns in one shard. Without writes, it only checks the epoch.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Commit {
-    /// The shard of all keys.
+    /// The shard that commits.
     pub shard: Shard,
     /// The result of the open of the shard.
     pub epoch: u64,
     /// Rises with each commit of the epoch, from 1.
     pub sequence: u64,
-    /// Each key occurs once. `None` removes its record.
-    pub writes: Vec<(Key, Option<Record>)>,
+    /// `None` removes a row, if it exists. A row can belong to any shard of any kind. It occurs
+    /// once among the commits of a batch that take effect.
+    pub writes: Vec<(RowId, Option<Row>)>,
 }

@@ -2,19 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu_core::transport::Runtime;
-use ordu_core::{Blob, Map, WallTime};
+use ordu_core::{Blob, Map};
 
-use crate::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError};
+use crate::store::{
+    Commit, DueQuery, DueRow, Key, Manifest, Page, Read, Row, RowId, Selection, Shard, Store,
+    StoreError,
+};
 use crate::util::locks::lock;
 
-/// A [`Store`] in the memory of one program. Clones share their records, so give each node of a
-/// test a clone. It panics if a batch opens a shard twice, or writes a key of another shard.
+/// A [`Store`] in the memory of one program. Clones share their rows, so give each node of a
+/// test a clone. It panics if a batch opens a shard twice.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     content: Arc<Mutex<MemoryTables>>,
@@ -45,8 +48,11 @@ struct MemoryTables {
     manifest: Option<Manifest>,
     /// For each shard, the last sequence of each epoch. The length is the current epoch.
     sequences: Map<Shard, Vec<u64>>,
-    /// The records of each kind.
-    kinds: Map<String, BTreeMap<Key, Record>>,
+    rows: BTreeMap<RowId, Row>,
+    /// The rows with a due time, by their kind and the number of their shard.
+    due: BTreeSet<(Arc<str>, u32, DueRow)>,
+    /// The kind and the key of each listed record.
+    listed: BTreeSet<(Arc<str>, Key)>,
 }
 
 impl MemoryStore {
@@ -55,7 +61,7 @@ impl MemoryStore {
         Self::default()
     }
 
-    /// Returns a store with the same records, which asks `next` for the fault of each operation.
+    /// Returns a store with the same rows, which asks `next` for the fault of each operation.
     /// Delayed operations are tasks of `runtime`.
     pub fn with_faults(
         &self,
@@ -106,34 +112,24 @@ impl MemoryStore {
 }
 
 impl MemoryTables {
-    fn records(&mut self, kind: &str) -> &mut BTreeMap<Key, Record> {
-        self.kinds.get_or_default(kind.to_owned())
-    }
-
     fn open(&mut self, shard: Shard) -> u64 {
         let sequences = self.sequences.get_or_default(shard);
         sequences.push(0);
         sequences.len() as u64
     }
 
-    fn due(&mut self, query: &DueQuery) -> Vec<(WallTime, Key)> {
-        let hashes = query.shard.hashes();
-        let mut page: Vec<_> = self
-            .records(query.shard.kind())
-            .range(Key::from_parts(*hashes.start(), Blob::default())..)
-            .take_while(|(key, _)| hashes.contains(&key.hash()))
-            .filter_map(|(key, record)| Some((record.due?, key.clone())))
-            .filter(|(due, _)| *due < query.until)
-            .filter(|timer| query.after.as_ref().is_none_or(|after| after < timer))
-            .collect();
-        page.sort();
-        page.truncate(query.limit);
-        page
-    }
-
-    fn load(&mut self, (shard, key): &(Shard, Key)) -> (u64, Option<Blob>) {
-        let epoch = self.sequences.get(shard).map_or(0, Vec::len) as u64;
-        (epoch, self.records(shard.kind()).get(key).map(|record| record.bytes.clone()))
+    fn read(&self, Read { shard, key, rows: selection }: &Read) -> Page {
+        let id = |row: &Blob| shard.row_id(key.clone(), row.clone());
+        let entry = |(id, row): (&RowId, &Row)| (id.row.clone(), row.bytes.clone());
+        let rows = match selection {
+            Selection::One(row) => Vec::from_iter(self.rows.get_key_value(&id(row)).map(entry)),
+            Selection::Range { range, .. } if range.is_empty() => Vec::new(),
+            Selection::Range { range, is_reversed, .. } => {
+                let rows = self.rows.range(id(&range.start)..id(&range.end)).map(entry);
+                if *is_reversed { selection.take_page(rows.rev()) } else { selection.take_page(rows) }
+            }
+        };
+        Page { epoch: self.sequences.get(shard).map_or(0, Vec::len) as u64, rows }
     }
 
     fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
@@ -144,17 +140,60 @@ impl MemoryTables {
         let last = sequences.last_mut().expect("an opened shard has an epoch");
         if *last < sequence && !writes.is_empty() {
             *last = sequence;
-            let records = self.records(shard.kind());
-            for (key, record) in writes {
-                assert!(shard.hashes().contains(&key.hash()), "{shard} writes only its own keys");
-                match record {
-                    Some(record) => records.insert(key, record),
-                    None => records.remove(&key),
-                };
+            for (id, row) in writes {
+                self.write(id, row, shard.count());
             }
         }
         true
     }
+
+    fn write(&mut self, id: RowId, row: Option<Row>, shards: u32) {
+        let due = row.as_ref().and_then(|row| row.due);
+        let is_listed = row.as_ref().is_some_and(|row| row.is_listed);
+        let old = match row {
+            Some(row) => self.rows.insert(id.clone(), row),
+            None => self.rows.remove(&id),
+        };
+        let old_due = old.as_ref().and_then(|old| old.due);
+        let due_entry = |due| {
+            let row = DueRow { due, key: id.key.clone(), row: id.row.clone() };
+            (Arc::clone(&id.kind), id.key.shard(shards), row)
+        };
+        if old_due != due {
+            if let Some(old_due) = old_due {
+                self.due.remove(&due_entry(old_due));
+            }
+            self.due.extend(due.map(due_entry));
+        }
+        let was_listed = old.is_some_and(|old| old.is_listed);
+        if is_listed && !was_listed {
+            self.listed.insert((id.kind, id.key));
+        } else if was_listed && !is_listed {
+            self.listed.remove(&(id.kind, id.key));
+        }
+    }
+
+    fn due(&self, DueQuery { shard, after, until, limit }: &DueQuery) -> Vec<DueRow> {
+        let entry = |row| (Arc::from(shard.kind()), shard.number(), row);
+        let first = DueRow { due: Default::default(), key: lowest_key(), row: Blob::default() };
+        let start = after.clone().map_or(Included(entry(first)), |row| Excluded(entry(row)));
+        let matches = |(kind, number, row): &&(Arc<str>, u32, DueRow)| {
+            **kind == *shard.kind() && *number == shard.number() && row.due < *until
+        };
+        let found = self.due.range((start, Unbounded)).take_while(matches);
+        found.map(|(.., row)| row.clone()).take(*limit).collect()
+    }
+
+    fn scan(&self, kind: &Arc<str>, after: Option<Key>, limit: usize) -> Vec<Key> {
+        let entry = |key| (Arc::clone(kind), key);
+        let start = after.map_or(Included(entry(lowest_key())), |key| Excluded(entry(key)));
+        let found = self.listed.range((start, Unbounded)).take_while(|(own, _)| own == kind);
+        found.map(|(_, key)| key.clone()).take(limit).collect()
+    }
+}
+
+fn lowest_key() -> Key {
+    Key::from_parts(0, Blob::default())
 }
 
 #[async_trait]
@@ -174,9 +213,9 @@ impl Store for MemoryStore {
         self.run(|content| shards.into_iter().map(|shard| content.open(shard)).collect()).await
     }
 
-    async fn load(&self, keys: &[(Shard, Key)]) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
-        let keys = keys.to_vec();
-        self.run(move |content| keys.iter().map(|key| content.load(key)).collect()).await
+    async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
+        let reads = reads.to_vec();
+        self.run(move |content| reads.iter().map(|read| content.read(read)).collect()).await
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
@@ -184,7 +223,7 @@ impl Store for MemoryStore {
         self.run(|content| commits.into_iter().map(|commit| content.commit(commit)).collect()).await
     }
 
-    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError> {
+    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
         let queries = queries.to_vec();
         self.run(move |content| queries.iter().map(|query| content.due(query)).collect()).await
     }
@@ -195,34 +234,20 @@ impl Store for MemoryStore {
         after: Option<&Key>,
         limit: usize,
     ) -> Result<Vec<Key>, StoreError> {
-        let kind = kind.to_owned();
-        let after = after.cloned().map_or(Unbounded, Excluded);
-        let find = move |content: &mut MemoryTables| {
-            let records = content.records(&kind).range((after, Unbounded));
-            let listed = records.filter(|(_, record)| record.is_listed);
-            listed.map(|(key, _)| key.clone()).take(limit).collect()
-        };
-        self.run(find).await
+        let kind = Arc::from(kind);
+        let after = after.cloned();
+        self.run(move |content| content.scan(&kind, after, limit)).await
     }
 
     async fn export(
         &self,
-        after: Option<&(String, Key)>,
+        after: Option<&RowId>,
         limit: usize,
-    ) -> Result<Vec<(String, Key, Record)>, StoreError> {
-        let after = after.cloned();
+    ) -> Result<Vec<(RowId, Row)>, StoreError> {
+        let start = after.cloned().map_or(Unbounded, Excluded);
         let find = move |content: &mut MemoryTables| {
-            let first_kind = after.as_ref().map(|(kind, _)| kind.clone()).unwrap_or_default();
-            let records = content.kinds.range(first_kind..).flat_map(|(kind, records)| {
-                let start = match &after {
-                    Some((last_kind, key)) if last_kind == kind => Excluded(key),
-                    Some(_) | None => Unbounded,
-                };
-                records
-                    .range((start, Unbounded))
-                    .map(|(key, record)| (kind.clone(), key.clone(), record.clone()))
-            });
-            records.take(limit).collect()
+            let rows = content.rows.range((start, Unbounded)).take(limit);
+            rows.map(|(id, row)| (id.clone(), row.clone())).collect()
         };
         self.run(find).await
     }

@@ -1,4 +1,4 @@
-//! Where [entities](crate::Node::entity) keep their records.
+//! Where [entities](crate::Node::entity) keep their rows.
 //!
 //! The cluster proposes an owner for each shard, and the store decides. An owner begins with
 //! [`Store::open`], which raises the epoch of the shard. The store refuses each commit of an older
@@ -13,21 +13,28 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-pub use ordu_core::entity::store::{Commit, DueQuery, Key, Record, Shard};
+pub use ordu_core::entity::store::{
+    Commit, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row, RowId, RowRange,
+    Selection, Shard,
+};
 pub use ordu_core::messages::Payload;
-use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
 pub use crate::store::embedded::{Embedded, PEER_BYTES_MAX, Peers};
 pub use crate::store::memory::{Fault, MemoryStore};
 
-/// Durable records, which only the latest owner of their shard can change.
+/// Durable, ordered rows, which only the latest owner of a shard can write.
+///
+/// Each row belongs to one entity, and has a key within it. The row with the empty key is the
+/// record of the entity. One entity can have billions of rows. No operation may take longer for
+/// the rows that it does not return.
 ///
 /// Each operation must be linearizable for each shard. It can fail or hang at any point, and can
 /// still take effect after its future was dropped. The node repeats it until it succeeds.
 ///
 /// A batch has up to 4,096 items, and should cost one round trip. Batches of several nodes can name
-/// the same shards in any order, and must not deadlock.
+/// the same shards in any order, and must not deadlock. The commits of one batch have up to 16 MiB
+/// together, in up to 200,000 writes.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Creates or migrates the store. A new store keeps `proposed` forever. Returns what the store
@@ -39,9 +46,8 @@ pub trait Store: Send + Sync + 'static {
     /// operation returns, or never.
     async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError>;
 
-    /// Returns for each key, in order, the epoch of its shard and the bytes of its record. Both are
-    /// of one moment. A shard that was never opened has the epoch 0.
-    async fn load(&self, keys: &[(Shard, Key)]) -> Result<Vec<(u64, Option<Blob>)>, StoreError>;
+    /// Returns a page for each read, in order. The epoch and the rows of a page are of one moment.
+    async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError>;
 
     /// Returns for each commit, in order, whether its epoch is the current one of its shard.
     ///
@@ -49,15 +55,18 @@ pub trait Store: Send + Sync + 'static {
     /// writes, the same epoch and the same or a higher sequence has taken effect. So a commit can
     /// be repeated. A shard can occur several times, with different epochs.
     ///
+    /// A commit can write rows of other shards, and only its own epoch counts for them. Two commits
+    /// that write to each other's shards must not deadlock.
+    ///
     /// An idle node checks all its epochs by commits without writes. Such a commit should write
     /// nothing, and wait for no lock.
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError>;
 
-    /// Returns for each query, in order, a page of keys with their [due times](Record::due). A page
-    /// is sorted, and is shorter than its limit only if no further record matches.
-    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError>;
+    /// Returns for each query, in order, rows with a [due time](Row::due). They are sorted, and
+    /// fewer than the limit only if no further row matches.
+    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError>;
 
-    /// Returns the first `limit` keys of `kind` that [are listed](Record::is_listed) and follow
+    /// Returns the first `limit` keys of `kind` that [are listed](Row::is_listed) and follow
     /// `after`, in their order.
     async fn scan(
         &self,
@@ -66,16 +75,16 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<Key>, StoreError>;
 
-    /// Returns up to `limit` records of all kinds, also unlisted ones, in a fixed order of the
-    /// store's choice. `after` has the kind and the key of the last record of the previous page,
-    /// which may be gone. A page can be short to bound its bytes. Only an empty page is the end.
+    /// Returns up to `limit` rows of all kinds, in a fixed order of the store's choice. `after` is
+    /// the last row of the previous page, which may be gone. A page can be short to bound its
+    /// bytes. Only an empty page is the end.
     ///
-    /// A store that was never prepared returns no records, and stays unprepared.
+    /// A store that was never prepared returns no rows, and stays unprepared.
     async fn export(
         &self,
-        after: Option<&(String, Key)>,
+        after: Option<&RowId>,
         limit: usize,
-    ) -> Result<Vec<(String, Key, Record)>, StoreError>;
+    ) -> Result<Vec<(RowId, Row)>, StoreError>;
 
     /// Returns the part that runs inside the node, for a store without a server. Default: `None`.
     fn embedded(&self) -> Option<Arc<dyn Embedded>> {
