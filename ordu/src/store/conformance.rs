@@ -5,7 +5,9 @@
 use futures_util::future::{try_join, try_join_all};
 use ordu_core::{Blob, WallTime};
 
-use crate::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError};
+use crate::store::{
+    Commit, DueQuery, DueRow, Key, Manifest, Read, Row, RowId, Shard, Store, StoreError,
+};
 
 const SHARDS: u32 = 8;
 const BATCH_MAX: u32 = 4_096;
@@ -58,26 +60,26 @@ async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checke
         for (name, size) in [("", 0), ("a", 4 << 20), ("b", 9)] {
             let key = Key::from_parts(shard.own_key().hash(), name.into());
             let due = (size == 9).then_some(WallTime::from_millis(5));
-            let record = Record { bytes: vec![7; size].into(), due, is_listed: 9 < size };
-            written.push((shard.kind().to_owned(), key.clone(), record.clone()));
-            commit.writes.push((key, Some(record)));
+            let record = Row { bytes: vec![7; size].into(), due, is_listed: 9 < size };
+            written.push((shard.record_id(key.clone()), record.clone()));
+            commit.writes.push((shard.record_id(key), Some(record)));
         }
         assert_eq!(a.commit(&[commit]).await?, [true]);
     }
     for (limit, removes) in [(100, false), (2, true)] {
         let mut found = Vec::new();
         let mut after = None;
-        while let page @ [.., (kind, key, _)] = &b.export(after.as_ref(), limit).await?[..] {
+        while let page @ [.., (last, _)] = &b.export(after.as_ref(), limit).await?[..] {
             assert!(page.len() <= limit && found.len() < written.len(), "the export is too long");
-            after = Some((kind.clone(), key.clone()));
+            after = Some(last.clone());
             found.extend_from_slice(page);
             if !removes {
                 continue;
             }
-            for (kind, key, _) in page {
-                let shard = shard(kind, key.shard(SHARDS));
+            for (id, _) in page {
+                let shard = shard(&id.kind, id.key.shard(SHARDS));
                 let epoch = open(a, &shard).await?;
-                let writes = vec![(key.clone(), None)];
+                let writes = vec![(id.clone(), None)];
                 a.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?;
             }
         }
@@ -124,7 +126,7 @@ async fn repeated_and_late_commits_change_nothing(a: &dyn Store, b: &dyn Store) 
     for _ in 0..2 {
         let epoch = open(a, &shard).await?;
         let write = |sequence| put(&shard, epoch, sequence);
-        let remove = |sequence| Commit { writes: vec![(shard.own_key(), None)], ..write(sequence) };
+        let remove = |sequence| Commit { writes: vec![(own_id(&shard), None)], ..write(sequence) };
         for (commit, stored) in [
             (write(1), Some(1)),
             (write(3), Some(3)),
@@ -149,16 +151,17 @@ async fn records_keep_their_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
     let shard = shard("bytes", 7);
     let bytes = |length| Blob::from(&Vec::from_iter(0..=255).repeat(length / 256 + 1)[..length]);
     let key = |length: usize| Key::from_parts(u32::MAX, bytes(length.min(512)));
-    let writes = [0, 1, 4 << 20].map(|length| (key(length), record(bytes(length)))).into();
+    let write = |length| (shard.record_id(key(length)), record(bytes(length)));
+    let writes = [0, 1, 4 << 20].map(write).into();
     let epoch = open(a, &shard).await?;
     a.commit(&[Commit { writes, ..put(&shard, epoch, 1) }]).await?;
     let lengths = [1, 4 << 20, 2, 0, 1];
-    let found = b.load(&lengths.map(|length| (shard.clone(), key(length)))).await?;
+    let found = load(b, &lengths.map(|length| (shard.clone(), key(length)))).await?;
     let expected = lengths.map(|length| (epoch, (length != 2).then(|| bytes(length))));
     assert!(found == expected, "a load must return the exact bytes, in the order of its keys");
     let absent = [(other, key(1)), (shard, Key::from_parts(u32::MAX - 1, bytes(1)))];
-    assert_eq!(b.load(&absent).await?, [(0, None), (epoch, None)]);
-    assert!(b.load(&[]).await?.is_empty() && b.commit(&[]).await?.is_empty());
+    assert_eq!(load(b, &absent).await?, [(0, None), (epoch, None)]);
+    assert!(load(b, &[]).await?.is_empty() && b.commit(&[]).await?.is_empty());
     assert!(b.open(&[]).await?.is_empty() && b.due(&[]).await?.is_empty());
     Ok(())
 }
@@ -181,7 +184,7 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
                 let due = times[index % 7].map(WallTime::from_millis);
                 let is_listed = index % 5 > 0;
                 if index == 9 {
-                    writes.push((key, None));
+                    writes.push((shard.record_id(key), None));
                     continue;
                 }
                 if is_listed {
@@ -190,9 +193,10 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
                 if let Some(due) = due
                     && due < until
                 {
-                    timers.push((due, key.clone()));
+                    timers.push(due_record(due, key.clone()));
                 }
-                writes.push((key, Some(Record { bytes: "x".into(), due, is_listed })));
+                let row = Row { bytes: "x".into(), due, is_listed };
+                writes.push((shard.record_id(key), Some(row)));
             }
             writes.reverse();
             timers.sort();
@@ -228,10 +232,11 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
 async fn large_pages_of_timers_are_whole(a: &dyn Store, b: &dyn Store) -> Checked {
     let shard = shard("timers", 0);
     let due = WallTime::from_millis(5);
-    let timer = |hash| (due, Key::from_parts(hash, vec![7; 512].into()));
+    let timer = |hash| due_record(due, Key::from_parts(hash, vec![7; 512].into()));
     let timers = Vec::from_iter((0..200).map(timer));
-    let record = Record { bytes: "x".into(), due: Some(due), is_listed: true };
-    let writes = timers.iter().map(|(_, key)| (key.clone(), Some(record.clone()))).collect();
+    let record = Row { bytes: "x".into(), due: Some(due), is_listed: true };
+    let write = |timer: &DueRow| (shard.record_id(timer.key.clone()), Some(record.clone()));
+    let writes = timers.iter().map(write).collect();
     a.commit(&[Commit { writes, ..put(&shard, open(a, &shard).await?, 1) }]).await?;
 
     let until = WallTime::from_millis(6);
@@ -256,8 +261,8 @@ async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) 
         let epoch = open(a, &shard).await?;
         let old_owner = async {
             for sequence in 1..=3 {
-                let writes =
-                    (0..100).map(|hash| (key(hash), record(mark(epoch, sequence)))).collect();
+                let write = |hash| (shard.record_id(key(hash)), record(mark(epoch, sequence)));
+                let writes = (0..100).map(write).collect();
                 if a.commit(&[Commit { writes, ..put(&shard, epoch, sequence) }]).await?[0] {
                     accepted = Some(mark(epoch, sequence));
                 }
@@ -268,10 +273,10 @@ async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) 
             for _ in 0..race % 4 {
                 read(b, &shard).await?;
             }
-            Ok((open(b, &shard).await?, b.load(&keys).await?))
+            Ok((open(b, &shard).await?, load(b, &keys).await?))
         };
         let ((), (new, first_read)) = try_join(old_owner, new_owner).await?;
-        for found in [first_read, b.load(&keys).await?].concat() {
+        for found in [first_read, load(b, &keys).await?].concat() {
             assert_eq!(found, (new, accepted.clone()), "an owner must see all accepted commits");
         }
     }
@@ -286,7 +291,7 @@ async fn racing_batches_end_with_the_higher_sequence(a: &dyn Store, b: &dyn Stor
         let late: Vec<_> = shards.iter().map(|shard| put(shard, 1, 2 * race)).collect();
         let mut next: Vec<_> =
             shards.iter().rev().map(|shard| put(shard, 1, 2 * race + 1)).collect();
-        next[0].writes = vec![(next[0].shard.own_key(), None)];
+        next[0].writes = vec![(own_id(&next[0].shard), None)];
         let results = try_join_all([a.commit(&late), b.commit(&next), b.commit(&late)]).await?;
         assert_eq!(results, [[true; SHARDS as usize]; 3]);
         assert_eq!(read(a, &next[0].shard).await?, (1, None));
@@ -328,10 +333,10 @@ async fn largest_batches_keep_their_order(a: &dyn Store, b: &dyn Store) -> Check
     let mut pages = vec![Vec::new(); shards.len()];
     for (index, commit) in commits.iter_mut().enumerate().step_by(100) {
         let key = commit.shard.own_key();
-        let record = Record { bytes: "x".into(), due: Some(due), is_listed: true };
-        commit.writes.push((key.clone(), Some(record)));
+        let record = Row { bytes: "x".into(), due: Some(due), is_listed: true };
+        commit.writes.push((own_id(&commit.shard), Some(record)));
         if accepted[index] {
-            pages[index].push((due, key));
+            pages[index].push(due_record(due, key));
         }
     }
     assert!(a.commit(&commits).await? == accepted, "checks and writes must keep their order");
@@ -360,15 +365,31 @@ fn mark(epoch: u64, sequence: u64) -> Blob {
     format!("epoch {epoch}, sequence {sequence}").into()
 }
 
-fn record(bytes: Blob) -> Option<Record> {
-    Some(Record { bytes, due: None, is_listed: true })
+fn record(bytes: Blob) -> Option<Row> {
+    Some(Row { bytes, due: None, is_listed: true })
 }
 
 fn put(shard: &Shard, epoch: u64, sequence: u64) -> Commit {
-    let writes = vec![(shard.own_key(), record(mark(epoch, sequence)))];
+    let writes = vec![(own_id(shard), record(mark(epoch, sequence)))];
     Commit { shard: shard.clone(), epoch, sequence, writes }
 }
 
 async fn read(store: &dyn Store, shard: &Shard) -> Checked<(u64, Option<Blob>)> {
-    Ok(store.load(&[(shard.clone(), shard.own_key())]).await?.remove(0))
+    Ok(load(store, &[(shard.clone(), shard.own_key())]).await?.remove(0))
+}
+
+/// Returns the epoch and the record for each entity.
+async fn load(store: &dyn Store, entities: &[(Shard, Key)]) -> Checked<Vec<(u64, Option<Blob>)>> {
+    let reads = entities.iter().map(|(shard, key)| Read::record(shard.clone(), key.clone()));
+    let reads = Vec::from_iter(reads);
+    let pages = store.read(&reads).await?;
+    Ok(pages.into_iter().map(|page| (page.epoch, page.into_bytes())).collect())
+}
+
+fn own_id(shard: &Shard) -> RowId {
+    shard.record_id(shard.own_key())
+}
+
+fn due_record(due: WallTime, key: Key) -> DueRow {
+    DueRow { due, key, row: Blob::default() }
 }
