@@ -162,13 +162,12 @@ fn responses_of_shards_match_their_golden_file() {
 fn golden_records_are_decoded_and_encoded_again() {
     for (bytes, sort) in read_golden("record-1.txt") {
         let record = EntityRecord::decode(&bytes).unwrap();
-        let (state, due, watermark) = match &*sort {
-            "entity" => (Some(Blob::from("state")), Some(6), 5),
-            "failed" => (Some(Blob::from("state")), Some(9), 5),
-            _ => (None, None, 8),
+        let (state, due) = match &*sort {
+            "entity" => (Some(Blob::from("state")), Some(6)),
+            "failed" => (Some(Blob::from("state")), Some(9)),
+            _ => (None, None),
         };
         assert_eq!(record.state(), state.as_ref());
-        assert_eq!(record.high_watermark(), watermark);
         assert_eq!(record.encode().due, due.map(WallTime::from_millis));
         assert_eq!(*record.encode().bytes, *bytes);
         assert!(EntityRecord::decode(&[&[2], &bytes[1..]].concat()).is_err());

@@ -5,8 +5,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Why an entity has discarded a turn. Its state and its timers are as before, and nothing that the
-/// turn has sent leaves. The turn's own I/O and the calls that it has awaited are not undone.
+/// Why an entity has discarded a turn. Its state, its rows and its timers are as before, and
+/// nothing that it has sent leaves. Its own I/O and the calls that it has awaited are not undone.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum DiscardCause {
@@ -35,12 +35,48 @@ pub enum DiscardCause {
         limit: Duration,
     },
     /// The turn has left more state and timers than a record holds.
-    #[error("its state and timers have {bytes} bytes, over the limit of {limit}; split the entity")]
+    #[error(
+        "its state and timers have {bytes} bytes, over the limit of {limit}; keep what grows in a \
+         `Map` or a `Log`"
+    )]
     StateTooLarge {
         /// The encoded size.
         bytes: usize,
         /// The largest size that commits.
         limit: usize,
+    },
+    /// The turn has written a value to a map or a log that no row holds.
+    #[error("a value in a map or a log has {bytes} bytes, over the limit of {limit}; split it")]
+    EntryTooLarge {
+        /// The encoded size.
+        bytes: usize,
+        /// The largest size that commits.
+        limit: usize,
+    },
+    /// The turn has used a key of a map that no row has.
+    #[error("a key of a map has {bytes} bytes, over the limit of {limit}; use a hash of it")]
+    KeyTooLong {
+        /// The encoded size.
+        bytes: usize,
+        /// The largest size that commits.
+        limit: usize,
+    },
+    /// The turn has written more to its maps and logs than one commit holds.
+    #[error(
+        "it writes {bytes} bytes to maps and logs, over the limit of {limit}; spread the work over \
+         several turns"
+    )]
+    WritesTooLarge {
+        /// The encoded keys and values, and about 80 bytes for each entry.
+        bytes: usize,
+        /// The largest size that commits.
+        limit: usize,
+    },
+    /// The turn drops a map or a log, but too many earlier ones have not left the store yet.
+    #[error("{ranges} of its dropped maps and logs have not left the store yet; try again later")]
+    CleanupBehind {
+        /// The number of those collections, and of truncated parts of logs.
+        ranges: usize,
     },
     /// The reply does not fit into a message.
     #[error("its reply has {bytes} bytes, over the limit of {limit}")]

@@ -28,6 +28,8 @@ pub(super) struct Activation<V> {
     last_write: u64,
     value: Value<V>,
     wants_to_sleep: bool,
+    /// Whether a step of its cleanup waits for the store.
+    is_cleaning: bool,
     /// Its ticket among the idle entities.
     idle: Option<u64>,
     /// Its own times, so that a slow entity makes no call to another one late.
@@ -50,6 +52,7 @@ impl<V> Activation<V> {
             last_write: 0,
             value: Value::Asleep,
             wants_to_sleep: false,
+            is_cleaning: false,
             idle: None,
             service_times: ServiceTimes::default(),
         }
@@ -81,6 +84,11 @@ impl<V> Activation<V> {
     /// Returns why the record cannot be decoded.
     pub(super) fn damage(&self) -> Option<&String> {
         self.record.as_ref()?.as_ref().err()
+    }
+
+    /// Returns the record, once it is read and decoded.
+    pub(super) fn sound_record(&self) -> Option<&EntityRecord> {
+        self.record.as_ref()?.as_ref().ok()
     }
 
     pub(super) fn record(&self) -> &EntityRecord {
@@ -144,6 +152,15 @@ impl<V> Activation<V> {
 
     pub(super) fn wants_to_sleep(&self) -> bool {
         self.wants_to_sleep
+    }
+
+    pub(super) fn is_cleaning(&self) -> bool {
+        self.is_cleaning
+    }
+
+    pub(super) fn set_cleaning(&mut self, is_cleaning: bool) {
+        assert_ne!(self.is_cleaning, is_cleaning, "an entity runs one step at a time");
+        self.is_cleaning = is_cleaning;
     }
 
     pub(super) fn service_times(&self) -> &ServiceTimes {

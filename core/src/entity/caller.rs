@@ -138,9 +138,9 @@ impl Retries {
         match response {
             Response::Reply(reply) => Next::Reply(reply),
             Response::Exists(exists) => Next::Exists(exists),
-            Response::Discarded(cause @ DiscardCause::Backlog { .. }) => {
-                self.wait_for_room(now, self.discarded(cause))
-            }
+            Response::Discarded(
+                cause @ (DiscardCause::Backlog { .. } | DiscardCause::CleanupBehind { .. }),
+            ) => self.wait_for_room(now, self.discarded(cause)),
             Response::Discarded(cause) => self.fail(self.discarded(cause)),
             Response::Refused(failure) => self.fail(self.refused(failure)),
             Response::KeyReused => self.fail(CallError::IdempotencyKeyReused),

@@ -5,14 +5,15 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::mem;
+use core::ops::Bound::{Excluded, Included};
 use core::time::Duration;
 
-use crate::entity::store::{Key, Record};
+use crate::entity::rows::WRITE_BYTES;
+use crate::entity::store::{Key, Row, RowId, Selection, Shard};
 use crate::messages::shedding::ServiceTime;
-use crate::types::{Map, Time};
+use crate::types::{Blob, Map, Time};
 
-/// A batch of this size takes no further write.
+/// A batch of this size takes no further turn.
 pub(super) const BATCH_BYTES: usize = 2 << 20;
 
 /// The queue is congested with so many batches, or once the first has waited so long.
@@ -30,10 +31,13 @@ pub(super) struct CommitQueue<T> {
 }
 
 struct Batch<T> {
-    writes: Map<Key, Option<Record>>,
+    writes: Map<(Key, Blob), Option<Row>>,
     bytes: usize,
     held: Vec<T>,
 }
+
+/// The entity, the key of a row, and the row or its removal.
+pub(super) type Write = (Key, Blob, Option<Row>);
 
 /// How far the first batch has come, and since when it is the first.
 #[derive(Clone, Copy)]
@@ -55,16 +59,34 @@ impl<T> CommitQueue<T> {
         }
     }
 
-    /// Stages a record or its removal, and returns the sequence of its commit.
-    pub(super) fn write(&mut self, key: Key, record: Option<Record>) -> u64 {
+    /// Stages writes that commit together, and returns the sequence of their commit.
+    pub(super) fn write(&mut self, writes: impl IntoIterator<Item = Write>) -> u64 {
         if BATCH_BYTES <= self.open_batch().bytes {
             self.push_batch();
         }
         let batch = self.open_batch();
-        batch.bytes += bytes_of(record.as_ref());
-        let replaced = batch.writes.insert(key, record).flatten();
-        batch.bytes -= bytes_of(replaced.as_ref());
+        for (key, row, content) in writes {
+            let key_bytes = row.len();
+            batch.bytes += bytes_of(key_bytes, content.as_ref());
+            if let Some(replaced) = batch.writes.insert((key, row), content) {
+                batch.bytes -= bytes_of(key_bytes, replaced.as_ref());
+            }
+        }
         self.confirmed.saturating_add(self.batches.len() as u64)
+    }
+
+    /// Returns the selected writes of the entity `key` that the store may lack, oldest first.
+    pub(super) fn unconfirmed(&self, key: &Key, rows: &Selection) -> Vec<(Blob, Option<Blob>)> {
+        let id = |row: &Blob| (key.clone(), row.clone());
+        let bounds = match rows {
+            Selection::One(row) => (Included(id(row)), Included(id(row))),
+            Selection::Range { range, .. } => {
+                (Included(id(&range.start)), Excluded(id(&range.end)))
+            }
+        };
+        let writes = self.batches.iter().flat_map(|batch| batch.writes.range(bounds.clone()));
+        let bytes = |content: &Option<Row>| Some(content.as_ref()?.bytes.clone());
+        writes.map(|((_, row), content)| (row.clone(), bytes(content))).collect()
     }
 
     /// Holds `output` until the store has accepted all writes so far, in a commit after now.
@@ -89,13 +111,15 @@ impl<T> CommitQueue<T> {
     }
 
     /// Seals the announced batch, and returns its sequence and its writes.
-    pub(super) fn send(&mut self) -> (u64, Vec<(Key, Option<Record>)>) {
+    pub(super) fn send(&mut self, shard: &Shard) -> (u64, Vec<(RowId, Option<Row>)>) {
         let Progress::Announced(since) = self.first else {
             panic!("rule 2: a shard has one commit on its way");
         };
         self.first = Progress::Sent(since);
-        let writes = mem::take(&mut self.batches[0].writes);
-        (self.confirmed.saturating_add(1), writes.into_iter().collect())
+        let writes = self.batches[0].writes.iter();
+        let id = |(key, row): &(Key, Blob)| shard.row_id(key.clone(), row.clone());
+        let writes = writes.map(|(row, content)| (id(row), content.clone())).collect();
+        (self.confirmed.saturating_add(1), writes)
     }
 
     /// Records that the store has accepted the commit `sequence`, and returns its outputs.
@@ -171,6 +195,6 @@ impl<T> CommitQueue<T> {
     }
 }
 
-pub(super) fn bytes_of(record: Option<&Record>) -> usize {
-    record.map_or(0, |record| record.bytes.len())
+pub(super) fn bytes_of(key_bytes: usize, row: Option<&Row>) -> usize {
+    WRITE_BYTES + key_bytes + row.map_or(0, |row| row.bytes.len())
 }

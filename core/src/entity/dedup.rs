@@ -6,8 +6,9 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::entity::protocol::CallId;
+use crate::entity::rows::Generation;
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, Name, WallTime, hash64};
+use crate::types::{Blob, WallTime};
 
 /// How many calling nodes an entity remembers, and for how long after their last call.
 const ORIGINS_MAX: usize = 32;
@@ -15,10 +16,6 @@ const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
 
 /// How many unacknowledged calls of one node an entity remembers.
 const CALLS_MAX: usize = 1_024;
-
-/// How many idempotency keys an entity remembers, and for how long.
-const KEYS_MAX: usize = 128;
-const KEY_WINDOW: Duration = Duration::from_secs(86_400);
 
 /// The calls that have taken effect. To forget a call raises a low watermark, below which the
 /// entity refuses all calls. So the clock decides only how long a call can be repeated.
@@ -28,8 +25,6 @@ pub(super) struct DedupTable {
     low_watermark: u64,
     /// The latest caller is last.
     origins: Vec<CallsOfOrigin>,
-    /// The latest key is last.
-    keys: Vec<KeyedCall>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,30 +39,12 @@ struct CallsOfOrigin {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct HandledCall {
     number: u64,
+    /// That of the entity when the call began.
+    generation: Generation,
     reply: Option<Blob>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct KeyedCall {
-    key: IdempotencyKey,
-    expiry: WallTime,
-    reply: Option<Blob>,
-}
-
-/// The key that a user has given to a call, and what that call was.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct IdempotencyKey {
-    name: Name,
-    message_hash: u64,
-}
-
-impl IdempotencyKey {
-    pub(super) fn new(name: Name, message: &[u8]) -> Self {
-        Self { name, message_hash: hash64(message) }
-    }
-}
-
-/// What the table knows about a call.
+/// What an entity knows about a call.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Recall {
     New,
@@ -79,17 +56,10 @@ pub(super) enum Recall {
 
 impl DedupTable {
     pub(super) fn new(low_watermark: u64) -> Self {
-        Self { low_watermark, origins: Vec::new(), keys: Vec::new() }
+        Self { low_watermark, origins: Vec::new() }
     }
 
-    pub(super) fn recall(&self, now: WallTime, id: CallId, key: Option<&IdempotencyKey>) -> Recall {
-        match (self.recall_id(id), key) {
-            (Recall::New, Some(key)) => self.recall_key(now, key),
-            (known, _) => known,
-        }
-    }
-
-    fn recall_id(&self, id: CallId) -> Recall {
+    pub(super) fn recall(&self, id: CallId) -> Recall {
         let origin = self.origins.iter().find(|known| known.origin == id.origin);
         let low_watermark = origin.map_or(self.low_watermark, |origin| origin.low_watermark);
         let calls = origin.map_or(&[][..], |origin| &origin.calls);
@@ -100,28 +70,14 @@ impl DedupTable {
         }
     }
 
-    fn recall_key(&self, now: WallTime, key: &IdempotencyKey) -> Recall {
-        match self.keys.iter().find(|call| call.key.name == key.name && now < call.expiry) {
-            Some(call) if call.key.message_hash == key.message_hash => {
-                Recall::Handled(call.reply.clone())
-            }
-            Some(_) => Recall::KeyReused,
-            None => Recall::New,
-        }
-    }
-
     pub(super) fn insert(
         &mut self,
         now: WallTime,
         id: CallId,
-        key: Option<IdempotencyKey>,
+        generation: Generation,
         reply: Option<Blob>,
     ) {
-        assert_eq!(self.recall_id(id), Recall::New, "rule 4: a call takes effect once");
-        if let Some(key) = key {
-            let expiry = now.saturating_add(KEY_WINDOW);
-            self.keys.push(KeyedCall { key, expiry, reply: reply.clone() });
-        }
+        assert_eq!(self.recall(id), Recall::New, "rule 4: a call takes effect once");
         let known = self.origins.extract_if(.., |known| known.origin == id.origin).next();
         let mut origin = known.unwrap_or(CallsOfOrigin {
             origin: id.origin,
@@ -129,7 +85,7 @@ impl DedupTable {
             low_watermark: self.low_watermark,
             calls: Vec::new(),
         });
-        origin.insert(now, id, reply);
+        origin.insert(now, id, HandledCall { number: id.number, generation, reply });
         // Most entities have one caller, and a node can have a million of them in memory.
         self.origins.reserve_exact(1);
         self.origins.push(origin);
@@ -142,17 +98,23 @@ impl DedupTable {
         {
             self.low_watermark = self.low_watermark.max(self.origins.remove(0).high_watermark());
         }
-        self.keys.retain(|call| now < call.expiry);
-        self.keys.drain(..self.keys.len().saturating_sub(KEYS_MAX));
-        let calls = self.origins.iter_mut().flat_map(|origin| &mut origin.calls);
-        keep_latest_replies(calls.map(|call| &mut call.reply));
-        keep_latest_replies(self.keys.iter_mut().map(|call| &mut call.reply));
+        keep_latest_replies(self.calls_mut().map(|call| &mut call.reply));
+    }
+
+    /// Drops the replies of the generations before `first_kept`.
+    pub(super) fn forget_replies(&mut self, first_kept: Generation) {
+        for call in self.calls_mut().filter(|call| call.generation < first_kept) {
+            call.reply = None;
+        }
+    }
+
+    fn calls_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut HandledCall> {
+        self.origins.iter_mut().flat_map(|origin| &mut origin.calls)
     }
 
     /// Returns when the last call can be forgotten.
     pub(super) fn expiry(&self) -> Option<WallTime> {
-        let origins = self.origins.iter().map(|origin| origin.expiry);
-        origins.chain(self.keys.iter().map(|call| call.expiry)).max()
+        self.origins.iter().map(|origin| origin.expiry).max()
     }
 
     /// Returns the low watermark that can replace the whole table.
@@ -162,11 +124,11 @@ impl DedupTable {
 }
 
 impl CallsOfOrigin {
-    fn insert(&mut self, now: WallTime, id: CallId, reply: Option<Blob>) {
+    fn insert(&mut self, now: WallTime, id: CallId, call: HandledCall) {
         self.expiry = now.saturating_add(ORIGIN_WINDOW);
         let index = self.calls.partition_point(|call| call.number < id.number);
         self.calls.reserve_exact(1);
-        self.calls.insert(index, HandledCall { number: id.number, reply });
+        self.calls.insert(index, call);
         let excess = self.calls.iter().rev().nth(CALLS_MAX);
         let above_excess = excess.map_or(0, |call| call.number.saturating_add(1));
         self.low_watermark = self.low_watermark.max(id.oldest).max(above_excess);

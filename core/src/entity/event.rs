@@ -184,6 +184,21 @@ pub struct Report {
     pub overdue_timers: usize,
     /// What holds up one of these timers.
     pub overdue_reason: Option<String>,
+    /// The largest entity with more than three quarters of [the limit](super::ENTITY_BYTES_MAX). A
+    /// shard knows only those that it has read or written in its epoch.
+    pub largest: Option<LargeEntity>,
+}
+
+/// An entity with a state near its limit.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct LargeEntity {
+    /// The shard, which has the kind.
+    pub shard: Shard,
+    /// The key of the entity.
+    pub key: Blob,
+    /// The size of its state and its timers.
+    pub bytes: usize,
 }
 
 /// What waits for one entity.

@@ -9,7 +9,8 @@ use core::time::Duration;
 use crate::api::DiscardCause;
 use crate::entity::event::Event;
 use crate::entity::protocol::{CallId, Request, Response};
-use crate::entity::store::{Answer, Attempt, Failure, Key, Shard};
+use crate::entity::rows::{Generation, RowChanges, Rows};
+use crate::entity::store::{Answer, Attempt, Failure, Key, Selection, Shard};
 use crate::entity::timers::{Firing, Timers};
 use crate::types::{Blob, Time};
 use crate::wire::message::CallFailure;
@@ -76,6 +77,8 @@ pub struct KindConfig {
     pub turn_timeout: Duration,
     /// How many entities of the kind handle a timer at once on this node. Default: 1,024.
     pub max_concurrent_timers: usize,
+    /// How long an entity keeps an idempotency key at least; above zero. Default: 24 hours.
+    pub idempotency_retention: Duration,
 }
 
 impl KindConfig {
@@ -89,6 +92,7 @@ impl KindConfig {
             sleep_after: Duration::from_secs(60),
             turn_timeout: Duration::from_secs(60),
             max_concurrent_timers: 1_024,
+            idempotency_retention: Duration::from_secs(86_400),
         }
     }
 }
@@ -139,6 +143,16 @@ pub enum Input<S: Shell> {
     Request(ShardId, Arrival<S>),
     /// A running turn wants to await a call. It must first wait for [`Output::CallsAllowed`].
     AskToCall(TurnId),
+    /// A running turn wants rows of its [collections](super::Collection). It gets
+    /// [`Output::Rows`], unless it ends first.
+    Read {
+        /// The turn.
+        turn: TurnId,
+        /// Tells the concurrent reads of the turn apart.
+        number: u64,
+        /// What it wants.
+        rows: Selection,
+    },
     /// Answers [`Output::Run`].
     TurnEnded {
         /// The turn.
@@ -194,6 +208,15 @@ pub enum Output<S: Shell> {
     Run(Box<Turn<S>>),
     /// The earlier turns are durable, so this turn may await calls.
     CallsAllowed(TurnId),
+    /// Answers [`Input::Read`].
+    Rows {
+        /// The turn.
+        turn: TurnId,
+        /// That of the read.
+        number: u64,
+        /// The rows after all earlier turns, without the writes of this one.
+        rows: Rows,
+    },
     /// A turn with [`Reply::Later`] is durable. Compute its reply, and report [`Input::Replied`] by
     /// the deadline of its call.
     AwaitReply(TurnId),
@@ -230,6 +253,10 @@ pub struct Turn<S: Shell> {
     pub state: Option<Blob>,
     /// The timers, which the turn can change.
     pub timers: Timers,
+    /// Has the collections of the entity.
+    pub generation: Generation,
+    /// A random number, from which the shell derives the ids of new collections.
+    pub seed: u64,
     /// That of the request for which the turn runs.
     pub context: Option<S::Context>,
     /// When the shell must drop the turn, and report [`Outcome::TimedOut`].
@@ -279,6 +306,8 @@ pub enum Outcome<S: Shell> {
 pub struct Finished<S: Shell> {
     /// What becomes of the state.
     pub change: Change,
+    /// What becomes of the collections. A deletion drops them all.
+    pub rows: RowChanges,
     /// The timers after the turn.
     pub timers: Timers,
     /// Counts only for a call and for an inspection.
@@ -296,7 +325,7 @@ pub enum Change {
     None,
     /// The turn leaves this encoded state, which may equal the old one.
     State(Blob),
-    /// The turn deletes the state and the timers.
+    /// The turn deletes the state, the rows and the timers.
     Delete,
 }
 
@@ -307,4 +336,13 @@ pub enum Reply {
     Now(Blob),
     /// The reply follows [`Output::AwaitReply`]. The entity runs other turns meanwhile.
     Later,
+    /// A [`FeedReply`](super::FeedReply) for the follower of a log. The entity runs other turns
+    /// meanwhile, and can sleep. It does not keep this reply, so the turn should only read.
+    Feed {
+        /// A few bytes for the caller.
+        head: Blob,
+        /// The rows that follow them. With `None`, the reply waits until a turn changes rows of the
+        /// entity, or until 5 s before the deadline of the call.
+        rows: Option<Selection>,
+    },
 }

@@ -2,18 +2,19 @@
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::entity::dedup::IdempotencyKey;
 use crate::entity::event::Routine;
+use crate::entity::idempotency::{IdempotencyKey, Lookup};
 use crate::entity::interface::{Arrival, Config, Shell};
 use crate::entity::protocol::Action;
 use crate::entity::store::Key;
 use crate::messages::shedding::latest_start;
-use crate::types::{Map, Time};
+use crate::types::{Blob, Map, Time};
 
 /// What a request costs beside its message.
-const REQUEST_BYTES: usize = 1_024;
+pub(super) const REQUEST_BYTES: usize = 1_024;
 
 pub(super) struct Mailboxes<S: Shell> {
     /// None is empty.
@@ -37,13 +38,13 @@ pub(super) struct Mail<S: Shell> {
 
 pub(super) enum Content<S: Shell> {
     Request(Box<Queued<S>>),
-    /// A timer of the entity may be due.
+    /// A timer of the entity may be due, or a step of its cleanup.
     Timer,
 }
 
 pub(super) struct Queued<S: Shell> {
     pub(super) arrival: Arrival<S>,
-    pub(super) idempotency_key: Option<IdempotencyKey>,
+    pub(super) idempotency: Option<(IdempotencyKey, Lookup)>,
     /// Whether other work was ahead of it. Only then does a slow method make it late.
     pub(super) is_delayed: bool,
 }
@@ -89,6 +90,36 @@ impl<S: Shell> Mailboxes<S> {
         self.by_key.get(key)?.mail.front()
     }
 
+    pub(super) fn contains(&self, key: &Key, ticket: u64) -> bool {
+        self.by_key.get(key).is_some_and(|mailbox| mailbox.index_of(ticket).is_some())
+    }
+
+    /// Returns the idempotency key of the request with `ticket`, if it waits and has one.
+    pub(super) fn idempotency(
+        &mut self,
+        key: &Key,
+        ticket: u64,
+    ) -> Option<&mut (IdempotencyKey, Lookup)> {
+        let mailbox = self.by_key.get_mut(key)?;
+        let index = mailbox.index_of(ticket)?;
+        mailbox.mail[index].content.idempotency()
+    }
+
+    pub(super) fn tickets(&self, key: &Key) -> Vec<u64> {
+        let mail = self.by_key.get(key).into_iter().flat_map(|mailbox| &mailbox.mail);
+        mail.map(|mail| mail.ticket).collect()
+    }
+
+    /// Tells the waiting requests with the idempotency key of `row` that a turn has written it.
+    pub(super) fn handle_keyed_call(&mut self, key: &Key, row: &Blob, bytes: &Blob) {
+        let mail = self.by_key.get_mut(key).into_iter().flat_map(|mailbox| &mut mailbox.mail);
+        for (own, lookup) in mail.filter_map(|mail| mail.content.idempotency()) {
+            if own.row() == row {
+                *lookup = Lookup::Known(Some(bytes.clone()));
+            }
+        }
+    }
+
     /// Returns `None` if that mail has expired meanwhile.
     pub(super) fn remove(
         &mut self,
@@ -97,7 +128,7 @@ impl<S: Shell> Mailboxes<S> {
         ticket: u64,
     ) -> Option<Content<S>> {
         let mailbox = self.by_key.get_mut(key)?;
-        let index = mailbox.mail.binary_search_by_key(&ticket, |mail| mail.ticket).ok()?;
+        let index = mailbox.index_of(ticket)?;
         let content = mailbox.mail.remove(index)?.content;
         if let Content::Request(queued) = &content {
             mailbox.bytes -= bytes_of(&queued.arrival);
@@ -115,13 +146,16 @@ impl<S: Shell> Mailboxes<S> {
         self.expiries.keys().next().map(|(expiry, _)| *expiry)
     }
 
-    /// Removes the request that expires next. Returns its entity and its caller.
-    pub(super) fn pop_request(&mut self, budget: &mut MailboxBudget) -> Option<(Key, S::Caller)> {
+    /// Removes the request that expires next. Returns it with its entity.
+    pub(super) fn pop_request(
+        &mut self,
+        budget: &mut MailboxBudget,
+    ) -> Option<(Key, Box<Queued<S>>)> {
         let ((_, ticket), key) = self.expiries.pop_first()?;
         let Some(Content::Request(queued)) = self.remove(budget, &key, ticket) else {
             panic!("each expiry belongs to a request");
         };
-        Some((key, queued.arrival.caller))
+        Some((key, queued))
     }
 
     /// Returns the entity of each mailbox, its length, and since when its first mail waits.
@@ -130,7 +164,24 @@ impl<S: Shell> Mailboxes<S> {
     }
 }
 
+impl<S: Shell> Mailbox<S> {
+    fn index_of(&self, ticket: u64) -> Option<usize> {
+        self.mail.binary_search_by_key(&ticket, |mail| mail.ticket).ok()
+    }
+}
+
 impl<S: Shell> Content<S> {
+    /// Returns what a request knows about its idempotency key, if it has one.
+    pub(super) fn lookup(&self) -> Option<&Lookup> {
+        let Self::Request(queued) = self else { return None };
+        queued.idempotency.as_ref().map(|(_, lookup)| lookup)
+    }
+
+    fn idempotency(&mut self) -> Option<&mut (IdempotencyKey, Lookup)> {
+        let Self::Request(queued) = self else { return None };
+        queued.idempotency.as_mut()
+    }
+
     /// Returns the method that it runs, for which the entity must be awake.
     pub(super) fn method(&self) -> Option<Routine> {
         let Self::Request(queued) = self else { return Some(Routine::Timer) };

@@ -18,7 +18,9 @@
 //! has in memory. The machine keeps five rules, and asserts them by these numbers:
 //!
 //! 1. **A turn continues from the latest record.** An epoch reads a record only after its open, and
-//!    only while it has no unconfirmed write of that entity. An entity runs one turn at a time.
+//!    only while it has no unconfirmed write of that entity. An entity runs one turn at a time. A
+//!    read of other rows counts only if the store still has that epoch. The writes that were
+//!    unconfirmed at its start lie over its result.
 //! 2. **Commits form one sequence.** A shard has one commit on its way. The node repeats that
 //!    commit unchanged until it knows the outcome. So the store always has a prefix of the turns.
 //! 3. **Outputs pass the gate.** A reply, a send or an awaited call leaves only after the store has
@@ -27,6 +29,7 @@
 //!    the record is the same proof, if it began after the request, and no write has followed.
 //! 4. **A call commits with its id.** A repetition finds the id in the dedup table, and gets the
 //!    same reply. To forget an id raises the low watermark, below which the entity refuses calls.
+//!    An idempotency key commits in the same way, as a row.
 //! 5. **A discarded turn stages nothing.** Its value goes, and the record gives the next one.
 //!
 //! By rules 1 and 2, the committed turns of all epochs form one history. By rule 3, each answer
@@ -40,12 +43,15 @@
 
 mod activation;
 mod caller;
+mod cleanup;
 mod commit_queue;
 mod context;
 mod dedup;
 mod epoch;
 mod event;
+mod followers;
 mod gate;
+mod idempotency;
 mod idle;
 mod interface;
 mod kind;
@@ -56,6 +62,8 @@ mod protocol;
 mod record;
 mod release;
 mod request_queue;
+mod rows;
+mod shard_record;
 mod shards;
 pub mod store;
 mod store_client;
@@ -66,12 +74,17 @@ mod timers;
 
 pub use crate::driver::Now;
 pub use crate::entity::caller::{CallIds, Correction, Next, Retries};
-pub use crate::entity::event::{Event, EventKind, Loss, MailboxView, Report, Routine};
+pub use crate::entity::event::{Event, EventKind, LargeEntity, Loss, MailboxView, Report, Routine};
 pub use crate::entity::interface::{
     Arrival, Change, Config, EntityId, Finished, Input, KindConfig, Outcome, Output, Reply,
     ShardId, Shell, Turn, TurnId, Work,
 };
 pub use crate::entity::protocol::{Action, CallId, REPLY_BYTES_MAX, Request, Response};
 pub use crate::entity::record::{ENTITY_BYTES_MAX, EntityRecord};
+pub use crate::entity::rows::{
+    Collection, ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX, FeedReply, Generation, RowChanges, Rows,
+    TURN_BYTES_MAX,
+};
+pub use crate::entity::shard_record::ShardRecord;
 pub use crate::entity::shards::Shards;
 pub use crate::entity::timers::{Firing, Timers};

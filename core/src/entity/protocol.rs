@@ -40,7 +40,7 @@ pub enum Action {
     },
     /// Tell whether the entity has a stored state. No code of the entity runs.
     Exists,
-    /// Like `Exists`, and then delete the state and the timers.
+    /// Like `Exists`, and then delete the state, the rows and the timers.
     Delete,
     /// Show the entity to an operator, without waking it.
     Inspect,
@@ -55,6 +55,12 @@ pub struct CallId {
     pub number: u64,
     /// No call of the origin to this entity is open below this number.
     pub oldest: u64,
+}
+
+impl CallId {
+    /// The id of each call for a [feed](super::Reply::Feed). No entity remembers it, so such a call
+    /// can wait for long, and holds back no low watermark.
+    pub const FOLLOWER: Self = Self { origin: 0, number: u64::MAX, oldest: 0 };
 }
 
 /// The answer to a [`Request`]. [`Retries`](super::Retries) tells what follows from it.

@@ -1,53 +1,75 @@
-//! What the store keeps of one entity.
+//! The row that each stored entity has.
 
 use alloc::string::{String, ToString};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
 use crate::codec::{decode_state, encode};
+use crate::entity::cleanup::Cleanup;
 use crate::entity::dedup::DedupTable;
 use crate::entity::interface::Change;
-use crate::entity::store::Record;
+use crate::entity::rows::{Generation, RowChanges};
+use crate::entity::store::Row;
 use crate::entity::timers::Timers;
 use crate::types::{Blob, WallTime};
 
-/// The first byte of each record.
+/// The first byte of each row that the machine encodes.
 const FORMAT: u8 = 1;
 
 /// The limit for the state and the timers of an entity together.
 pub const ENTITY_BYTES_MAX: usize = 2 << 20;
 
-/// The content of a [`Record`]: the state of an entity, its timers, and its recent calls.
+/// The content of a record: the state of an entity, its timers, and its recent calls.
 ///
-/// A record without a state only remembers calls. Once these have expired, it is removed. The
-/// record of the [shard itself](super::store::Shard::own_key) then has their low watermark.
+/// A record without a state only remembers calls, and rows that are still to go. After that, it is
+/// removed. The [`ShardRecord`](super::ShardRecord) then has the low watermark of its calls.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EntityRecord {
     state: Option<Blob>,
     timers: Timers,
     calls: DedupTable,
+    generation: Generation,
+    /// Whether a turn of this generation has written to a collection.
+    has_rows: bool,
+    cleanup: Cleanup,
+}
+
+/// Why a record has a due time.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Chore {
+    Timer,
+    Cleanup,
+    /// The record has only calls that it can forget.
+    Removal,
 }
 
 impl EntityRecord {
     /// Returns a record without a state, which refuses all calls below `low_watermark`.
     pub fn empty(low_watermark: u64) -> Self {
-        Self { state: None, timers: Timers::default(), calls: DedupTable::new(low_watermark) }
+        Self {
+            state: None,
+            timers: Timers::default(),
+            calls: DedupTable::new(low_watermark),
+            generation: Generation::default(),
+            has_rows: false,
+            cleanup: Cleanup::default(),
+        }
     }
 
-    /// Reads [`Record::bytes`].
+    /// Reads [`Row::bytes`].
     ///
     /// # Errors
     ///
     /// Returns the reason if the bytes are damaged, or have the format of a later version.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let rest = bytes.strip_prefix(&[FORMAT]).ok_or("it has an unknown format; upgrade Ordu")?;
-        decode_state(rest).map_err(|error| error.to_string())
+        decode_row(bytes)
     }
 
     /// Returns the record as the store keeps it.
-    pub fn encode(&self) -> Record {
-        Record { bytes: encode(&(FORMAT, self)).into(), due: self.due(), is_listed: self.exists() }
+    pub fn encode(&self) -> Row {
+        Row { bytes: encode_row(self), due: self.due(), is_listed: self.exists() }
     }
 
     /// Returns the encoded state; `None` if the entity is deleted, or has never existed.
@@ -55,9 +77,9 @@ impl EntityRecord {
         self.state.as_ref()
     }
 
-    /// Returns the low watermark that an [empty](Self::empty) record needs to replace this one.
-    pub fn high_watermark(&self) -> u64 {
-        self.calls.high_watermark()
+    /// Returns the generation that has the collections of the state.
+    pub fn generation(&self) -> Generation {
+        self.generation
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -80,27 +102,70 @@ impl EntityRecord {
         &mut self.calls
     }
 
-    /// Returns when a timer fires, or else when the record can be removed.
-    pub(super) fn due(&self) -> Option<WallTime> {
-        if self.exists() { self.timers.next_attempt() } else { self.calls.expiry() }
+    pub(super) fn cleanup(&self) -> &Cleanup {
+        &self.cleanup
     }
 
-    /// Returns whether the entity existed.
-    pub(super) fn delete(&mut self) -> bool {
+    pub(super) fn cleanup_mut(&mut self) -> &mut Cleanup {
+        &mut self.cleanup
+    }
+
+    /// Returns what counts against [`ENTITY_BYTES_MAX`].
+    pub(super) fn size(&self) -> usize {
+        self.state.as_ref().map_or(0, |state| state.len()) + self.timers.bytes()
+    }
+
+    /// Returns when [the next chore](Self::next_chore) is due.
+    pub(super) fn due(&self) -> Option<WallTime> {
+        self.next_chore().map(|(due, _)| due)
+    }
+
+    pub(super) fn next_chore(&self) -> Option<(WallTime, Chore)> {
+        let timer = self.timers.next_attempt().map(|due| (due, Chore::Timer));
+        let cleanup = self.cleanup.due().map(|due| (due, Chore::Cleanup));
+        let removal = || Some((self.calls.expiry().filter(|_| !self.exists())?, Chore::Removal));
+        timer.into_iter().chain(cleanup).min().or_else(removal)
+    }
+
+    /// Returns whether the entity existed. Its rows go later.
+    pub(super) fn delete(&mut self, wall: WallTime) -> bool {
         self.timers = Timers::default();
+        if core::mem::take(&mut self.has_rows) {
+            self.cleanup.add_garbage(wall, self.generation.rows());
+        }
+        self.generation = self.generation.next();
         self.state.take().is_some()
+    }
+
+    /// Lets the replies of a deleted entity go later, also that of the call that has deleted it.
+    pub(super) fn plan_reply_removal(&mut self, wall: WallTime) {
+        if self.calls.expiry().is_some() || self.cleanup.has_keys() {
+            self.cleanup.add_deletion(wall, self.generation);
+        }
+    }
+
+    /// Records what a turn has done to its collections, after [`apply`](Self::apply).
+    pub(super) fn apply_rows(&mut self, wall: WallTime, rows: &RowChanges, initial_state: &Blob) {
+        if !rows.writes.is_empty() {
+            self.has_rows = true;
+            self.state.get_or_insert_with(|| initial_state.clone());
+        }
+        for range in &rows.garbage {
+            self.cleanup.add_garbage(wall, range.clone());
+        }
     }
 
     /// Takes what a turn has left, and returns whether that differs. A failure changes nothing.
     pub(super) fn apply(
         &mut self,
+        wall: WallTime,
         change: Change,
         timers: Timers,
         initial_state: &Blob,
     ) -> Result<bool, DiscardCause> {
         let old_state = self.state.as_ref().unwrap_or(initial_state);
         let new_state = match change {
-            Change::Delete => return Ok(self.delete()),
+            Change::Delete => return Ok(self.delete(wall)),
             Change::State(state) if state != *old_state => state,
             Change::State(_) | Change::None if timers == self.timers => return Ok(false),
             Change::State(_) | Change::None => old_state.clone(),
@@ -113,4 +178,13 @@ impl EntityRecord {
         self.timers = timers;
         Ok(true)
     }
+}
+
+pub(super) fn encode_row(content: &impl Serialize) -> Blob {
+    encode(&(FORMAT, content)).into()
+}
+
+pub(super) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let rest = bytes.strip_prefix(&[FORMAT]).ok_or("it has an unknown format; upgrade Ordu")?;
+    decode_state(rest).map_err(|error| error.to_string())
 }

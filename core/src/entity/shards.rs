@@ -86,7 +86,7 @@ impl<S: Shell> Shards<S> {
     /// # Panics
     ///
     /// Panics if the shell breaks the contract of an [`Input`]: it owns a shard of an unknown kind,
-    /// uses an id twice, or ends a start without a value.
+    /// uses an id twice, ends a start without a value, or writes rows outside its collections.
     pub fn handle(&mut self, now: Now, input: Input<S>) {
         self.now = now;
         match input {
@@ -102,6 +102,9 @@ impl<S: Shell> Shards<S> {
             }
             Input::AskToCall(turn) => {
                 self.with_epoch(turn.shard, |epoch, _| epoch.handle_ask_to_call(turn));
+            }
+            Input::Read { turn, number, rows } => {
+                self.with_epoch(turn.shard, |epoch, cx| epoch.handle_read(cx, turn, number, rows));
             }
             Input::TurnEnded { turn, value, outcome } => self.end_turn(turn, value, outcome),
             Input::Replied { turn, reply } => {
@@ -211,7 +214,7 @@ impl<S: Shell> Shards<S> {
                 let Some((shard, outputs)) = self.unsettled.remove(&id) else { return };
                 self.abandon(&shard, outputs, Loss::Fenced, is_in_doubt);
             }
-            Completion::Opened { .. } | Completion::Loaded(_) | Completion::Page(_) => (),
+            Completion::Opened { .. } | Completion::Read { .. } | Completion::Due(_) => (),
         }
     }
 
@@ -241,8 +244,8 @@ impl<S: Shell> Shards<S> {
             self.next_housekeeping = now + HOUSEKEEPING_PERIOD;
             // This visit also finds the timers that a jump of the wall clock has made due.
             self.with_all_epochs(ShardEpoch::keep_house);
-            self.store.retain_loads(|id, key| {
-                current(&self.owned, id).is_some_and(|epoch| epoch.waits_for_load(key))
+            self.store.retain_reads(|id, query| {
+                current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
             });
         }
         if self.next_epoch_check <= now {

@@ -5,13 +5,18 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::entity::commit_queue::{BATCH_BYTES, bytes_of};
-use crate::entity::interface::ShardId;
+use crate::entity::interface::{ShardId, TurnId};
 use crate::entity::request_queue::{Batched, Outgoing, RequestQueue};
-use crate::entity::store::{Answer, Attempt, Commit, DueQuery, Failure, Key, Operation, Shard};
-use crate::types::{Blob, Time, WallTime};
+use crate::entity::store::{
+    Answer, Attempt, Commit, DueQuery, DueRow, Failure, Operation, Page, Read, Shard,
+};
+use crate::types::{Blob, Time};
 
 /// How many shards share an operation.
 const SHARDS_MAX: usize = 4_096;
+
+/// How many other reads share an operation. Each can return megabytes.
+const READS_MAX: usize = 128;
 
 /// Identifies one epoch on this node, also before the store has given it a number.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -25,28 +30,49 @@ pub(super) enum Completion {
     Opened {
         epoch: u64,
     },
-    Loaded(Loaded),
+    Read {
+        query: Query,
+        /// The ticket of the attempt. The store has read after all that has a lower ticket.
+        ticket: u64,
+        page: Page,
+    },
     Accepted(Commit),
     /// With `is_in_doubt`, an earlier attempt may have taken effect before the next owner came.
     Refused {
         is_in_doubt: bool,
     },
-    Page(Vec<(WallTime, Key)>),
+    Due(Vec<DueRow>),
 }
 
-pub(super) struct Loaded {
-    pub(super) key: Key,
-    /// The ticket of the attempt. The store has read after all that has a lower ticket.
-    pub(super) ticket: u64,
-    pub(super) epoch: u64,
-    pub(super) bytes: Option<Blob>,
+/// A read, and what its epoch needs with the answer.
+pub(super) struct Query {
+    pub(super) read: Read,
+    pub(super) reader: Reader,
+    /// The selected writes that the store had not confirmed when the read was made (rule 1).
+    pub(super) unconfirmed: Vec<(Blob, Option<Blob>)>,
+}
+
+/// What waits for a read.
+#[derive(Clone, Copy)]
+pub(super) enum Reader {
+    Shard,
+    Activation,
+    /// The request with this ticket, for its idempotency key.
+    Request(u64),
+    Turn {
+        turn: TurnId,
+        number: u64,
+    },
+    /// The caller of this turn, which has ended.
+    Follower(TurnId),
+    Cleanup,
 }
 
 pub(super) struct StoreClient {
     opens: RequestQueue<Pending<Shard>>,
-    loads: RequestQueue<Pending<(Shard, Key)>>,
+    reads: RequestQueue<Pending<Query>>,
     commits: RequestQueue<Pending<Commit>>,
-    pages: RequestQueue<Pending<DueQuery>>,
+    due: RequestQueue<Pending<DueQuery>>,
     /// The epochs with a batch to commit. That batch grows until there is room for it.
     announced: VecDeque<EpochId>,
 }
@@ -61,9 +87,9 @@ impl StoreClient {
     pub(super) fn new() -> Self {
         Self {
             opens: RequestQueue::new(),
-            loads: RequestQueue::new(),
+            reads: RequestQueue::new(),
             commits: RequestQueue::new(),
-            pages: RequestQueue::new(),
+            due: RequestQueue::new(),
             announced: VecDeque::new(),
         }
     }
@@ -72,36 +98,37 @@ impl StoreClient {
         self.opens.push(Pending::new(epoch, shard));
     }
 
-    pub(super) fn load(&mut self, epoch: EpochId, shard: Shard, key: Key) {
-        self.loads.push(Pending::new(epoch, (shard, key)));
+    pub(super) fn read(&mut self, epoch: EpochId, query: Query) {
+        self.reads.push(Pending::new(epoch, query));
     }
 
-    pub(super) fn read_page(&mut self, epoch: EpochId, query: DueQuery) {
-        self.pages.push(Pending::new(epoch, query));
+    pub(super) fn find_due(&mut self, epoch: EpochId, query: DueQuery) {
+        self.due.push(Pending::new(epoch, query));
     }
 
     pub(super) fn announce_commit(&mut self, epoch: EpochId) {
         self.announced.push_back(epoch);
     }
 
-    /// Drops the opens and the pages of ended epochs. Such an open would fence the next owner.
+    /// Drops the opens and the queries for timers of ended epochs. Such an open would fence the
+    /// next owner.
     pub(super) fn retain_epochs(&mut self, is_current: impl Fn(EpochId) -> bool) {
         self.opens.retain(|open| is_current(open.epoch));
-        self.pages.retain(|page| is_current(page.epoch));
+        self.due.retain(|page| is_current(page.epoch));
     }
 
-    /// Drops the loads for which no request waits any more, so that an outage piles up none.
-    pub(super) fn retain_loads(&mut self, is_wanted: impl Fn(EpochId, &Key) -> bool) {
-        self.loads.retain(|Pending { epoch, request: (_, key), .. }| is_wanted(*epoch, key));
+    /// Drops the reads for which nothing waits any more, so that an outage piles up none.
+    pub(super) fn retain_reads(&mut self, is_wanted: impl Fn(EpochId, &Query) -> bool) {
+        self.reads.retain(|pending| is_wanted(pending.epoch, &pending.request));
     }
 
     /// Returns from when [`poll_attempt`](Self::poll_attempt) has work, for each type of request.
     pub(super) fn ready_at(&self) -> impl Iterator<Item = Time> {
         let times = [
             self.opens.ready_at(false),
-            self.loads.ready_at(false),
+            self.reads.ready_at(false),
             self.commits.ready_at(!self.announced.is_empty()),
-            self.pages.ready_at(false),
+            self.due.ready_at(false),
         ];
         times.into_iter().flatten()
     }
@@ -117,10 +144,13 @@ impl StoreClient {
             let mut announced = core::iter::from_fn(|| self.announced.pop_front());
             announced.find_map(|epoch| Some(Pending::new(epoch, seal(epoch)?)))
         };
-        attempt(id, self.commits.send(now, id, next_commit), Operation::Commit)
-            .or_else(|| attempt(id, self.opens.send(now, id, || None), Operation::Open))
-            .or_else(|| attempt(id, self.loads.send(now, id, || None), Operation::Load))
-            .or_else(|| attempt(id, self.pages.send(now, id, || None), Operation::Due))
+        let read = |query: &Query| query.read.clone();
+        attempt(id, self.commits.send(now, id, next_commit), Clone::clone, Operation::Commit)
+            .or_else(|| {
+                attempt(id, self.opens.send(now, id, || None), Clone::clone, Operation::Open)
+            })
+            .or_else(|| attempt(id, self.reads.send(now, id, || None), read, Operation::Read))
+            .or_else(|| attempt(id, self.due.send(now, id, || None), Clone::clone, Operation::Due))
     }
 
     pub(super) fn handle_answer(
@@ -134,10 +164,12 @@ impl StoreClient {
                 let answered = self.opens.handle_answer(now, id, epochs);
                 complete(answered, |_, epoch| Completion::Opened { epoch })
             }
-            Answer::Load(records) => {
-                complete(self.loads.handle_answer(now, id, records), |load, (epoch, bytes)| {
-                    let (_, key) = load.request;
-                    Completion::Loaded(Loaded { key, ticket: id, epoch, bytes })
+            Answer::Read(pages) => {
+                let answered = self.reads.handle_answer(now, id, pages);
+                complete(answered, |read, page| Completion::Read {
+                    query: read.request,
+                    ticket: id,
+                    page,
                 })
             }
             Answer::Commit(results) => {
@@ -150,16 +182,16 @@ impl StoreClient {
                 })
             }
             Answer::Due(pages) => {
-                complete(self.pages.handle_answer(now, id, pages), |_, page| Completion::Page(page))
+                complete(self.due.handle_answer(now, id, pages), |_, page| Completion::Due(page))
             }
         }
     }
 
     pub(super) fn handle_failure(&mut self, now: Time, id: u64, failure: &Failure) {
         self.opens.handle_failure(now, id, failure);
-        self.loads.handle_failure(now, id, failure);
+        self.reads.handle_failure(now, id, failure);
         self.commits.handle_failure(now, id, failure);
-        self.pages.handle_failure(now, id, failure);
+        self.due.handle_failure(now, id, failure);
     }
 
     /// Returns why a request does not finish.
@@ -167,21 +199,22 @@ impl StoreClient {
         self.commits
             .trouble(now)
             .or_else(|| self.opens.trouble(now))
-            .or_else(|| self.loads.trouble(now))
-            .or_else(|| self.pages.trouble(now))
+            .or_else(|| self.reads.trouble(now))
+            .or_else(|| self.due.trouble(now))
     }
 }
 
-fn attempt<R: Clone>(
+fn attempt<R, C>(
     id: u64,
     batch: Option<Outgoing<'_, Pending<R>>>,
-    operation: fn(Vec<R>) -> Operation,
+    copy: fn(&R) -> C,
+    operation: fn(Vec<C>) -> Operation,
 ) -> Option<Attempt> {
     let Outgoing { requests, since, deadline } = batch?;
     let mut copies = Vec::with_capacity(requests.len());
     for pending in requests {
         pending.attempts += 1;
-        copies.push(pending.request.clone());
+        copies.push(copy(&pending.request));
     }
     Some(Attempt { id, operation: operation(copies), since, deadline })
 }
@@ -208,15 +241,20 @@ impl Batched for Pending<DueQuery> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 }
 
-impl Batched for Pending<(Shard, Key)> {
-    const BATCH_WEIGHT: usize = 128;
+impl Batched for Pending<Query> {
+    const BATCH_WEIGHT: usize = SHARDS_MAX;
+
+    fn weight(&self) -> usize {
+        if matches!(self.request.reader, Reader::Shard) { 1 } else { SHARDS_MAX / READS_MAX }
+    }
 }
 
 impl Batched for Pending<Commit> {
     const BATCH_WEIGHT: usize = BATCH_BYTES;
 
     fn weight(&self) -> usize {
-        let records = self.request.writes.iter().map(|(_, record)| bytes_of(record.as_ref()));
-        records.sum::<usize>().max(BATCH_BYTES / SHARDS_MAX)
+        let writes = self.request.writes.iter();
+        let bytes = writes.map(|(id, row)| bytes_of(id.row.len(), row.as_ref()));
+        bytes.sum::<usize>().max(BATCH_BYTES / SHARDS_MAX)
     }
 }

@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::entity::store::{DueQuery, Key, Shard};
+use crate::entity::store::{DueQuery, DueRow, Key, Shard};
 use crate::types::{Blob, Map, Set, WallTime};
 
 const PAGE: usize = 128;
@@ -65,10 +65,14 @@ impl TimerQueue {
         }
         // No entity has a key as low as this one.
         self.next_horizon = Some((until, Key::from_parts(0, Blob::default())));
-        Some(DueQuery { shard: shard.clone(), after: self.horizon.clone(), until, limit: PAGE })
+        let after =
+            self.horizon.clone().map(|(due, key)| DueRow { due, key, row: Blob::default() });
+        Some(DueQuery { shard: shard.clone(), after, until, limit: PAGE })
     }
 
-    pub(super) fn handle_page(&mut self, page: Vec<Position>, shard: &Shard) {
+    pub(super) fn handle_page(&mut self, page: Vec<DueRow>, shard: &Shard) {
+        // The machine gives a due time only to records.
+        let page = Vec::from_iter(page.into_iter().map(|record| (record.due, record.key)));
         let reach = self.next_horizon.take().expect("a page follows its query");
         self.horizon = Some(match page.get(PAGE - 1) {
             Some(last) => reach.min(last.clone()),

@@ -1,16 +1,22 @@
-//! The move of all records from one store to another.
+//! The move of all rows from one store to another.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::EntityRecord;
+use ordu_core::entity::ShardRecord;
 use ordu_core::{Blob, Map, hash64, wire};
 
-use crate::store::{Commit, Key, Manifest, Record, Shard, Store, StoreError};
+use crate::store::{Commit, Manifest, Read, Row, RowId, Shard, Store, StoreError};
 
 /// The kind of the record that marks an unfinished copy.
 const MARK: &str = "ordu/copy";
 
 const PAGE: usize = 1_000;
+
+/// A batch of commits takes no further row from this size on.
+const BATCH_BYTES: usize = 4 << 20;
+
+type Write = (RowId, Option<Row>);
 
 /// How long a running service may need to take a fenced shard back.
 const WATCH: Duration = Duration::from_secs(10);
@@ -71,10 +77,11 @@ pub enum CopyError {
     TargetInUse,
 }
 
-/// Copies all states, timers and ids of calls into an empty store, while the service is stopped.
+/// Copies all states, maps, logs, timers and idempotency keys into an empty store, while the
+/// service is stopped.
 ///
 /// The target gets the cluster of the source, and its number of shards unless `shards` is given.
-/// The records of the source stay as they are. Repeat a copy that was interrupted.
+/// The rows of the source stay as they are. Repeat a copy that was interrupted.
 ///
 /// The copy fences all shards of the source. At its end it waits 10 s by `sleep`, such as
 /// `tokio::time::sleep`, and fails if a node has taken a shard back.
@@ -116,15 +123,15 @@ pub async fn copy_store<F: Future<Output = ()>>(
     // Only an export tells the kinds, and the one that is copied must follow all fences.
     let mut after = None;
     while let Some(page) = source.next_page(&mut after).await? {
-        for (kind, ..) in page {
-            source.fence(&kind).await?;
+        for (id, _) in page {
+            source.fence(&id.kind).await?;
         }
     }
     let entities = transfer(&source, &mut target).await?;
     sleep(WATCH).await;
     source.check_epochs().await?;
     target.check_epochs().await?;
-    target.write([(MARK.to_owned(), mark_shard(shards).own_key(), None)]).await?;
+    target.write([(mark_row(shards), None)]).await?;
     Ok(Copied { manifest, entities })
 }
 
@@ -132,7 +139,7 @@ pub async fn copy_store<F: Future<Output = ()>>(
 pub(super) async fn is_unfinished_copy(store: &dyn Store, shards: u32) -> Result<bool, StoreError> {
     let shard = mark_shard(shards);
     let key = shard.own_key();
-    Ok(store.load(&[(shard, key)]).await?.iter().any(|(_, record)| record.is_some()))
+    Ok(store.read(&[Read::record(shard, key)]).await?.iter().any(|page| !page.rows.is_empty()))
 }
 
 /// Returns the shard that has the mark as its own record.
@@ -140,38 +147,54 @@ fn mark_shard(shards: u32) -> Shard {
     Shard::new(MARK, 0, shards)
 }
 
-/// Returns the number of entities. Each new shard gets the highest watermark of its kind, which
-/// covers the calls of all removed records.
+fn mark_row(shards: u32) -> RowId {
+    let shard = mark_shard(shards);
+    shard.record_id(shard.own_key())
+}
+
+/// Returns the number of entities. The own record of each new shard covers those of all old shards
+/// of its kind, because any of them can have had its entities.
 async fn transfer(source: &CopyEnd<'_>, target: &mut CopyEnd<'_>) -> Result<u64, CopyError> {
     let mut after = None;
-    let mut watermarks = Map::<String, u64>::new();
+    let mut own_records = Map::<Arc<str>, ShardRecord>::new();
     let mut entities = 0;
     while let Some(page) = source.next_page(&mut after).await? {
         let mut writes = Vec::new();
-        for (kind, key, record) in page {
-            if !source.epochs.contains_key(&kind) {
+        for (id, row) in page {
+            if source.epochs.get(&*id.kind).is_none() {
                 return Err(CopyError::SourceInUse);
             }
-            if key.bytes().is_empty() {
-                let watermark = EntityRecord::decode(&record.bytes)
-                    .map(|own| own.high_watermark())
-                    .map_err(|reason| CopyError::SourceUnreadable { kind: kind.clone(), reason })?;
-                let highest = watermarks.get_or_default(kind);
-                *highest = watermark.max(*highest);
+            if id.key.bytes().is_empty() {
+                let own = ShardRecord::decode(&row.bytes).map_err(|reason| {
+                    CopyError::SourceUnreadable { kind: id.kind.to_string(), reason }
+                })?;
+                let merged = own_records.get_or_default(id.kind);
+                *merged = merged.merge(&own);
             } else {
-                entities += u64::from(record.is_listed);
-                writes.push((kind, key, Some(record)));
+                entities += u64::from(row.is_listed);
+                writes.push((id, Some(row)));
             }
         }
         target.write(writes).await?;
     }
-    for (kind, watermark) in watermarks {
-        let own = |shard: Shard| {
-            (kind.clone(), shard.own_key(), Some(EntityRecord::empty(watermark).encode()))
-        };
+    for (kind, record) in own_records {
+        let own = |shard: Shard| (shard.record_id(shard.own_key()), Some(record.encode()));
         target.write(Vec::from_iter(target.shards_of(&kind).map(own))).await?;
     }
     Ok(entities)
+}
+
+/// Returns the first writes that one batch of commits can hold.
+fn take_batch(writes: &mut impl Iterator<Item = Write>) -> Vec<Write> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    while bytes < BATCH_BYTES
+        && let Some((id, row)) = writes.next()
+    {
+        bytes += id.row.len() + row.as_ref().map_or(0, |row| row.bytes.len());
+        batch.push((id, row));
+    }
+    batch
 }
 
 /// The source or the target of a copy.
@@ -205,10 +228,10 @@ impl<'a> CopyEnd<'a> {
 
     async fn next_page(
         &self,
-        after: &mut Option<(String, Key)>,
-    ) -> Result<Option<Vec<(String, Key, Record)>>, CopyError> {
+        after: &mut Option<RowId>,
+    ) -> Result<Option<Vec<(RowId, Row)>>, CopyError> {
         let page = self.store.export(after.as_ref(), PAGE).await.map_err(self.failed)?;
-        *after = page.last().map(|(kind, key, _)| (kind.clone(), key.clone()));
+        *after = page.last().map(|(id, _)| id.clone());
         Ok(after.is_some().then_some(page))
     }
 
@@ -228,33 +251,39 @@ impl<'a> CopyEnd<'a> {
             if self.next_page(&mut None).await?.is_some() {
                 return Err(CopyError::TargetNotEmpty);
             }
-            let record = Record { bytes: Blob::default(), due: None, is_listed: false };
-            return self
-                .write([(MARK.to_owned(), mark_shard(self.shards).own_key(), Some(record))])
-                .await;
+            return self.write([(mark_row(self.shards), Some(Row::plain(Blob::default())))]).await;
         }
         let mut after = None;
         while let Some(mut page) = self.next_page(&mut after).await? {
-            page.retain(|(kind, ..)| kind != MARK);
-            let removals = Vec::from_iter(page.into_iter().map(|(kind, key, _)| (kind, key, None)));
+            page.retain(|(id, _)| &*id.kind != MARK);
+            let removals = Vec::from_iter(page.into_iter().map(|(id, _)| (id, None)));
             self.write(removals).await?;
         }
         Ok(())
     }
 
-    async fn write(
-        &mut self,
-        writes: impl IntoIterator<Item = (String, Key, Option<Record>)>,
-    ) -> Result<(), CopyError> {
+    async fn write(&mut self, writes: impl IntoIterator<Item = Write>) -> Result<(), CopyError> {
+        let mut writes = writes.into_iter();
+        loop {
+            let batch = take_batch(&mut writes);
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.write_batch(batch).await?;
+        }
+    }
+
+    async fn write_batch(&mut self, writes: Vec<Write>) -> Result<(), CopyError> {
         self.sequence += 1;
         let mut commits = Map::new();
-        for (kind, key, record) in writes {
-            self.fence(&kind).await?;
-            let shard = Shard::new(&kind, key.shard(self.shards), self.shards);
-            let epoch = self.epochs[&kind][shard.number() as usize];
+        for (id, row) in writes {
+            self.fence(&id.kind).await?;
+            let shard = Shard::new(&id.kind, id.key.shard(self.shards), self.shards);
+            let epochs = self.epochs.get(&*id.kind).expect("the kind is fenced");
+            let epoch = epochs[shard.number() as usize];
             let sequence = self.sequence;
             let commit = Commit { shard: shard.clone(), epoch, sequence, writes: Vec::new() };
-            commits.get_or_insert_with(shard, || commit).writes.push((key, record));
+            commits.get_or_insert_with(shard, || commit).writes.push((id, row));
         }
         self.commit(&Vec::from_iter(commits.into_iter().map(|(_, commit)| commit))).await
     }

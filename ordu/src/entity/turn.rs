@@ -236,6 +236,7 @@ impl<E: Entity> Awake<E> {
         };
         Ok(Outcome::Finished(Finished {
             change,
+            rows: Default::default(),
             timers: self.cx.timers().clone(),
             reply,
             effects: run.gate.take(),

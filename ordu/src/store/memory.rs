@@ -126,7 +126,11 @@ impl MemoryTables {
             Selection::Range { range, .. } if range.is_empty() => Vec::new(),
             Selection::Range { range, is_reversed, .. } => {
                 let rows = self.rows.range(id(&range.start)..id(&range.end)).map(entry);
-                if *is_reversed { selection.take_page(rows.rev()) } else { selection.take_page(rows) }
+                if *is_reversed {
+                    selection.take_page(rows.rev())
+                } else {
+                    selection.take_page(rows)
+                }
             }
         };
         Page { epoch: self.sequences.get(shard).map_or(0, Vec::len) as u64, rows }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::Role;
-use ordu::store::{Commit, Fault, Key, MemoryStore, Record, Shard, Store};
+use ordu::store::{Commit, Fault, Key, MemoryStore, Read, Row, Shard, Store};
 use ordu::{Blob, CallError, Later, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
@@ -177,7 +177,8 @@ impl World {
     }
 
     async fn record(&self, key: &str) -> Option<Blob> {
-        self.store.load(&[(Shard::new("tally", 0, 1), Key::new(key))]).await.unwrap().remove(0).1
+        let read = Read::record(Shard::new("tally", 0, 1), Key::new(key));
+        self.store.read(&[read]).await.unwrap().remove(0).into_bytes()
     }
 }
 
@@ -383,8 +384,8 @@ async fn undecodable_record_fails_its_own_calls_and_stays() {
     for bytes in [Blob::from(renamed), Blob::from("noise")] {
         let shard = Shard::new("tally", 0, 1);
         let epoch = world.store.open(std::slice::from_ref(&shard)).await.unwrap()[0];
-        let record = Record { bytes: bytes.clone(), due: None, is_listed: true };
-        let writes = vec![(Key::new("7"), Some(record))];
+        let record = Row { bytes: bytes.clone(), due: None, is_listed: true };
+        let writes = vec![(shard.record_id(Key::new("7")), Some(record))];
         world.store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
         node.entity::<Tally>("8").add(1).await.unwrap();
         let error = tally.add(1).await.unwrap_err();

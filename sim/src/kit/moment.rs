@@ -50,11 +50,13 @@ impl Moment<'_> {
     pub fn entities<P: Entity>(&self) -> BTreeMap<String, P> {
         let records = self.store.export(None, usize::MAX).now_or_never().and_then(Result::ok);
         let records = records.expect("a store without faults answers at once").into_iter();
-        let entities =
-            records.filter(|(kind, ..)| kind == P::KIND).filter_map(|(_, key, record)| {
+        let entities = records.filter(|(id, _)| *id.kind == *P::KIND && id.is_record()).filter_map(
+            |(id, record)| {
+                let key = id.key;
                 let state = state_in_record(&record.bytes)?;
                 Some((String::from_utf8_lossy(key.bytes()).into_owned(), self.decode(&state)))
-            });
+            },
+        );
         entities.collect()
     }
 

@@ -1,24 +1,29 @@
 //! The way from a mailbox to a turn: what each entity does next.
 
 use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
 use crate::api::DiscardCause;
 use crate::entity::activation::Activation;
 use crate::entity::context::Context;
-use crate::entity::dedup::{IdempotencyKey, Recall};
-use crate::entity::epoch::{Purpose, Running, RunningCall, ShardEpoch, Watermark};
+use crate::entity::dedup::Recall;
+use crate::entity::epoch::{OwnRecord, Purpose, Running, RunningCall, ShardEpoch};
 use crate::entity::event::{EventKind, Routine};
 use crate::entity::gate::Waiter;
+use crate::entity::idempotency::{IdempotencyKey, Lookup};
 use crate::entity::idle::IdleEntity;
 use crate::entity::interface::{Arrival, Output, Shell, Turn, TurnId, Work};
-use crate::entity::mailboxes::{Content, Mail, Queued};
+use crate::entity::mailboxes::{Content, Mail, Queued, REQUEST_BYTES};
 use crate::entity::protocol::{Action, CallId, Response};
+use crate::entity::record::Chore;
 use crate::entity::release::{OldestTurn, Release};
-use crate::entity::store::Key;
+use crate::entity::store::{Key, Selection};
+use crate::entity::store_client::Reader;
 use crate::messages::shedding::latest_start;
-use crate::types::{Blob, Time, WallTime};
+use crate::types::{Blob, Time};
 
 /// The reply that the dedup table keeps for the deletion of an entity that existed.
 const EXISTED: &[u8] = &[1];
@@ -29,11 +34,13 @@ enum Step {
     Sleep,
     /// It handles its first mail, which has this ticket.
     Dispatch { ticket: u64 },
+    /// It must read the idempotency key of its first mail, which has this ticket.
+    LookUp { ticket: u64 },
     /// It has no mail.
     Rest,
     /// It has mail, but the shard admits no such turn now.
     Block,
-    /// Its turn runs, or its record is on its way.
+    /// Its turn runs, or a row that it needs is on its way.
     Wait,
 }
 
@@ -47,15 +54,15 @@ impl<S: Shell> ShardEpoch<S> {
         if !self.mailboxes.has_room(cx.budget, key, &arrival) {
             return cx.outputs.respond(arrival.caller, Response::MailboxFull);
         }
-        let mut idempotency_key = None;
+        let mut idempotency = None;
         if let Action::Call { message, idempotency_key: Some(name) } = &arrival.request.action {
-            idempotency_key = Some(IdempotencyKey::new(name.clone(), message));
+            idempotency = Some((IdempotencyKey::new(name, message), Lookup::Unread));
         }
         let is_delayed = self.activations.get(key).is_some_and(|entity| entity.is_running())
             || self.mailboxes.first(key).is_some()
             || self.commits.is_congested(cx.now);
         let since = arrival.at;
-        let queued = Box::new(Queued { arrival, idempotency_key, is_delayed });
+        let queued = Box::new(Queued { arrival, idempotency, is_delayed });
         self.enqueue(cx, key, since, Content::Request(queued));
     }
 
@@ -73,14 +80,54 @@ impl<S: Shell> ShardEpoch<S> {
 
     fn enqueue(&mut self, cx: &mut Context<'_, S>, key: &Key, since: Time, content: Content<S>) {
         let ticket = cx.tickets.next();
+        let has_key = content.lookup().is_some();
         self.mailboxes.push(cx.budget, key, Mail { ticket, since, content });
         if let Some(entity) = self.activations.get_mut(key) {
             entity.end_idle(cx.kind.idle_mut());
+            if has_key {
+                self.look_up(cx, key, ticket);
+            }
             return self.advance(cx, key);
         }
         self.activations.insert(key.clone(), Box::new(Activation::new(ticket)));
-        if matches!(self.watermark, Watermark::Known(_) | Watermark::Damaged(_)) {
-            self.load(cx, key.clone());
+        if matches!(self.own, OwnRecord::Known(_) | OwnRecord::Damaged(_)) {
+            self.load(cx, key);
+        }
+    }
+
+    /// Reads the idempotency key of a request while that waits, so that no turn waits for it.
+    pub(super) fn look_up(&mut self, cx: &mut Context<'_, S>, key: &Key, mail: u64) {
+        let Some(entity) = self.activations.get(key).filter(|entity| !entity.is_loading()) else {
+            return;
+        };
+        let Some((own, lookup @ Lookup::Unread)) = self.mailboxes.idempotency(key, mail) else {
+            return;
+        };
+        if entity.sound_record().is_some_and(|record| record.cleanup().has_keys()) {
+            *lookup = Lookup::Reading;
+            let row = Selection::One(own.row().clone());
+            self.read(cx, key, row, Reader::Request(mail));
+        } else {
+            *lookup = Lookup::Known(None);
+        }
+    }
+
+    pub(super) fn handle_lookup(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        mail: u64,
+        bytes: Option<Blob>,
+    ) {
+        let is_next = self.mailboxes.first(key).is_some_and(|first| first.ticket == mail);
+        // Otherwise a turn has written the row since the read began.
+        if let Some((_, lookup @ Lookup::Reading)) = self.mailboxes.idempotency(key, mail) {
+            // The budget of the mailboxes has no room for large replies, so these are read again.
+            let fits = is_next || bytes.as_ref().is_none_or(|bytes| bytes.len() <= REQUEST_BYTES);
+            *lookup = if fits { Lookup::Known(bytes) } else { Lookup::Unread };
+        }
+        if is_next {
+            self.advance(cx, key);
         }
     }
 
@@ -95,13 +142,15 @@ impl<S: Shell> ShardEpoch<S> {
     /// Answers the requests that can no longer be handled in time, also those of a stuck entity.
     pub(super) fn refuse_expired(&mut self, cx: &mut Context<'_, S>) {
         while self.mailboxes.next_expiry().is_some_and(|expiry| expiry <= cx.now)
-            && let Some((key, caller)) = self.mailboxes.pop_request(cx.budget)
+            && let Some((key, queued)) = self.mailboxes.pop_request(cx.budget)
         {
-            let waits_for_store =
-                self.activation(&key).is_loading() || self.commits.is_congested(cx.now);
+            let is_reading = matches!(queued.idempotency, Some((_, Lookup::Reading)));
+            let waits_for_store = is_reading
+                || self.activation(&key).is_loading()
+                || self.commits.is_congested(cx.now);
             let trouble = if waits_for_store { cx.store.trouble(cx.now) } else { None };
             let response = trouble.map_or(Response::TooLate, Response::StoreUnavailable);
-            cx.outputs.respond(caller, response);
+            cx.outputs.respond(queued.arrival.caller, response);
             self.advance(cx, &key);
         }
     }
@@ -120,6 +169,7 @@ impl<S: Shell> ShardEpoch<S> {
             match self.next_step(cx, key) {
                 Step::Sleep => self.sleep(cx, key),
                 Step::Dispatch { ticket } => self.dispatch(cx, key, ticket),
+                Step::LookUp { ticket } => self.look_up(cx, key, ticket),
                 Step::Rest => return self.rest(cx, key),
                 Step::Block => {
                     self.blocked.insert(key.clone());
@@ -142,7 +192,11 @@ impl<S: Shell> ShardEpoch<S> {
         match self.mailboxes.first(key) {
             Some(_) if entity.is_loading() => Step::Wait,
             Some(mail) if self.admits(cx, mail.content.method(), entity.is_awake()) => {
-                Step::Dispatch { ticket: mail.ticket }
+                match mail.content.lookup() {
+                    Some(Lookup::Unread) => Step::LookUp { ticket: mail.ticket },
+                    Some(Lookup::Reading) => Step::Wait,
+                    Some(Lookup::Known(_)) | None => Step::Dispatch { ticket: mail.ticket },
+                }
             }
             _ if is_closed && owes_stop_hook => Step::Sleep,
             Some(_) => Step::Block,
@@ -174,7 +228,7 @@ impl<S: Shell> ShardEpoch<S> {
         if !entity.is_awake() {
             // The next read must find its last write (rule 1).
             let last_write = entity.last_write();
-            if self.commits.is_confirmed(last_write) {
+            if !entity.is_cleaning() && self.commits.is_confirmed(last_write) {
                 self.activations.remove(key);
             }
         } else if !entity.is_idle() {
@@ -203,14 +257,15 @@ impl<S: Shell> ShardEpoch<S> {
         let Content::Request(queued) = content else { return self.dispatch_timer(cx, key, ticket) };
         let latest_start = self.latest_start(entity, queued);
         let is_late = latest_start <= cx.now;
-        let known = known_response(cx.wall, entity, queued);
+        let known = known_response(entity, queued);
         if known.is_none() && !is_late && content.method().is_some() && !entity.is_awake() {
             return self.wake(cx, key, ticket, Some(queued.arrival.context.clone()));
         }
         let Some(Content::Request(queued)) = self.mailboxes.remove(cx.budget, key, ticket) else {
             panic!("the first mail is that request");
         };
-        let Queued { arrival, idempotency_key, .. } = *queued;
+        let Queued { arrival, idempotency, .. } = *queued;
+        let idempotency_key = idempotency.map(|(own, _)| own);
         let Arrival { request, method, deadline, caller, context, .. } = arrival;
         let waiter = Waiter { caller, deadline, ticket };
         if let Some(response) = known {
@@ -256,10 +311,13 @@ impl<S: Shell> ShardEpoch<S> {
         let entity = self.activation(key);
         cx.outputs.drop_value(entity.take_value());
         let record = entity.record_mut();
-        let existed = record.delete();
+        let generation = record.generation();
+        let existed = record.delete(cx.wall);
         let reply = if existed { Blob::from(EXISTED) } else { Blob::default() };
-        record.calls_mut().insert(cx.wall, call, None, Some(reply));
-        let sequence = self.write(key);
+        record.calls_mut().insert(cx.wall, call, generation, Some(reply));
+        record.plan_reply_removal(cx.wall);
+        let sequence = self.write(cx, key, Vec::new());
+        self.wake_followers(key);
         let epoch = self.epoch();
         self.report_step(cx, Some(key), EventKind::DeletionStaged { call, epoch, sequence });
         self.answer(cx, key, waiter, Response::Exists(existed));
@@ -272,17 +330,19 @@ impl<S: Shell> ShardEpoch<S> {
             return self.skip_timer(cx, key, reason);
         }
         let record = entity.record();
-        let is_due = record.due().is_some_and(|due| due <= cx.wall);
-        if is_due && record.exists() && !entity.is_awake() {
+        let chore = record.next_chore().filter(|(due, _)| *due <= cx.wall).map(|(_, chore)| chore);
+        if chore == Some(Chore::Timer) && !entity.is_awake() {
             return self.wake(cx, key, ticket, None);
         }
         self.mailboxes.remove(cx.budget, key, ticket);
-        if !is_due {
-            return self.finish_timer(cx, key);
-        }
-        if !record.exists() {
-            self.remove_record(key);
-            return self.finish_timer(cx, key);
+        match chore {
+            Some(Chore::Timer) => (),
+            Some(Chore::Cleanup) => return self.begin_cleanup(cx, key),
+            Some(Chore::Removal) => {
+                self.remove_record(cx, key, Vec::new());
+                return self.finish_timer(cx, key);
+            }
+            None => return self.finish_timer(cx, key),
         }
         // The record keeps the timer until its turn has succeeded.
         let mut timers = record.timers().clone();
@@ -323,6 +383,8 @@ impl<S: Shell> ShardEpoch<S> {
             value: activation.begin_turn(),
             state: activation.record().state().cloned(),
             timers: activation.record().timers().clone(),
+            generation: activation.record().generation(),
+            seed: cx.random.draw(),
             context: None,
             deadline: cx.now + cx.kind.config().turn_timeout,
         })
@@ -330,16 +392,25 @@ impl<S: Shell> ShardEpoch<S> {
 }
 
 /// Returns the response to a request that must not run, such as a repeated one (rule 4).
-fn known_response<S: Shell>(
-    wall: WallTime,
-    entity: &Activation<S::Value>,
-    queued: &Queued<S>,
-) -> Option<Response> {
+fn known_response<S: Shell>(entity: &Activation<S::Value>, queued: &Queued<S>) -> Option<Response> {
     if let Some(reason) = entity.damage().cloned() {
         return Some(Response::Discarded(DiscardCause::Undecodable { reason }));
     }
     let request = &queued.arrival.request;
-    match entity.record().calls().recall(wall, request.id, queued.idempotency_key.as_ref()) {
+    let mut recall = entity.record().calls().recall(request.id);
+    // The row of a key can have a reply that the table has dropped.
+    if let (Recall::New | Recall::Handled(None), Some((key, Lookup::Known(Some(bytes))))) =
+        (&recall, &queued.idempotency)
+    {
+        recall = match key.recall(bytes) {
+            Ok(recall) => recall,
+            Err(reason) => {
+                let reason = format!("the row of the idempotency key: {reason}");
+                return Some(Response::Discarded(DiscardCause::Undecodable { reason }));
+            }
+        };
+    }
+    match recall {
         Recall::New => None,
         Recall::Handled(Some(reply)) if request.action == Action::Delete => {
             Some(Response::Exists(*reply == *EXISTED))

@@ -16,18 +16,21 @@ use core::time::Duration;
 use crate::entity::activation::Activation;
 use crate::entity::commit_queue::CommitQueue;
 use crate::entity::context::Context;
-use crate::entity::dedup::IdempotencyKey;
-use crate::entity::event::{EventKind, Loss, MailboxView, Report, Routine};
+use crate::entity::event::{EventKind, LargeEntity, Loss, MailboxView, Report, Routine};
+use crate::entity::followers::Followers;
 use crate::entity::gate::{Abandoned, Held, Waiter};
+use crate::entity::idempotency::IdempotencyKey;
 use crate::entity::interface::{EntityId, Output, Shell, TurnId};
 use crate::entity::mailboxes::Mailboxes;
 use crate::entity::protocol::{CallId, Response};
-use crate::entity::record::EntityRecord;
+use crate::entity::record::{ENTITY_BYTES_MAX, EntityRecord};
 use crate::entity::release::Release;
-use crate::entity::store::{Commit, Key, Shard};
-use crate::entity::store_client::{Completion, EpochId, Loaded};
+use crate::entity::rows::Rows;
+use crate::entity::shard_record::{LiveShardRecord, ShardRecord};
+use crate::entity::store::{Commit, Key, Page, Read, Selection, Shard};
+use crate::entity::store_client::{Completion, EpochId, Query, Reader};
 use crate::entity::timer_queue::TimerQueue;
-use crate::types::{Map, Set, Time, WallTime};
+use crate::types::{Blob, Map, Set, Time, WallTime};
 
 /// How often [`ShardEpoch::keep_house`] runs.
 pub(super) const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);
@@ -38,17 +41,22 @@ const STOP_HOOKS_MAX: usize = 256;
 /// How long a released shard waits for one operation of the store. Another node may reach it.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// The size from which an entity shows in the report, and how many of these a shard remembers.
+const LARGE_BYTES: usize = ENTITY_BYTES_MAX / 4 * 3;
+const LARGE_MAX: usize = 16;
+
 pub(super) struct ShardEpoch<S: Shell> {
     id: EpochId,
     shard: Shard,
     phase: Phase,
-    watermark: Watermark,
+    own: OwnRecord,
     activations: Map<Key, Box<Activation<S::Value>>>,
     mailboxes: Mailboxes<S>,
     /// The oldest turn is first.
     running: Map<TurnId, Running<S>>,
     /// The finished turns that reply later.
     replying: Map<TurnId, (Key, Waiter<S>)>,
+    followers: Followers<S>,
     /// The entities with mail that wait for the commit queue, or because of the release.
     blocked: Set<Key>,
     commits: CommitQueue<Held<S>>,
@@ -56,6 +64,8 @@ pub(super) struct ShardEpoch<S: Shell> {
     release: Option<Release>,
     /// The entities that a closing shard has not yet asked to run their stop hooks.
     unstopped: Vec<Key>,
+    /// The size of the entities that near their limit.
+    large: Map<Key, usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -73,12 +83,11 @@ enum Phase {
     Fenced,
 }
 
-/// The low watermark of each entity without a record. It covers the calls of all removed records.
-/// A shard reads it only when the first entity needs it.
-enum Watermark {
+/// The record of the shard itself. No entity is read before it.
+enum OwnRecord {
     Unread,
     Reading,
-    Known(u64),
+    Known(LiveShardRecord),
     Damaged(String),
 }
 
@@ -134,16 +143,18 @@ impl<S: Shell> ShardEpoch<S> {
             id,
             shard,
             phase: Phase::Waiting { until: opens_at },
-            watermark: Watermark::Unread,
+            own: OwnRecord::Unread,
             activations: Map::new(),
             mailboxes: Mailboxes::new(),
             running: Map::new(),
             replying: Map::new(),
+            followers: Followers::new(),
             blocked: Set::new(),
             commits: CommitQueue::new(),
             timers: TimerQueue::default(),
             release: None,
             unstopped: Vec::new(),
+            large: Map::new(),
         }
     }
 
@@ -164,31 +175,70 @@ impl<S: Shell> ShardEpoch<S> {
         if !self.is_open() {
             return;
         }
-        if matches!(self.watermark, Watermark::Unread) && !self.activations.is_empty() {
-            self.watermark = Watermark::Reading;
-            self.load(cx, self.shard.own_key());
+        if matches!(self.own, OwnRecord::Unread) {
+            self.own = OwnRecord::Reading;
+            self.read(cx, &self.shard.own_key(), Selection::One(Blob::default()), Reader::Shard);
         }
         if let Some(query) = self.timers.poll_query(cx.wall, &self.shard) {
-            cx.store.read_page(self.id, query);
+            cx.store.find_due(self.id, query);
         }
         if self.commits.announce(cx.now) {
             cx.store.announce_commit(self.id);
         }
     }
 
-    fn load(&self, cx: &mut Context<'_, S>, key: Key) {
-        assert!(self.is_open(), "rule 1: a read follows the open");
-        cx.store.load(self.id, self.shard.clone(), key);
+    fn load(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        self.read(cx, key, Selection::One(Blob::default()), Reader::Activation);
     }
 
-    pub(super) fn waits_for_load(&self, key: &Key) -> bool {
-        let is_loading = self.activations.get(key).is_some_and(|entity| entity.is_loading());
-        is_loading || *key == self.shard.own_key()
+    /// Reads rows as all staged turns have left them. The answer can follow at once.
+    fn read(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Selection, reader: Reader) {
+        assert!(self.is_open(), "rule 1: a read follows the open");
+        let unconfirmed = match reader {
+            Reader::Shard | Reader::Activation => Vec::new(),
+            Reader::Request(_) | Reader::Turn { .. } | Reader::Follower(_) | Reader::Cleanup => {
+                self.commits.unconfirmed(key, &rows)
+            }
+        };
+        let is_known = matches!(rows, Selection::One(_)) && !unconfirmed.is_empty();
+        let read = Read { shard: self.shard.clone(), key: key.clone(), rows };
+        let query = Query { read, reader, unconfirmed };
+        if is_known {
+            let ticket = cx.tickets.next();
+            self.handle_rows(cx, query, ticket, Vec::new());
+        } else {
+            cx.store.read(self.id, query);
+        }
+    }
+
+    pub(super) fn handle_read(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        turn: TurnId,
+        number: u64,
+        rows: Selection,
+    ) {
+        if let Some(key) = self.running.get(&turn).map(|running| running.key.clone()) {
+            self.read(cx, &key, rows, Reader::Turn { turn, number });
+        }
+    }
+
+    pub(super) fn waits_for(&self, query: &Query) -> bool {
+        let key = &query.read.key;
+        match query.reader {
+            Reader::Shard | Reader::Cleanup => true,
+            Reader::Activation => {
+                self.activations.get(key).is_some_and(|entity| entity.is_loading())
+            }
+            Reader::Request(ticket) => self.mailboxes.contains(key, ticket),
+            Reader::Turn { turn, .. } => self.is_running(turn),
+            Reader::Follower(turn) => self.followers.is_reading(turn),
+        }
     }
 
     /// Seals the batch that was announced.
     pub(super) fn take_commit(&mut self) -> Commit {
-        let (sequence, writes) = self.commits.send();
+        let (sequence, writes) = self.commits.send(&self.shard);
         Commit { shard: self.shard.clone(), epoch: self.epoch(), sequence, writes }
     }
 
@@ -199,53 +249,102 @@ impl<S: Shell> ShardEpoch<S> {
                 self.phase = Phase::Open { epoch };
                 self.report_step(cx, None, EventKind::Opened { epoch });
             }
-            Completion::Loaded(loaded) if loaded.epoch != self.epoch() => {
-                self.phase = Phase::Fenced;
+            // The rows can be newer than the entities in memory (rule 1).
+            Completion::Read { page, .. } if page.epoch != self.epoch() => {
+                self.phase = Phase::Fenced
             }
-            Completion::Loaded(loaded) if loaded.key == self.shard.own_key() => {
-                self.handle_watermark(cx, &loaded);
+            Completion::Read { query, ticket, page: Page { rows, .. } } => {
+                self.handle_rows(cx, query, ticket, rows);
             }
-            Completion::Loaded(loaded) => self.handle_record(cx, loaded),
             Completion::Accepted(commit) => self.handle_accepted(cx, commit),
             Completion::Refused { is_in_doubt } => {
                 self.phase = Phase::Fenced;
                 let refused = self.commits.take_sent();
                 self.abandon(cx, refused, Loss::Fenced, is_in_doubt);
             }
-            Completion::Page(page) => self.timers.handle_page(page, &self.shard),
+            Completion::Due(page) => self.timers.handle_page(page, &self.shard),
         }
     }
 
-    fn handle_watermark(&mut self, cx: &mut Context<'_, S>, loaded: &Loaded) {
-        self.watermark = match loaded.bytes.as_deref().map(EntityRecord::decode) {
-            None => Watermark::Known(0),
-            Some(Ok(record)) => Watermark::Known(record.high_watermark()),
-            Some(Err(reason)) => Watermark::Damaged(format!("the record of its shard: {reason}")),
-        };
-        for key in self.activations.keys() {
-            self.load(cx, key.clone());
-        }
-    }
-
-    fn handle_record(&mut self, cx: &mut Context<'_, S>, loaded: Loaded) {
-        let Loaded { key, ticket, bytes, .. } = loaded;
-        if !self.activations.get(&key).is_some_and(|entity| entity.accepts_read(ticket)) {
+    /// Takes what the store has `found` for the read with `ticket`.
+    fn handle_rows(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        query: Query,
+        ticket: u64,
+        found: Vec<(Blob, Blob)>,
+    ) {
+        if !self.waits_for(&query) {
             return;
         }
-        let record = match (&self.watermark, &bytes) {
-            (Watermark::Known(low_watermark), None) => Ok(EntityRecord::empty(*low_watermark)),
-            (Watermark::Known(_), Some(bytes)) => {
+        let Query { read: Read { key, rows: selection, .. }, reader, unconfirmed } = query;
+        let rows = Rows::from_page(&selection, found).after(&selection, unconfirmed);
+        let only = |mut rows: Rows| rows.found.pop().map(|(_, bytes)| bytes);
+        match reader {
+            Reader::Shard => self.handle_own_record(cx, only(rows)),
+            Reader::Activation => self.handle_record(cx, &key, ticket, only(rows)),
+            Reader::Request(mail) => self.handle_lookup(cx, &key, mail, only(rows)),
+            Reader::Turn { turn, number } => cx.outputs.push(Output::Rows { turn, number, rows }),
+            Reader::Follower(turn) => {
+                let reply = self.followers.handle_rows(turn, rows.found);
+                self.commits.hold(reply.expect("the follower waits"));
+            }
+            Reader::Cleanup => {
+                let Selection::Range { range, .. } = selection else {
+                    panic!("a cleanup reads a range");
+                };
+                self.handle_cleanup_rows(cx, &key, &range, rows);
+            }
+        }
+    }
+
+    fn handle_own_record(&mut self, cx: &mut Context<'_, S>, bytes: Option<Blob>) {
+        let record = bytes.as_deref().map_or(Ok(ShardRecord::default()), ShardRecord::decode);
+        self.own = match record {
+            Ok(record) => OwnRecord::Known(LiveShardRecord::new(cx.now, record)),
+            Err(reason) => OwnRecord::Damaged(format!("the record of its shard: {reason}")),
+        };
+        for key in Vec::from_iter(self.activations.keys().cloned()) {
+            self.load(cx, &key);
+        }
+    }
+
+    fn handle_record(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        ticket: u64,
+        bytes: Option<Blob>,
+    ) {
+        if !self.activation(key).accepts_read(ticket) {
+            return;
+        }
+        let record = match (&self.own, &bytes) {
+            (OwnRecord::Known(own), None) => Ok(EntityRecord::empty(own.low_watermark())),
+            (OwnRecord::Known(_), Some(bytes)) => {
                 EntityRecord::decode(bytes).map_err(|reason| format!("its record: {reason}"))
             }
-            (Watermark::Damaged(reason), _) => Err(reason.clone()),
-            // The record is read again after the watermark.
-            (Watermark::Unread | Watermark::Reading, _) => return,
+            (OwnRecord::Damaged(reason), _) => Err(reason.clone()),
+            // The record is read again after that of the shard.
+            (OwnRecord::Unread | OwnRecord::Reading, _) => return,
         };
-        if let Err(reason) = &record {
-            self.report(cx, Some(&key), EventKind::RecordDamaged(reason.clone()));
+        match &record {
+            Ok(record) => self.note_size(key, record.size()),
+            Err(reason) => self.report(cx, Some(key), EventKind::RecordDamaged(reason.clone())),
         }
-        self.activation(&key).load(ticket, record, bytes.map_or(0, |bytes| bytes.len()));
-        self.advance(cx, &key);
+        self.activation(key).load(ticket, record, bytes.map_or(0, |bytes| bytes.len()));
+        for mail in self.mailboxes.tickets(key) {
+            self.look_up(cx, key, mail);
+        }
+        self.advance(cx, key);
+    }
+
+    fn note_size(&mut self, key: &Key, bytes: usize) {
+        if bytes <= LARGE_BYTES {
+            self.large.remove(key);
+        } else if self.large.len() < LARGE_MAX || self.large.contains_key(key) {
+            self.large.insert(key.clone(), bytes);
+        }
     }
 
     fn handle_accepted(&mut self, cx: &mut Context<'_, S>, commit: Commit) {
@@ -257,10 +356,10 @@ impl<S: Shell> ShardEpoch<S> {
         for held in self.commits.confirm(cx.now, sequence) {
             held.pass(&self.shard, cx.outputs);
         }
-        for (key, record) in writes {
-            self.timers.set(&key, record.and_then(|record| record.due));
+        for (id, record) in writes.into_iter().filter(|(id, _)| id.is_record()) {
+            self.timers.set(&id.key, record.and_then(|record| record.due));
             // An entity that sleeps has stayed only for this write.
-            self.advance(cx, &key);
+            self.advance(cx, &id.key);
         }
         self.advance_blocked(cx);
     }
@@ -280,9 +379,18 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     pub(super) fn keep_house(&mut self, cx: &mut Context<'_, S>) {
-        // An operator may have repaired it.
-        if matches!(self.watermark, Watermark::Damaged(_)) {
-            self.watermark = Watermark::Unread;
+        match &mut self.own {
+            // An operator may have repaired it.
+            OwnRecord::Damaged(_) => self.own = OwnRecord::Unread,
+            OwnRecord::Known(own) if self.release.is_none() => {
+                if let Some(row) = own.poll_save(cx.now, cx.kind.config().idempotency_retention) {
+                    self.commits.write([(self.shard.own_key(), Blob::default(), Some(row))]);
+                }
+            }
+            OwnRecord::Known(_) | OwnRecord::Unread | OwnRecord::Reading => (),
+        }
+        for reply in self.followers.take_expired(cx.now) {
+            self.commits.hold(reply);
         }
         self.tell_store_trouble(cx);
     }
@@ -371,8 +479,11 @@ impl<S: Shell> ShardEpoch<S> {
             self.report(cx, Some(&key), EventKind::ReplyLost(loss));
             cx.outputs.respond(waiter.caller, Response::Interrupted);
         }
-        while let Some((_, caller)) = self.mailboxes.pop_request(cx.budget) {
-            cx.outputs.respond(caller, Response::NotOwner);
+        while let Some((_, queued)) = self.mailboxes.pop_request(cx.budget) {
+            cx.outputs.respond(queued.arrival.caller, Response::NotOwner);
+        }
+        for caller in self.followers.take_callers() {
+            cx.outputs.respond(caller, Response::Interrupted);
         }
         for entity in self.activations.values_mut() {
             entity.end_idle(cx.kind.idle_mut());
@@ -419,6 +530,12 @@ impl<S: Shell> ShardEpoch<S> {
             report.overdue_timers += count;
             report.overdue_reason = Some(reason);
         }
+        for (key, &bytes) in &self.large {
+            if report.largest.as_ref().is_none_or(|largest| largest.bytes < bytes) {
+                let shard = self.shard.clone();
+                report.largest = Some(LargeEntity { shard, key: key.bytes().clone(), bytes });
+            }
+        }
     }
 
     fn is_open(&self) -> bool {
@@ -428,6 +545,13 @@ impl<S: Shell> ShardEpoch<S> {
     fn epoch(&self) -> u64 {
         let Phase::Open { epoch } = self.phase else { panic!("rule 1: work follows the open") };
         epoch
+    }
+
+    fn own_record(&mut self) -> &mut LiveShardRecord {
+        let OwnRecord::Known(own) = &mut self.own else {
+            panic!("rule 4: the record of the shard precedes all others");
+        };
+        own
     }
 
     fn activation(&mut self, key: &Key) -> &mut Activation<S::Value> {

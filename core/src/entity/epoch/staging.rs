@@ -2,17 +2,25 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::mem;
 
 use crate::api::DiscardCause;
+use crate::entity::cleanup::{Clocks, GARBAGE_MAX};
+use crate::entity::commit_queue::Write;
 use crate::entity::context::Context;
-use crate::entity::epoch::{Purpose, Running, RunningCall, ShardEpoch, Watermark};
+use crate::entity::epoch::{Purpose, Running, RunningCall, ShardEpoch};
 use crate::entity::event::EventKind;
+use crate::entity::followers::Follower;
 use crate::entity::gate::{Held, Waiter};
+use crate::entity::idempotency::IdempotencyKey;
 use crate::entity::interface::{Arrival, Change, Finished, Outcome, Output, Reply, Shell, TurnId};
 use crate::entity::mailboxes::Content;
-use crate::entity::protocol::{REPLY_BYTES_MAX, Response};
+use crate::entity::protocol::{CallId, REPLY_BYTES_MAX, Response};
 use crate::entity::record::EntityRecord;
-use crate::entity::store::Key;
+use crate::entity::rows::{Generation, RowChanges, Rows};
+use crate::entity::store::{Key, Row, RowRange};
+use crate::entity::store_client::Reader;
 use crate::types::Blob;
 
 /// An outbox holds as many effects as a mailbox holds requests. Hooks and the messages of entities
@@ -78,25 +86,36 @@ impl<S: Shell> ShardEpoch<S> {
         cx: &mut Context<'_, S>,
         turn: TurnId,
         running: Running<S>,
-        finished: Finished<S>,
+        mut finished: Finished<S>,
     ) {
-        let is_written = match self.update_record(cx, &running, &finished) {
-            Ok(is_written) => is_written,
+        if finished.change == Change::Delete {
+            finished.rows = RowChanges::default();
+        }
+        let changes_rows = finished.change == Change::Delete || !finished.rows.is_empty();
+        let writes = match self.update_record(cx, &running, &mut finished) {
+            Ok(writes) => writes,
             Err(cause) => {
                 cx.outputs.drop_effects(finished.effects);
                 cx.outputs.push(Output::Cancel(turn));
                 return self.discard(cx, running, cause);
             }
         };
+        let is_written = writes.is_some();
+        if is_written && finished.change == Change::Delete {
+            self.activation(&running.key).record_mut().plan_reply_removal(cx.wall);
+        }
         let Running { key, purpose, .. } = running;
         let mut step = EventKind::TurnEnded { turn: turn.number };
-        if is_written {
-            let sequence = self.write(&key);
+        if let Some(writes) = writes {
+            let sequence = self.write(cx, &key, writes);
             let exists = self.activation(&key).record().exists();
             step =
                 EventKind::TurnStaged { turn: turn.number, epoch: self.epoch(), sequence, exists };
         }
         self.report_step(cx, Some(&key), step);
+        if changes_rows {
+            self.wake_followers(&key);
+        }
         if is_written || !finished.effects.is_empty() {
             self.commits.hold(Held::Turn(key.clone()));
         }
@@ -120,23 +139,24 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Lets the record in memory follow a turn, and returns whether it must be written. A failure
-    /// changes nothing (rule 5).
+    /// Lets the record in memory follow a turn. If it must be written, returns the rows that commit
+    /// with it. A failure changes nothing (rule 5).
     fn update_record(
         &mut self,
         cx: &mut Context<'_, S>,
         running: &Running<S>,
-        finished: &Finished<S>,
-    ) -> Result<bool, DiscardCause> {
+        finished: &mut Finished<S>,
+    ) -> Result<Option<Vec<Write>>, DiscardCause> {
         let reply = match &finished.reply {
             Reply::Now(reply) => Some(check_reply(reply.clone())?),
-            Reply::Later => None,
+            Reply::Later | Reply::Feed { .. } => None,
         };
         let has_effects = !finished.effects.is_empty();
         if has_effects {
             self.check_backlog(cx, running)?;
         }
         let entity = self.activation(&running.key);
+        check_rows(entity.record(), &finished.rows)?;
         let mut timers = finished.timers.clone();
         if let Purpose::Start { .. } = running.purpose {
             assert!(entity.is_awake(), "a start returns the value");
@@ -149,17 +169,50 @@ impl<S: Shell> ShardEpoch<S> {
         }
         let record = entity.record_mut();
         let initial_state = &cx.kind.config().initial_state;
-        let has_changed = record.apply(finished.change.clone(), timers, initial_state)?;
-        let Purpose::Call(call) = &running.purpose else { return Ok(has_changed) };
+        let generation = record.generation();
+        let has_changed = record.apply(cx.wall, finished.change.clone(), timers, initial_state)?
+            || !finished.rows.is_empty();
+        record.apply_rows(cx.wall, &finished.rows, initial_state);
+        let rows = mem::take(&mut finished.rows.writes).into_iter();
+        let mut writes = Vec::from_iter(
+            rows.map(|(row, bytes)| (running.key.clone(), row, bytes.map(Row::plain))),
+        );
+        let Purpose::Call(call) = &running.purpose else {
+            return Ok(has_changed.then_some(writes));
+        };
         let must_run_once = has_changed
             || finished.change != Change::None
             || has_effects
             || running.has_called
             || call.idempotency_key.is_some();
-        if must_run_once {
-            record.calls_mut().insert(cx.wall, call.id, call.idempotency_key.clone(), reply);
+        if !must_run_once || call.id == CallId::FOLLOWER {
+            return Ok(has_changed.then_some(writes));
         }
-        Ok(must_run_once)
+        record.calls_mut().insert(cx.wall, call.id, generation, reply.clone());
+        if let Some(own) = &call.idempotency_key {
+            writes.extend(self.keep_key(cx, &running.key, own, generation, reply));
+        }
+        Ok(Some(writes))
+    }
+
+    /// Returns the writes that remember the idempotency key `own` of a call.
+    fn keep_key(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        own: &IdempotencyKey,
+        generation: Generation,
+        reply: Option<Blob>,
+    ) -> impl Iterator<Item = Write> + use<S> {
+        let retention = cx.kind.config().idempotency_retention;
+        let (expiry, shard_record) = self.own_record().add_key(cx.now, cx.wall, retention);
+        let now = self.clocks(cx);
+        self.activation(key).record_mut().cleanup_mut().add_key(now, expiry);
+        let row = own.handled(expiry, generation, reply);
+        self.mailboxes.handle_keyed_call(key, own.row(), &row.bytes);
+        let shard_record =
+            shard_record.map(|row| (self.shard.own_key(), Blob::default(), Some(row)));
+        shard_record.into_iter().chain([(key.clone(), own.row().clone(), Some(row))])
     }
 
     /// Fails if the entity may not add to its unsent messages.
@@ -218,6 +271,22 @@ impl<S: Shell> ShardEpoch<S> {
                 self.replying.insert(turn, (key.clone(), waiter));
                 self.commits.hold(Held::LaterReply(turn));
             }
+            Reply::Feed { .. } if self.followers.is_full() => {
+                cx.outputs.respond(waiter.caller, Response::MailboxFull);
+            }
+            Reply::Feed { head, rows: None } => {
+                self.followers.wait_for_write(key, Follower { waiter, head });
+            }
+            Reply::Feed { head, rows: Some(rows) } => {
+                self.followers.wait_for_rows(turn, Follower { waiter, head });
+                self.read(cx, key, rows, Reader::Follower(turn));
+            }
+        }
+    }
+
+    pub(super) fn wake_followers(&mut self, key: &Key) {
+        for reply in self.followers.handle_write(key) {
+            self.commits.hold(reply);
         }
     }
 
@@ -244,38 +313,88 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Stages the record of an entity, and returns the sequence of its commit.
-    pub(super) fn write(&mut self, key: &Key) -> u64 {
+    /// Stages the record of an entity with `writes`, and returns the sequence of their commit.
+    pub(super) fn write(&mut self, cx: &Context<'_, S>, key: &Key, writes: Vec<Write>) -> u64 {
         let record = self.activations[key].record();
         if !record.timers().has_failed() {
             self.timers.clear_failure(key);
         }
         let encoded = record.encode();
+        self.note_size(key, record.size());
         if !encoded.is_listed && encoded.due.is_none() {
-            return self.remove_record(key);
+            return self.remove_record(cx, key, writes);
         }
         let bytes = encoded.bytes.len();
-        let sequence = self.commits.write(key.clone(), Some(encoded));
+        let record = (key.clone(), Blob::default(), Some(encoded));
+        let sequence = self.commits.write(writes.into_iter().chain([record]));
         self.activation(key).note_write(sequence, bytes);
         sequence
     }
 
-    /// Removes a record that has no state. The watermark of the shard then stands for its calls, so
-    /// it rises in the same commit or in an earlier one (rule 4).
-    pub(super) fn remove_record(&mut self, key: &Key) -> u64 {
-        let Watermark::Known(low_watermark) = &mut self.watermark else {
-            panic!("rule 4: the watermark precedes all records");
-        };
+    /// Removes a record that has no state and no other row. The watermark of the shard then stands
+    /// for its calls, so it rises in the same commit (rule 4).
+    pub(super) fn remove_record(
+        &mut self,
+        cx: &Context<'_, S>,
+        key: &Key,
+        writes: Vec<Write>,
+    ) -> u64 {
         let record = self.activations[key].record();
         assert!(!record.exists(), "only a deletion removes a state");
-        *low_watermark = record.high_watermark().max(*low_watermark);
-        let empty = EntityRecord::empty(*low_watermark);
-        self.commits.write(self.shard.own_key(), Some(empty.encode()));
-        let sequence = self.commits.write(key.clone(), None);
+        assert_eq!(record.cleanup().due(), None, "the record outlasts the other rows");
+        let high_watermark = record.calls().high_watermark();
+        let own = self.own_record().raise_watermark(cx.now, high_watermark);
+        let own = (self.shard.own_key(), Blob::default(), Some(own));
+        let removal = (key.clone(), Blob::default(), None);
+        let sequence = self.commits.write(writes.into_iter().chain([own, removal]));
+        let empty = EntityRecord::empty(self.own_record().low_watermark());
         let entity = self.activation(key);
         *entity.record_mut() = empty;
         entity.note_write(sequence, 0);
         sequence
+    }
+
+    /// Begins a step of the cleanup. It counts as a timer, and the entity runs turns meanwhile.
+    pub(super) fn begin_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        let now = self.clocks(cx);
+        let entity = self.activation(key);
+        let record = entity.record_mut();
+        let current = record.generation();
+        let retention = cx.kind.config().idempotency_retention;
+        let rows = record.cleanup_mut().begin_step(now, current, retention);
+        let first_kept = record.cleanup().first_kept();
+        record.calls_mut().forget_replies(first_kept);
+        let Some(rows) = rows else { return self.end_cleanup(cx, key, Vec::new()) };
+        entity.set_cleaning(true);
+        self.read(cx, key, rows, Reader::Cleanup);
+    }
+
+    pub(super) fn handle_cleanup_rows(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        range: &RowRange,
+        rows: Rows,
+    ) {
+        let now = self.clocks(cx);
+        let entity = self.activation(key);
+        entity.set_cleaning(false);
+        let writes = entity.record_mut().cleanup_mut().handle_rows(now, range, rows);
+        let writes = writes.into_iter().map(|(row, content)| (key.clone(), row, content));
+        self.end_cleanup(cx, key, writes.collect());
+    }
+
+    /// The commit of this step makes the record due again, so a cleanup has the pace of the store.
+    fn end_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key, writes: Vec<Write>) {
+        let now = self.clocks(cx);
+        self.activation(key).record_mut().cleanup_mut().end_step(now);
+        self.write(cx, key, writes);
+        self.timers.finish(key, None);
+        cx.kind.end_timers(1);
+    }
+
+    fn clocks(&mut self, cx: &Context<'_, S>) -> Clocks {
+        Clocks { wall: cx.wall, shard: self.own_record().clock(cx.now) }
     }
 
     pub(super) fn finish_timer(&mut self, cx: &mut Context<'_, S>, key: &Key) {
@@ -286,7 +405,7 @@ impl<S: Shell> ShardEpoch<S> {
 
     fn postpone_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, cause: &DiscardCause) {
         let name = self.activation(key).record_mut().timers_mut().postpone_first(cx.wall);
-        self.write(key);
+        self.write(cx, key, Vec::new());
         self.timers.record_failure(key, format!("timer {name:?}: {cause}"));
         self.finish_timer(cx, key);
     }
@@ -298,6 +417,17 @@ impl<S: Shell> ShardEpoch<S> {
         self.timers.finish(key, None);
         cx.kind.end_timers(1);
     }
+}
+
+fn check_rows(record: &EntityRecord, rows: &RowChanges) -> Result<(), DiscardCause> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let ranges = record.cleanup().garbage_ranges();
+    if GARBAGE_MAX <= ranges && !rows.garbage.is_empty() {
+        return Err(DiscardCause::CleanupBehind { ranges });
+    }
+    rows.check(record.generation())
 }
 
 fn check_reply(reply: Blob) -> Result<Blob, DiscardCause> {

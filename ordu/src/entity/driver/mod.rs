@@ -236,6 +236,7 @@ impl ShardDriver {
             }
             Output::Run(_)
             | Output::CallsAllowed(_)
+            | Output::Rows { .. }
             | Output::AwaitReply(_)
             | Output::Cancel(_)
             | Output::Released(_) => unreachable!("`prepare` has handled this output"),
@@ -319,6 +320,7 @@ impl DriverState {
                 return Some(Duty::Run(TurnTask::new(turn, signals)));
             }
             Output::CallsAllowed(turn) => self.turns.get(&turn)?.allow_calls(),
+            Output::Rows { .. } => (),
             Output::AwaitReply(turn) => self.turns.get(&turn)?.allow_reply(),
             Output::Cancel(turn) => self.turns.remove(&turn)?.cancel(),
             Output::Released(id) => {
