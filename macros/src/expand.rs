@@ -116,7 +116,8 @@ fn actor_impl(actor: &Actor, handle: &Ident) -> TokenStream {
     let handlers = methods(actor).map(|method| {
         let cfgs = &method.cfgs;
         let message = message_name(method);
-        quote!(#(#cfgs)* ::ordu::manual::Handler::of::<#message>())
+        let constructor = if method.log_entry.is_some() { quote!(of_log) } else { quote!(of) };
+        quote!(#(#cfgs)* ::ordu::manual::Handler::#constructor::<#message>())
     });
     quote! {
         impl ::ordu::manual::Actor for #ty {
@@ -267,10 +268,8 @@ fn reply_type(Function { output, .. }: &Function) -> TokenStream {
 }
 
 fn message(actor: &Actor, method: &Function) -> TokenStream {
-    let ty = &actor.ty;
     let cfgs = &method.cfgs;
     let message = message_name(method);
-    let name = if let Role::Method(name) = &method.role { name.as_str() } else { "" };
     let none = method.parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments));
     let transparent = (method.role == Role::Receive || none.is_some()).then(|| quote!(transparent));
     let fields = method.parameters.iter().map(|Parameter { name, ty, serde }| {
@@ -279,14 +278,7 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
         let rename = text.strip_prefix('_').map(|text| quote!(#[serde(rename = #text)]));
         quote!(#(#serde)* #rename #name: #ty)
     });
-    let arguments = method.parameters.iter().map(|Parameter { name, .. }| quote!(self.#name));
-    let mut body = call(actor, method, [quote!(actor)].into_iter().chain(arguments));
-    if later(&method.output).is_none() {
-        body = quote!(::ordu::Later::now(#body));
-    }
-    let reply = reply_type(method);
-    let only_reads = method.only_reads;
-    let context = context_type(actor);
+    let method_impl = method_impl(actor, method);
     quote_spanned! {place(method)=>
         #(#cfgs)*
         #[derive(::ordu::manual::serde::Serialize, ::ordu::manual::serde::Deserialize)]
@@ -294,6 +286,35 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
         struct #message { #(#fields),* #none }
 
         #(#cfgs)*
+        #method_impl
+    }
+}
+
+fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
+    let ty = &actor.ty;
+    let message = message_name(method);
+    let name = if let Role::Method(name) = &method.role { name.as_str() } else { "" };
+    let arguments = method.parameters.iter().map(|Parameter { name, .. }| quote!(self.#name));
+    let mut body = call(actor, method, [quote!(actor)].into_iter().chain(arguments));
+    if let Some(entry) = &method.log_entry {
+        return quote_spanned! {place(method)=>
+            impl ::ordu::manual::LogMethod<#ty> for #message {
+                const NAME: &'static str = #name;
+                type Entry = #entry;
+
+                fn log(self, actor: &#ty) -> ::core::option::Option<&::ordu::Log<#entry>> {
+                    ::core::convert::Into::into(#body)
+                }
+            }
+        };
+    }
+    if later(&method.output).is_none() {
+        body = quote!(::ordu::Later::now(#body));
+    }
+    let reply = reply_type(method);
+    let only_reads = method.only_reads;
+    let context = context_type(actor);
+    quote_spanned! {place(method)=>
         impl ::ordu::manual::Method<#ty> for #message {
             const NAME: &'static str = #name;
             const ONLY_READS: bool = #only_reads;
@@ -317,15 +338,16 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
     let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
     let message = message_name(method);
     let reply = reply_type(method);
-    let call = match flavor {
-        Flavor::Process => quote!(::ordu::Call<#reply>),
-        Flavor::Entity => quote!(::ordu::EntityCall<#ty, #reply>),
+    let (call, begin) = match (flavor, &method.log_entry) {
+        (Flavor::Process, _) => (quote!(::ordu::Call<#reply>), quote!(call)),
+        (Flavor::Entity, None) => (quote!(::ordu::EntityCall<#ty, #reply>), quote!(call)),
+        (Flavor::Entity, Some(entry)) => (quote!(::ordu::Follower<#entry>), quote!(follow)),
     };
     quote! {
         #(#docs)*
         #(#cfgs)*
         #visibility fn #name(&self, #(#parameters),*) -> #call {
-            self.0.call(#message { #(#names),* #none })
+            self.0.#begin(#message { #(#names),* #none })
         }
     }
 }

@@ -69,6 +69,8 @@ pub(crate) struct Function {
     /// Whether neither `self` nor the context is mutable.
     pub(crate) only_reads: bool,
     pub(crate) output: Type,
+    /// The type of the entries, if the function returns a log.
+    pub(crate) log_entry: Option<GenericArgument>,
 }
 
 #[derive(PartialEq)]
@@ -236,9 +238,13 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
     let takes_context = inputs.pop_if(|input| is_context(flavor, &input.ty)).is_some();
     let parameters = inputs.into_iter().map(|input| parameter(flavor, input, &role));
     let parameters = parameters.collect::<Result<Vec<_>>>()?;
+    let mut log_entry = None;
     let output = match sig.output {
         ReturnType::Default => parse_quote!(()),
-        ReturnType::Type(_, output) => owned(*output)?,
+        ReturnType::Type(_, output) => {
+            log_entry = entry_of_log(&output).cloned();
+            if log_entry.is_some() { *output } else { owned(*output)? }
+        }
     };
     let function = Function {
         role,
@@ -251,6 +257,7 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
         takes_context,
         only_reads,
         output,
+        log_entry,
     };
     check_signature(flavor, &function)?;
     Ok(function)
@@ -260,7 +267,13 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
 fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
     let count = function.parameters.len();
     let is_plain = !function.is_async && !function.takes_context;
+    if function.log_entry.is_some() && flavor == Flavor::Process {
+        return refuse(&function.output, "only an entity has a `Log`; use `#[ordu::entity]`");
+    }
     let (fits, shape) = match function.role {
+        Role::Method(_) if function.log_entry.is_some() => {
+            (is_plain && function.only_reads, "(&self, ..) -> &Log<T>")
+        }
         Role::Method(_) => return Ok(()),
         Role::Start | Role::Stop if flavor == Flavor::Entity => {
             (count == 0, "(&mut self, cx: &mut Turn<Self>)")
@@ -324,7 +337,20 @@ fn last_segment(ty: &Type) -> Option<&PathSegment> {
 
 /// Returns `T` if `ty` is `Later<T>`.
 pub(crate) fn later(ty: &Type) -> Option<&GenericArgument> {
-    let segment = last_segment(ty).filter(|segment| segment.ident == "Later")?;
+    argument_of("Later", ty)
+}
+
+/// Returns `T` if `ty` is `&Log<T>` or `Option<&Log<T>>`.
+fn entry_of_log(ty: &Type) -> Option<&GenericArgument> {
+    let inner =
+        if let Some(GenericArgument::Type(inner)) = argument_of("Option", ty) { inner } else { ty };
+    let Type::Reference(reference) = inner else { return None };
+    argument_of("Log", &reference.elem)
+}
+
+/// Returns `T` if `ty` is `name<T>`.
+fn argument_of<'a>(name: &str, ty: &'a Type) -> Option<&'a GenericArgument> {
+    let segment = last_segment(ty).filter(|segment| segment.ident == name)?;
     let PathArguments::AngleBracketed(arguments) = &segment.arguments else { return None };
     arguments.args.first()
 }

@@ -4,7 +4,7 @@
 //! * A [`Supervisor`] keeps children running somewhere in the cluster. Each child runs a
 //!   [`macro@process`]: a struct with methods, which any node calls through a [`Handle`].
 //! * An [`macro@entity`] is a struct with methods and a key, which never loses what it has
-//!   answered. Its state is in a [`store`].
+//!   answered. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size.
 //! * A [`Registry`] holds further names that processes register.
 //! * [`Groups`] publish values to subscribers on all nodes.
 //! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
@@ -69,6 +69,7 @@
 mod api;
 mod builder;
 mod call;
+pub mod collections;
 mod driver;
 mod encoding;
 mod engine;
@@ -92,12 +93,10 @@ pub mod fuzz {
 /// What `ordu-sim` needs to watch and to repeat the work of processes.
 #[doc(hidden)]
 pub mod simulation {
-    pub use crate::builder::sandbox::{
-        Sandbox, entity_sandbox, idle_node, process_sandbox, unpack,
-    };
+    pub use crate::builder::sandbox::{Sandbox, entity_sandbox, idle_node, process_sandbox};
+    pub use crate::builder::sandbox_rows::SandboxRows;
     pub use crate::encoding::message::parts_of;
     pub use crate::encoding::parts::digest;
-    pub use crate::entity::state_in_record;
     pub use crate::process::state::fields_of;
     pub use crate::telemetry::observer::{Activity, Cause, Fact, Observer, Reading, Work};
 }
@@ -221,6 +220,7 @@ pub mod manual {
     pub use serde;
 
     pub use crate::encoding::{Data, EncodingError};
+    pub use crate::process::entity::feed::LogMethod;
     pub use crate::process::method::{Handler, Method};
     pub use crate::process::state::State;
     pub use crate::process::{Actor, Termination};
@@ -274,7 +274,8 @@ pub use ordu_core::{
 /// ```
 ///
 /// Methods follow the rules of [`macro@process`], with a [`Turn`] in place of the context. A method
-/// with `&self` and without `&mut Turn` only reads.
+/// with `&self` and without `&mut Turn` only reads. For a method with `&self` that returns
+/// `&Log<T>` or `Option<&Log<T>>`, the handle returns a [`Follower`].
 ///
 /// | option | meaning |
 /// |---|---|
@@ -367,7 +368,10 @@ pub use crate::api::{admin, registry};
 pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig, test};
 pub use crate::call::Call;
 pub use crate::call::entity_call::EntityCall;
+pub use crate::call::follow::{FollowError, Follower};
 pub use crate::call::recipient::Recipient;
+#[doc(inline)]
+pub use crate::collections::{Log, Map, Position};
 pub use crate::node::Node;
 pub use crate::node::operation::Operation;
 pub use crate::process::context::{Clock, Context, Timer};

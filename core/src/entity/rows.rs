@@ -215,7 +215,8 @@ impl FeedReply {
         decode_state(bytes).map_err(|error| error.to_string())
     }
 
-    pub(super) fn encode(&self) -> Blob {
+    /// Returns it as a reply, for a turn that needs no rows.
+    pub fn encode(&self) -> Blob {
         encode(self).into()
     }
 }

@@ -3,6 +3,7 @@
 mod error;
 mod modes;
 pub(crate) mod sandbox;
+pub(crate) mod sandbox_rows;
 mod tcp;
 pub mod test;
 

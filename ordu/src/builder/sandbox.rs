@@ -9,8 +9,12 @@ use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::Either;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
-use ordu_core::{Address, Blob, Name, NodeId, ProcessEvent, ProcessId, Time, WallTime};
+use ordu_core::{
+    Address, Blob, DiscardCause, Name, NodeId, ProcessEvent, ProcessId, Time, WallTime,
+};
 
+use crate::builder::sandbox_rows::SandboxRows;
+use crate::collections::turn_rows::{Purpose, TurnRows};
 use crate::encoding::message::Message;
 use crate::encoding::unknown::Unknown;
 use crate::engine::lifecycle::Phase;
@@ -38,6 +42,9 @@ pub trait Sandbox: Send {
     /// Lets the next calls see the node and the id of another process.
     fn relocate(&mut self, node: &Node, process: &ProcessId);
 
+    /// Lets the next calls of an entity form one turn, with these `rows` and this `seed`.
+    fn begin_turn(&mut self, rows: &SandboxRows, seed: u64);
+
     /// Replaces the value by the packed `state`, or else by a new one from `args`.
     fn load(&mut self, state: Option<&[u8]>, args: &[u8]) -> Result<(), String>;
 
@@ -53,7 +60,8 @@ pub trait Sandbox: Send {
     /// Merges a packed state, if the process has a merge hook.
     fn merge(&mut self, loser: &[u8]);
 
-    /// Returns the packed state; `None` if the value is deleted or stateless.
+    /// Returns the packed state; `None` if the value is deleted or stateless. An entity writes its
+    /// rows now.
     fn state(&mut self) -> Result<Option<Blob>, String>;
 }
 
@@ -67,24 +75,15 @@ pub fn process_sandbox<P: Process>(
     let kind = kind_of::<P>(env);
     let local =
         LocalProcess::detached(node.clone(), process.clone(), Arc::clone(&kind), name.clone());
-    Box::new(Boxed::<P> { kind, name, value: None, cx: Context::new(local) })
+    Box::new(Boxed::<P> { kind, name, value: None, cx: Context::new(local), turn: None })
 }
 
 /// Returns a sandbox for the entity `key`, without a value. `node` comes from [`idle_node`].
 pub fn entity_sandbox<E: Entity>(node: &Node, key: Name, env: E::Env) -> Box<dyn Sandbox> {
     let kind = kind_of::<E>(env);
     let cx = Turn::new(node.clone(), Arc::clone(&kind), key.clone());
-    Box::new(Boxed::<E> { kind, name: key, value: None, cx })
-}
-
-/// Returns the value in a packed state.
-///
-/// # Errors
-///
-/// Fails if `P` cannot read the state.
-pub fn unpack<P: Actor>(node: &Node, packed: &[u8]) -> Result<P, String> {
-    let codec = P::STATE.ok_or_else(|| format!("the kind {:?} is stateless", P::KIND))?;
-    codec.unpack(node, packed).map(|(state, _)| state).map_err(|error| error.to_string())
+    let turn = Some(SandboxTurn::new(node, SandboxRows::default(), 0, None));
+    Box::new(Boxed::<E> { kind, name: key, value: None, cx, turn })
 }
 
 /// The steps of a [`Sandbox`] that differ between a process and an entity.
@@ -171,12 +170,49 @@ struct Boxed<P: Actor> {
     name: Name,
     value: Option<P>,
     cx: P::Context,
+    /// `None` for a process.
+    turn: Option<SandboxTurn>,
+}
+
+/// What the collections of an entity need.
+struct SandboxTurn {
+    store: SandboxRows,
+    seed: u64,
+    /// The last state that the sandbox has loaded or returned.
+    state: Option<Blob>,
+    rows: Arc<TurnRows>,
+}
+
+impl SandboxTurn {
+    fn new(node: &Node, store: SandboxRows, seed: u64, state: Option<Blob>) -> Self {
+        Self { rows: store.begin_turn(node, seed, state.clone()), store, seed, state }
+    }
+}
+
+/// Runs `work` as a part of the turn with `rows`, if there is one.
+fn within<T>(
+    rows: Option<Arc<TurnRows>>,
+    purpose: Purpose,
+    work: impl FnOnce() -> Result<T, String>,
+) -> Result<T, String> {
+    let Some(rows) = rows else { return work() };
+    rows.enter(|| rows.with(purpose, work)).map_err(|cause| format!("it fails: {cause}"))?
 }
 
 impl<P: Actor<Context: Hooks<P>>> Boxed<P> {
     /// The gate never opens, so it also keeps the outputs of a process in the sandbox.
     fn caller(&self) -> Caller {
         Caller::of_entity(P::KIND, &self.name, None, Gate::new(Arc::<Idle>::default()))
+    }
+
+    fn rows(&self) -> Option<Arc<TurnRows>> {
+        Some(Arc::clone(&self.turn.as_ref()?.rows))
+    }
+
+    fn set_state(&mut self, state: Option<Blob>) {
+        if let Some(turn) = &mut self.turn {
+            *turn = SandboxTurn::new(self.cx.as_ref(), turn.store.clone(), turn.seed, state);
+        }
     }
 
     /// Applies what the code has asked of its context.
@@ -199,31 +235,42 @@ impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
         self.cx.move_to(LocalProcess::detached(node.clone(), process.clone(), kind, name));
     }
 
+    fn begin_turn(&mut self, rows: &SandboxRows, seed: u64) {
+        if let Some(turn) = &mut self.turn {
+            *turn = SandboxTurn::new(self.cx.as_ref(), rows.clone(), seed, turn.state.take());
+        }
+    }
+
     fn load(&mut self, state: Option<&[u8]>, args: &[u8]) -> Result<(), String> {
+        self.set_state(state.map(Blob::from));
         let undecodable = |error| format!("it cannot decode {error}");
-        self.value = Some(match state {
-            Some(state) => self.cx.unpack(state).map_err(undecodable)?,
+        let value = within(self.rows(), Purpose::State, || match state {
+            Some(state) => self.cx.unpack(state).map_err(undecodable),
             None => {
                 *self.cx.unknown() = Unknown::default();
                 let args = decode_on(self.cx.as_ref(), args).map_err(undecodable)?;
                 let created = finish(self.caller(), self.cx.create(args))?;
-                created.map_err(|error| format!("it does not start: {error}"))?
+                created.map_err(|error| format!("it does not start: {error}"))
             }
         });
+        self.value = Some(value?);
         Ok(())
     }
 
     fn start(&mut self) -> Result<(), String> {
         let caller = self.caller();
-        let started = finish(caller, self.cx.run_start(self.value.as_mut().ok_or(NO_VALUE)?))?;
-        started.map_err(|error| format!("it does not start: {error}"))?;
+        let started = within(self.rows(), Purpose::Code, || {
+            finish(caller, self.cx.run_start(self.value.as_mut().ok_or(NO_VALUE)?))
+        });
+        started?.map_err(|error| format!("it does not start: {error}"))?;
         self.finish_turn()
     }
 
     fn stop(&mut self) -> Result<(), String> {
         let caller = self.caller();
-        let value = self.value.as_mut().ok_or(NO_VALUE)?;
-        finish(caller, self.cx.run_stop(value))?;
+        within(self.rows(), Purpose::Code, || {
+            finish(caller, self.cx.run_stop(self.value.as_mut().ok_or(NO_VALUE)?))
+        })?;
         self.finish_turn()
     }
 
@@ -233,9 +280,11 @@ impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
         let refused = |failure| format!("it refuses the message: {failure:?}");
         let (method, offset) = self.kind.accept(&message).map_err(refused)?;
         self.cx.set_missed_periods(missed_periods);
+        let rows = self.rows();
         let value = self.value.as_mut().ok_or(NO_VALUE)?;
         let turn = (P::METHODS[method].begin)(message.into_arguments(offset), value, &mut self.cx);
-        let reply = finish(caller, turn.map_err(|error| format!("it cannot decode {error}"))?)?;
+        let turn = turn.map_err(|error| format!("it cannot decode {error}"))?;
+        let reply = within(rows, Purpose::Code, || finish(caller, turn))?;
         self.finish_turn()?;
         let Either::Left(reply) = reply.into_inner() else { return Ok(None) };
         let reply = reply.encode_after(Vec::new());
@@ -250,7 +299,23 @@ impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
 
     fn state(&mut self) -> Result<Option<Blob>, String> {
         let Some(value) = &self.value else { return Ok(None) };
-        self.cx.pack(value, false).map_err(|error| format!("it cannot encode {error}"))
+        let Some(turn) = &self.turn else {
+            return self.cx.pack(value, false).map_err(|error| format!("it cannot encode {error}"));
+        };
+        let unencodable = |reason| DiscardCause::Unencodable { reason };
+        let codec = P::STATE.expect("an entity has a state");
+        let visit =
+            || codec.encode(value).map(drop).map_err(|error| unencodable(error.to_string()));
+        let pack = || {
+            let state =
+                self.cx.pack(value, false).map_err(|error| unencodable(error.to_string()))?;
+            Ok(state.expect("an entity has a state"))
+        };
+        let finished = turn.rows.enter(|| turn.rows.finish(visit, pack)).and_then(|result| result);
+        let (state, changes) = finished.map_err(|cause| format!("it fails: {cause}"))?;
+        turn.store.commit(changes.writes);
+        self.set_state(Some(state.clone()));
+        Ok(Some(state))
     }
 }
 

@@ -33,6 +33,8 @@ pub(crate) const SHARD_METHOD: &str = "entity";
 #[derive(Clone)]
 pub(crate) enum Query {
     Entity(Action),
+    /// The message of the follower of a log.
+    Feed(Blob),
     /// The key of the call only selects the node that reads the page.
     Keys(KeysQuery),
 }
@@ -54,16 +56,12 @@ pub(crate) enum ShardRequest {
 impl Query {
     fn into_request(self, node: &Node, key: &Name, id: CallId, is_from_turn: bool) -> ShardRequest {
         let store_id = node.entity_store().id();
-        match self {
-            Self::Entity(action) => ShardRequest::Entity(Request {
-                store_id,
-                key: key.clone(),
-                id,
-                action,
-                is_from_turn,
-            }),
-            Self::Keys(query) => ShardRequest::Keys { store_id, query },
-        }
+        let action = match self {
+            Self::Entity(action) => action,
+            Self::Feed(message) => Action::Call { message, idempotency_key: None },
+            Self::Keys(query) => return ShardRequest::Keys { store_id, query },
+        };
+        ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, is_from_turn })
     }
 }
 
@@ -105,7 +103,7 @@ pub(super) async fn request(
     query: Query,
     options: &CallOptions,
 ) -> Result<Blob, CallError> {
-    if matches!(query, Query::Entity(_)) && is_entity_waiting(&kind, name, options.began) {
+    if !matches!(query, Query::Keys(_)) && is_entity_waiting(&kind, name, options.began) {
         return Err(CallError::EntityWouldDeadlock { kind: kind.into_owned(), key: name.clone() });
     }
     let open = node.open_calls().open();
@@ -119,16 +117,18 @@ pub(super) async fn request(
     let key = Key::new(name.as_bytes());
     let origin = node.identity().key().0;
     let open_id = |min| OpenId::new(node.call_ids(), origin, &key, runtime.wall(), min);
-    let mut call = open_id(0);
-    let seed = origin ^ call.id().number;
+    let mut call = Some(open_id(0));
+    let id_of = |call: &Option<OpenId<'_>>| call.as_ref().map_or(CallId::FOLLOWER, OpenId::id);
+    let seed = origin ^ id_of(&call).number;
+    call.take_if(|_| matches!(query, Query::Feed(_)));
     let mut retries =
         Retries::new(kind.clone(), name.clone(), options.began, options.deadline, seed);
     if options.is_admitted {
         retries = retries.insistent();
     }
     loop {
-        node.note(|| Fact::Request(Some((origin, call.id().number))));
-        let request = query.clone().into_request(node, name, call.id(), options.is_admitted);
+        node.note(|| Fact::Request(Some((origin, id_of(&call).number))));
+        let request = query.clone().into_request(node, name, id_of(&call), options.is_admitted);
         let response = attempt(&shard_route(node, &kind, &key), request, &once).await;
         match retries.handle(runtime.now(), response) {
             Next::Reply(reply) => {
@@ -139,7 +139,7 @@ pub(super) async fn request(
             Next::Fail(error) => return Err(explain(node, error)),
             Next::Repeat { at, correction } => {
                 match correction {
-                    Some(Correction::Renumber(min)) => call = open_id(min),
+                    Some(Correction::Renumber(min)) => call = Some(open_id(min)),
                     Some(Correction::Shards(count)) => store.set_shards(count),
                     Some(Correction::Store(id)) => {
                         store.meet(id).map_err(|reason| CallError::StoreUnavailable { reason })?;

@@ -86,10 +86,10 @@ impl<E, R> EntityCall<E, R> {
     /// [`CallError::IdempotencyKeyReused`]. The encodings are compared, so avoid a `HashMap` in the
     /// arguments.
     ///
-    /// An entity remembers its last 128 keys, each for 24 hours by the wall clock. It keeps
-    /// the last 1,020 KiB of replies. Without the reply, a repetition fails with
-    /// [`CallError::InDoubt`]. **Without the key, it runs again.** A busy entity can forget a key
-    /// before the first attempt has timed out.
+    /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig), at any rate and
+    /// whatever the clocks of the nodes show. A call with a key costs a read and a further row. If
+    /// the reply was [`Later`](crate::Later), or went with the deletion of the entity, a repetition
+    /// fails with [`CallError::InDoubt`], and does not run.
     pub fn idempotency_key(mut self, key: impl TryInto<Name, Error: Into<NameError>>) -> Self {
         self.untyped.idempotency_key = Some(Name::new(key));
         self

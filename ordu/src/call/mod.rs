@@ -2,6 +2,7 @@
 
 pub(crate) mod entity;
 pub(crate) mod entity_call;
+pub(crate) mod follow;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod recipient;

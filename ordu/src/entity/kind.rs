@@ -75,6 +75,7 @@ impl EntityKind {
         config.sleep_after = self.config.sleep_after;
         config.turn_timeout = self.config.turn_timeout;
         config.max_concurrent_timers = self.config.max_concurrent_timers;
+        config.idempotency_retention = self.config.idempotency_retention;
         config
     }
 }

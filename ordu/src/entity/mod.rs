@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join};
-use ordu_core::entity::{Config, EntityRecord, Input};
+use ordu_core::NodeId;
+use ordu_core::entity::{Config, Input};
 use ordu_core::transport::Runtime;
-use ordu_core::{Blob, NodeId};
 use tokio::sync::SetOnce;
 
 use crate::call::entity::SHARD_METHOD;
@@ -194,9 +194,4 @@ impl EntitySetup {
             node.until_stopped(join(OptionFuture::from(run_store), run_shards)).await;
         }));
     }
-}
-
-/// Returns the packed state in the record of an entity; `None` if the entity is deleted.
-pub fn state_in_record(record: &[u8]) -> Option<Blob> {
-    EntityRecord::decode(record).ok()?.state().cloned()
 }

@@ -4,11 +4,14 @@ use std::any::Any;
 use std::sync::Arc;
 
 use futures_util::future::{self, Either};
-use ordu_core::entity::{self as machine, Change, Finished, Outcome, Reply, Shell, Work};
+use ordu_core::entity::{
+    self as machine, Change, FeedReply, Finished, Outcome, Reply, RowChanges, Shell, Work,
+};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, NodeId, WallTime, hash64};
 use serde::{Deserialize, Serialize};
 
+use crate::collections::turn_rows::{Feed, Purpose, TurnRows};
 use crate::encoding::EncodingError;
 use crate::encoding::message::{AnyData, Message};
 use crate::instance::current::{Caller, Waiting, run_as};
@@ -69,6 +72,7 @@ pub(super) struct TurnRun<'a> {
     shard: &'a LocalProcess,
     kind: &'a Arc<Kind>,
     gate: Arc<Gate>,
+    rows: Arc<TurnRows>,
     later: Option<LaterReply>,
     watch: Watch,
 }
@@ -86,7 +90,7 @@ pub(super) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<
         let is_awake = run.turn.value.is_some();
         let mut entity: Box<Awake<E>> = match run.turn.value.take() {
             Some(value) => value.downcast().expect("a kind has one type"),
-            None => Awake::decode(run)?,
+            None => run.rows.with(Purpose::State, || Awake::decode(run))?,
         };
         let outcome = match run.turn.work.clone() {
             Work::Start | Work::Stop => entity.run_hook(run).await?,
@@ -121,7 +125,7 @@ impl<E: Entity> Awake<E> {
 
     async fn run_hook(&mut self, run: &mut TurnRun<'_>) -> TurnResult {
         // The stored state can differ from this, for example in the order of a hash map.
-        let before = self.encode()?;
+        let before = run.rows.with(Purpose::State, || self.encode())?;
         let is_start = run.turn.work == Work::Start;
         let caller = self.begin(run, 0);
         let Self { value, cx } = self;
@@ -136,7 +140,9 @@ impl<E: Entity> Awake<E> {
         result
             .map_err(|error| DiscardCause::StartFailed { reason: shortened(&error.to_string()) })?;
         // A default value can differ each time, and must then be stored before anybody sees it.
-        let may_have_changed = run.turn.state.is_none() || self.encode()? != before;
+        let may_have_changed = run.turn.state.is_none()
+            || run.rows.with(Purpose::State, || self.encode())? != before
+            || run.rows.has_met_changes();
         self.finish(run, may_have_changed, Reply::Now(Blob::default()))
     }
 
@@ -173,9 +179,8 @@ impl<E: Entity> Awake<E> {
                 Reply::Now(Blob::default())
             }
             Ok(Either::Left(reply)) => {
-                let reply = encode_reply(&*reply)?;
-                run.watch.note(|| Fact::Reply(reply.clone()));
-                Reply::Now(reply)
+                let reply = run.rows.with(Purpose::Export, || encode_reply(&*reply))?;
+                run.reply_with(reply)
             }
             Ok(Either::Right(later)) => {
                 run.later = Some(Contained::new(later));
@@ -216,6 +221,7 @@ impl<E: Entity> Awake<E> {
         reply: Reply,
     ) -> TurnResult {
         let end = self.cx.take_end();
+        let mut rows = RowChanges::default();
         let change = match &end {
             Some(TurnEnd::Fail(reason)) => {
                 return Err(DiscardCause::Failed { reason: shortened(reason) });
@@ -224,19 +230,27 @@ impl<E: Entity> Awake<E> {
             Some(TurnEnd::Sleep) | None if !may_have_changed => {
                 // A simulation compares states as this release encodes them.
                 if run.shard.node().observer().is_some() {
-                    run.turn.state = self.cx.pack(&self.value, false).map_err(unencodable)?;
+                    let pack = || self.cx.pack(&self.value, false);
+                    run.turn.state = run.rows.with(Purpose::State, pack).map_err(unencodable)?;
                 }
                 Change::None
             }
             Some(TurnEnd::Sleep) | None => {
-                let state = self.cx.pack(&self.value, true).map_err(unencodable)?;
-                run.turn.state.clone_from(&state);
-                Change::State(state.expect("an entity has a state"))
+                let Self { value, cx } = self;
+                let visit = || encode_state(&**value).map(drop);
+                let pack = || {
+                    let state = cx.pack(value, true).map_err(unencodable)?;
+                    Ok(state.expect("an entity has a state"))
+                };
+                let state;
+                (state, rows) = run.rows.finish(visit, pack)?;
+                run.turn.state = Some(state.clone());
+                Change::State(state)
             }
         };
         Ok(Outcome::Finished(Finished {
             change,
-            rows: Default::default(),
+            rows,
             timers: self.cx.timers().clone(),
             reply,
             effects: run.gate.take(),
@@ -245,7 +259,7 @@ impl<E: Entity> Awake<E> {
     }
 
     fn encode(&self) -> Result<Vec<u8>, DiscardCause> {
-        E::STATE.expect("an entity has a state").encode(&self.value).map_err(unencodable)
+        encode_state(&*self.value)
     }
 }
 
@@ -255,8 +269,9 @@ impl<'a> TurnRun<'a> {
         shard: &'a LocalProcess,
         kind: &'a Arc<Kind>,
         gate: Arc<Gate>,
+        rows: Arc<TurnRows>,
     ) -> Self {
-        Self { turn, shard, kind, gate, later: None, watch: Watch::default() }
+        Self { turn, shard, kind, gate, rows, later: None, watch: Watch::default() }
     }
 
     /// Returns the future of a later reply, and the turn as a simulation sees it.
@@ -264,6 +279,18 @@ impl<'a> TurnRun<'a> {
         // A failed turn has left its effects here, and their destructors can panic.
         discard(self.gate.take());
         (self.later, self.watch)
+    }
+
+    fn reply_with(&self, reply: Blob) -> Reply {
+        match self.rows.take_feed() {
+            None => {
+                self.watch.note(|| Fact::Reply(reply.clone()));
+                Reply::Now(reply)
+            }
+            Some(Feed::Nothing) => Reply::Now(FeedReply { head: reply, rows: Vec::new() }.encode()),
+            Some(Feed::Rows(rows)) => Reply::Feed { head: reply, rows: Some(rows) },
+            Some(Feed::AfterWrite) => Reply::Feed { head: reply, rows: None },
+        }
     }
 
     fn activity(&self, kind: &'static str, key: &Name) -> Option<Activity> {
@@ -280,8 +307,19 @@ impl<'a> TurnRun<'a> {
             Work::Inspect { .. } => return None,
         };
         let process = self.shard.instance().id().clone();
-        Some(Activity::Turn { process, kind, key: Some(key.clone()), work, cause })
+        Some(Activity::Turn {
+            process,
+            kind,
+            key: Some(key.clone()),
+            work,
+            cause,
+            seed: self.turn.seed,
+        })
     }
+}
+
+fn encode_state<E: Entity>(value: &E) -> Result<Vec<u8>, DiscardCause> {
+    E::STATE.expect("an entity has a state").encode(value).map_err(unencodable)
 }
 
 pub(super) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, DiscardCause> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 use crate::util::striped::Striped;
 
@@ -17,6 +17,7 @@ pub(crate) struct OpenCalls {
     state: Striped<AtomicUsize>,
     follow_ups: AtomicUsize,
     last_ended: Notify,
+    closed: SetOnce<()>,
 }
 
 impl OpenCalls {
@@ -46,7 +47,13 @@ impl OpenCalls {
 
     /// Refuses new calls. Returns `false` if they were already refused.
     pub(crate) fn close(&self) -> bool {
+        self.closed.set(()).ok();
         self.state.all().all(|state| state.fetch_or(CLOSED, Ordering::AcqRel) < CLOSED)
+    }
+
+    /// Waits until new calls are refused.
+    pub(crate) async fn closed(&self) {
+        self.closed.wait().await;
     }
 
     /// Waits until new calls are refused, and all others have ended. Only one task can wait.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use ordu_core::entity::Report;
+use ordu_core::entity::{ENTITY_BYTES_MAX, Report};
 use ordu_core::{LeaveError, Time};
 use tokio::sync::SetOnce;
 
@@ -118,12 +118,18 @@ impl EntityStore {
 
     pub(crate) fn problems(&self, now: Time) -> impl Iterator<Item = Problem> {
         let trouble = self.store_trouble(now).or_else(|| self.gauges.store_mismatch());
-        let Report { overdue_timers: count, overdue_reason, .. } = self.report();
+        let Report { overdue_timers: count, overdue_reason, largest, .. } = self.report();
         let degradation =
             self.embedded().and_then(|store| store.problem().or_else(|| store.delay()));
         let problems = [
             trouble.map(|reason| Problem::StoreUnavailable { reason }),
             overdue_reason.map(|reason| Problem::TimersOverdue { count, reason }),
+            largest.map(|entity| Problem::EntityNearLimit {
+                kind: entity.shard.kind().to_owned(),
+                key: entity.key.to_string(),
+                bytes: entity.bytes,
+                limit: ENTITY_BYTES_MAX,
+            }),
             degradation.map(|reason| Problem::StoreDegraded { reason }),
         ];
         problems.into_iter().flatten()

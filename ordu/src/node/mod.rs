@@ -7,6 +7,7 @@ pub(crate) mod entity_store;
 mod identity;
 pub(crate) mod local;
 pub(crate) mod operation;
+pub(crate) mod tails;
 
 use std::fmt;
 use std::pin::pin;
@@ -30,6 +31,7 @@ use crate::links::open_calls::OpenCalls;
 use crate::links::publications::Publications;
 use crate::node::entity_store::EntityStore;
 use crate::node::identity::Identity;
+use crate::node::tails::Tails;
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
@@ -69,6 +71,7 @@ struct NodeParts {
     links: Links,
     open_calls: Arc<OpenCalls>,
     call_ids: Mutex<CallIds>,
+    tails: Tails,
     publications: Mutex<Publications>,
     reporter: Reporter,
     setup: NodeSetup,
@@ -179,6 +182,7 @@ impl Node {
             links,
             open_calls: Arc::default(),
             call_ids: Mutex::default(),
+            tails: Tails::default(),
             publications: Mutex::default(),
             reporter: Reporter::new(config, setup.repeats.clone()),
             setup,
@@ -188,6 +192,10 @@ impl Node {
 
     pub(crate) fn downgrade(&self) -> WeakNode {
         WeakNode(Arc::downgrade(&self.parts))
+    }
+
+    pub(crate) fn tails(&self) -> &Tails {
+        &self.parts.tails
     }
 
     pub(crate) fn identity(&self) -> &Identity {

@@ -145,7 +145,7 @@ impl<'a, P: Process> Runner<'a, P> {
         let watch = self.local.node().watch(|| {
             let work = Work::Method { message: message.observed()?, missed: 0 };
             let process = instance.id().clone();
-            Some(Activity::Turn { process, kind: P::KIND, key: None, work, cause: None })
+            Some(Activity::Turn { process, kind: P::KIND, key: None, work, cause: None, seed: 0 })
         });
         let arguments = message.into_arguments(method.1);
         // A panic of the decoder must not make the caller repeat the message.

@@ -70,6 +70,8 @@ pub enum Activity {
         work: Work,
         /// The request or the firing that has led to the turn.
         cause: Cause,
+        /// Gives the ids of the collections that the turn creates.
+        seed: u64,
     },
     /// A call or a send, `to` a recipient in words. An entity has a kind and a key.
     Call {

@@ -289,6 +289,22 @@ pub enum Problem {
         /// Why one of these timers is overdue.
         reason: String,
     },
+    /// The plain state of an entity on this node has more than three quarters of its limit. At the
+    /// limit, each turn that adds to it is discarded.
+    #[error(
+        "entity {key} of kind {kind:?} has {bytes} of at most {limit} bytes; keep what grows in a \
+         `Map` or a `Log`"
+    )]
+    EntityNearLimit {
+        /// The kind of the largest such entity.
+        kind: String,
+        /// Its key.
+        key: String,
+        /// The size of its encoded state and its timers.
+        bytes: usize,
+        /// The largest size that commits.
+        limit: usize,
+    },
     /// Messages have waited for at least 1 s for processes or entities on this node.
     #[error(
         "messages wait: {}; look for a slow method, or spread the load over more keys",
@@ -360,6 +376,7 @@ impl Problem {
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
             Self::TimersOverdue { .. } => "timers-overdue",
+            Self::EntityNearLimit { .. } => "entity-near-limit",
             Self::SlowQueues { .. } => "slow-queues",
             Self::ClocksApart { .. } => "clocks-apart",
             Self::JournalFull { .. } => "journal-full",

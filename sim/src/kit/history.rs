@@ -44,6 +44,8 @@ pub(super) struct TurnRecord {
     pub(super) entity: Option<EntityId>,
     pub(super) work: Work,
     pub(super) cause: Cause,
+    /// Gives the ids of its new collections.
+    pub(super) seed: u64,
     /// What the turn has read from its clock.
     pub(super) readings: Vec<Reading>,
     pub(super) calls: Vec<usize>,

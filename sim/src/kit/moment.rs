@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use futures_util::FutureExt;
 use ordu::manual::Actor;
-use ordu::simulation::{state_in_record, unpack};
-use ordu::store::{MemoryStore, Store};
+use ordu::simulation::SandboxRows;
+use ordu::store::MemoryStore;
 use ordu::{Entity, Node, Process};
 use ordu_core::{ChildId, Scope, Time};
 
@@ -46,17 +45,13 @@ impl Moment<'_> {
         hosts.filter_map(|host| Some((host, self.cluster.started(host)?))).collect()
     }
 
-    /// Returns the committed state of each entity of the kind `P`, by key.
+    /// Returns the committed state of each entity of the kind `P`, by key. Its maps and logs have
+    /// all their entries in memory, so the futures of their reads are ready at once.
     pub fn entities<P: Entity>(&self) -> BTreeMap<String, P> {
-        let records = self.store.export(None, usize::MAX).now_or_never().and_then(Result::ok);
-        let records = records.expect("a store without faults answers at once").into_iter();
-        let entities = records.filter(|(id, _)| *id.kind == *P::KIND && id.is_record()).filter_map(
-            |(id, record)| {
-                let key = id.key;
-                let state = state_in_record(&record.bytes)?;
-                Some((String::from_utf8_lossy(key.bytes()).into_owned(), self.decode(&state)))
-            },
-        );
+        let entities = SandboxRows::of_kind(self.store, P::KIND).into_iter();
+        let entities = entities.map(|(key, (state, rows))| {
+            (String::from_utf8_lossy(key.bytes()).into_owned(), self.decode_with(&state, &rows))
+        });
         entities.collect()
     }
 
@@ -107,7 +102,11 @@ impl Moment<'_> {
     }
 
     fn decode<P: Actor>(&self, state: &[u8]) -> P {
-        unpack(self.reader, state).unwrap_or_else(|error| panic!("cannot decode {error}"))
+        self.decode_with(state, &SandboxRows::default())
+    }
+
+    fn decode_with<P: Actor>(&self, state: &[u8], rows: &SandboxRows) -> P {
+        rows.unpack(self.reader, state).unwrap_or_else(|error| panic!("cannot decode {error}"))
     }
 }
 

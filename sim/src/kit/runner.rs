@@ -91,7 +91,7 @@ impl Program {
             let mut run = KitRun::new(self, plan, &log, &fixtures);
             let ended = run.execute(plan).await;
             let history = witness.finish(&fixtures.store);
-            (ended.and_then(|repaired| self.judge(&history, repaired)), history)
+            (ended.and_then(|repaired| self.judge(&history, &fixtures.store, repaired)), history)
         });
         let (verdict, history) = ended.unwrap_or_else(|panic| {
             (Err(panicked(&panic, witness.now())), witness.finish(&fixtures.store))
@@ -102,9 +102,14 @@ impl Program {
     }
 
     /// Returns the number of merges that could not be judged.
-    fn judge(&self, history: &History, repaired: Tick) -> Result<usize, Violation> {
+    fn judge(
+        &self,
+        history: &History,
+        store: &MemoryStore,
+        repaired: Tick,
+    ) -> Result<usize, Violation> {
         let unjudged_merges = &AtomicUsize::new(0);
-        let case = Case { history, releases: &self.releases, repaired, unjudged_merges };
+        let case = Case { history, releases: &self.releases, store, repaired, unjudged_merges };
         for expectation in &self.expectations {
             let found = expectation.judge(case);
             found.map_err(|finding| {

@@ -239,20 +239,23 @@ impl Observer for NodeWitness {
                     has_ended: false,
                 })
             }
-            Activity::Turn { process, kind, key, work, cause } => testimony.add_turn(TurnRecord {
-                began,
-                host,
-                release,
-                process,
-                entity: key.map(|key| (kind.to_owned(), key)),
-                work,
-                cause,
-                readings: Vec::new(),
-                calls: Vec::new(),
-                reply: None,
-                staged: None,
-                has_committed: false,
-            }),
+            Activity::Turn { process, kind, key, work, cause, seed } => {
+                testimony.add_turn(TurnRecord {
+                    began,
+                    host,
+                    release,
+                    process,
+                    entity: key.map(|key| (kind.to_owned(), key)),
+                    work,
+                    cause,
+                    seed,
+                    readings: Vec::new(),
+                    calls: Vec::new(),
+                    reply: None,
+                    staged: None,
+                    has_committed: false,
+                })
+            }
             Activity::Call { to, entity, message, id, is_send } => {
                 let caller = testimony.attribute_next_call();
                 testimony.history.calls.push(CallRecord {

@@ -7,7 +7,8 @@ use std::{fs, io};
 
 use ordu_core::NodeId;
 
-use crate::builder::sandbox::{idle_node, unpack};
+use crate::builder::sandbox::idle_node;
+use crate::builder::sandbox_rows::SandboxRows;
 use crate::call::Call;
 use crate::call::entity_call::EntityCall;
 use crate::encoding::message::Message;
@@ -186,7 +187,7 @@ impl<P: Actor> Samples<P> {
         let decode =
             |read: TrialDecoder| read(&self.node, bytes).map_err(|error| error.to_string());
         let result = match sort.as_str() {
-            "state" => unpack::<P>(&self.node, bytes).map(drop),
+            "state" => SandboxRows::default().unpack::<P>(&self.node, bytes).map(drop),
             "args" => decode(read::<P::Args>),
             "call" => method.and_then(|method| decode(method.read_arguments)),
             "reply" => method.and_then(|method| decode(method.read_reply)),

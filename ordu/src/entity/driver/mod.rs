@@ -289,6 +289,7 @@ impl ShardDriver {
                 key: Name::new(event.key.clone()?).ok(),
                 work: Work::Delete,
                 cause: Some((call.origin, call.number)),
+                seed: 0,
             })
         });
         watch.note(|| Fact::Staged { state: None, shard: event.shard.clone(), epoch, sequence });
@@ -320,7 +321,7 @@ impl DriverState {
                 return Some(Duty::Run(TurnTask::new(turn, signals)));
             }
             Output::CallsAllowed(turn) => self.turns.get(&turn)?.allow_calls(),
-            Output::Rows { .. } => (),
+            Output::Rows { turn, number, rows } => self.turns.get(&turn)?.hand_rows(number, rows),
             Output::AwaitReply(turn) => self.turns.get(&turn)?.allow_reply(),
             Output::Cancel(turn) => self.turns.remove(&turn)?.cancel(),
             Output::Released(id) => {

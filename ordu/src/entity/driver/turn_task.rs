@@ -2,21 +2,27 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use ordu_core::Time;
-use ordu_core::entity::{EventKind, Finished, Input, Outcome, Output, Reply, Turn, TurnId, Work};
+use ordu_core::entity::store::Selection;
+use ordu_core::entity::{
+    EventKind, Finished, Input, Outcome, Output, Reply, Rows, Turn, TurnId, Work,
+};
 use ordu_core::transport::BoxFuture;
+use ordu_core::{Map, Time};
 use tokio::select;
 use tokio::sync::SetOnce;
 
+use crate::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::{Duty, ShardDriver, ShardProcess};
 use crate::entity::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
 use crate::instance::gate::{Barrier, Gate};
 use crate::links::publications::Author;
+use crate::node::Node;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::Fact;
+use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch_future};
 
 /// A task yields after this time, so that a busy entity does not keep its commits from the thread.
@@ -35,6 +41,14 @@ pub(super) struct TurnSignals {
     calls_allowed: SetOnce<()>,
     reply_allowed: SetOnce<()>,
     cancelled: SetOnce<()>,
+    reads: Mutex<OpenReads>,
+}
+
+/// The reads of rows for which a turn waits, by their numbers.
+#[derive(Default)]
+struct OpenReads {
+    last: u64,
+    waiting: Map<u64, oneshot::Sender<Rows>>,
 }
 
 impl TurnTask {
@@ -77,12 +91,16 @@ impl TurnTask {
             matches!(self.turn.work, Work::Call { latest_start, .. } if latest_start <= now);
         let ShardProcess { local, kind, .. } = &*self.signals.shard;
         let gate = Gate::new(Arc::clone(&self.signals) as _);
-        let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate);
+        let Turn { generation, seed, .. } = *self.turn;
+        let state = self.turn.state.clone();
+        let rows = TurnRows::new(Arc::clone(&self.signals) as _, generation, seed, state);
+        let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
         let outcome = if is_late {
             Outcome::TooLate
         } else {
-            match self.signals.guard(deadline, kind.run()(&mut run)).await {
-                Ok(result) => result.unwrap_or_else(Outcome::Failed),
+            let mut code = Contained::new(kind.run()(&mut run));
+            match self.signals.guard(deadline, rows.run(code.as_mut())).await {
+                Ok(result) => result.and_then(|result| result).unwrap_or_else(Outcome::Failed),
                 Err(Interruption::Panic(message)) => Outcome::Failed(panicked(&message)),
                 // The machine ignores the outcome of a turn that it has cancelled.
                 Err(Interruption::Deadline | Interruption::Cancel) => Outcome::TimedOut,
@@ -164,6 +182,7 @@ impl TurnSignals {
             calls_allowed: SetOnce::new(),
             reply_allowed: SetOnce::new(),
             cancelled: SetOnce::new(),
+            reads: Mutex::default(),
         })
     }
 
@@ -173,6 +192,12 @@ impl TurnSignals {
 
     pub(super) fn allow_reply(&self) {
         self.reply_allowed.set(()).ok();
+    }
+
+    pub(super) fn hand_rows(&self, number: u64, rows: Rows) {
+        if let Some(reader) = lock(&self.reads).waiting.remove(&number) {
+            reader.send(rows).ok();
+        }
     }
 
     pub(super) fn cancel(&self) {
@@ -194,6 +219,30 @@ impl TurnSignals {
                 result.ok_or(Interruption::Deadline)?.map_err(Interruption::Panic)
             }
         }
+    }
+}
+
+impl RowSource for TurnSignals {
+    fn node(&self) -> &Node {
+        self.shard.local.node()
+    }
+
+    fn read(self: Arc<Self>, rows: Selection) -> BoxFuture<Rows> {
+        let (reader, answer) = oneshot::async_channel();
+        let number = {
+            let reads = &mut *lock(&self.reads);
+            reads.last += 1;
+            reads.waiting.insert(reads.last, reader);
+            reads.last
+        };
+        if let Some(driver) = self.driver.upgrade() {
+            driver.handle(Input::Read { turn: self.id, number, rows });
+        }
+        Box::pin(async move {
+            let rows = answer.await.expect("these signals keep the sender");
+            drop(self);
+            rows
+        })
     }
 }
 

@@ -23,6 +23,7 @@ pub struct EntityConfig {
     pub(crate) sleep_after: Duration,
     pub(crate) turn_timeout: Duration,
     pub(crate) max_concurrent_timers: usize,
+    pub(crate) idempotency_retention: Duration,
 }
 
 impl EntityConfig {
@@ -32,6 +33,7 @@ impl EntityConfig {
             sleep_after: Duration::from_secs(60),
             turn_timeout: Duration::from_secs(60),
             max_concurrent_timers: 1_024,
+            idempotency_retention: Duration::from_secs(86_400),
         }
     }
 
@@ -55,6 +57,13 @@ impl EntityConfig {
         self
     }
 
+    /// Sets how long an entity keeps each [idempotency key](crate::EntityCall::idempotency_key) at
+    /// least: above zero. The key goes within half as long again. Default: 24 hours.
+    pub const fn idempotency_retention(mut self, retention: Duration) -> Self {
+        self.idempotency_retention = retention;
+        self
+    }
+
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         if self.turn_timeout.is_zero() {
             return Err(ConfigError::Zero { what: "turn_timeout" });
@@ -68,6 +77,9 @@ impl EntityConfig {
         }
         if self.max_concurrent_timers == 0 {
             return Err(ConfigError::Zero { what: "max_concurrent_timers" });
+        }
+        if self.idempotency_retention.is_zero() {
+            return Err(ConfigError::Zero { what: "idempotency_retention" });
         }
         Ok(())
     }

@@ -9,11 +9,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use crate::call::entity::{self, Query};
 use crate::call::entity_call::EntityCall;
+use crate::call::follow::Follower;
 use crate::encoding::message::Message;
 use crate::node::Node;
 use crate::node::decoder::decoding_node;
 use crate::node::operation::Operation;
 use crate::process::entity::Entity;
+use crate::process::entity::feed::{self, LogMethod};
 use crate::process::method::Method;
 
 /// A handle to an entity of type `E`, from [`Node::entity`]. For a type `Cart`,
@@ -55,8 +57,8 @@ impl<E: Entity> EntityHandle<E> {
         entity::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Exists))
     }
 
-    /// Deletes the state and the timers of the entity, even if the state cannot be decoded. Returns
-    /// whether it had a state. Runs no hook. Default timeout: 5 s.
+    /// Deletes the entity like [`Turn::delete`](crate::Turn::delete), even if its state cannot be
+    /// decoded. Returns whether it had a state. Runs no hook. Default timeout: 5 s.
     pub fn delete(&self) -> Operation<Result<bool, CallError>> {
         entity::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Delete))
     }
@@ -65,6 +67,11 @@ impl<E: Entity> EntityHandle<E> {
     pub fn call<M: Method<E>>(&self, arguments: M) -> EntityCall<E, M::Reply> {
         let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
         EntityCall::new(self.node.clone(), E::KIND, self.key.clone(), message)
+    }
+
+    /// Follows the log of a method that is [written by hand](crate::manual).
+    pub fn follow<M: LogMethod<E>>(&self, arguments: M) -> Follower<M::Entry> {
+        Follower::new(&self.node, E::KIND, self.key.clone(), feed::message::<E, M>(&arguments))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The trait [`Entity`], which the attribute `#[ordu::entity]` implements.
 
 pub(crate) mod config;
+pub(crate) mod feed;
 pub(crate) mod handle;
 pub(crate) mod turn;
 

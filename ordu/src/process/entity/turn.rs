@@ -29,8 +29,9 @@ use crate::util::panics::catch_future;
 /// One run of a method or a hook of the entity `E`. It gives access to the key, the environment,
 /// the clocks and the timers.
 ///
-/// The state and the timers of a turn commit together, or not at all. Its reply, its sends and its
-/// tasks wait for that commit. Its own I/O, and the calls that it awaits, are never undone.
+/// The state, the collections and the timers of a turn commit together, or not at all. Its reply,
+/// its sends and its tasks wait for that commit. Its own I/O, and the calls that it awaits, are
+/// never undone.
 pub struct Turn<E> {
     node: Node,
     /// Has the environment.
@@ -171,8 +172,11 @@ impl<E: Entity> Turn<E> {
         self.missed_periods
     }
 
-    /// Deletes the state and the timers of this entity with this turn. The next call finds the
-    /// default value.
+    /// Deletes this entity with this turn. The next call finds the default value.
+    ///
+    /// The state and the timers leave the store with the commit, the entries of maps and logs right
+    /// after it, and the replies to earlier calls after a minute. Idempotency keys stay for their
+    /// time, so a repeated call still does not run.
     pub fn delete(&mut self) {
         self.request(TurnEnd::Delete);
     }

@@ -11,7 +11,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu::simulation::{Work, digest};
+use ordu::simulation::{SandboxRows, Work, digest};
 use ordu_core::Blob;
 use porcupine_rs::{Model, Operation, check_operations};
 
@@ -177,13 +177,16 @@ struct Sequence<'a> {
     effects: &'a [Effect<'a>],
     /// The state after the last write.
     state: Option<&'a Blob>,
+    /// The rows after the last write, which all replicas share.
+    rows: SandboxRows,
     /// The replica of each release, and whether its value has that state.
     replicas: BTreeMap<usize, Option<(Replica<'a>, bool)>>,
 }
 
 impl<'a> Sequence<'a> {
     fn new(case: Case<'a>, entity: &'a EntityId, effects: &'a [Effect<'a>]) -> Self {
-        Self { case, entity, effects, state: None, replicas: BTreeMap::new() }
+        let rows = SandboxRows::default();
+        Self { case, entity, effects, state: None, rows, replicas: BTreeMap::new() }
     }
 
     /// Repeats an effect. Returns a clause about the difference, if there is one.
@@ -191,7 +194,10 @@ impl<'a> Sequence<'a> {
         let Effect { turn, wake, reply, .. } = self.effects[number];
         let name = self.entity.1.clone();
         let place = (turn.host, turn.release, &turn.process);
-        let new = || Some((Replica::new(self.case, (&self.entity.0, name), place)?, false));
+        let new = || {
+            let replica = Replica::new(self.case, (&self.entity.0, name), place)?;
+            Some((replica.with_rows(&self.rows), false))
+        };
         let Some((replica, is_awake)) = self.replicas.entry(turn.release).or_insert_with(new)
         else {
             return Ok(());
@@ -276,20 +282,22 @@ impl Search<'_> {
         let last = Some(self.writes.len());
         self.writes.push((number, from.last));
         self.position = Some(last);
-        Some(Point { state: digest_of_state(self.sequence.state), last })
+        let rows = self.sequence.rows.digest();
+        Some(Point { state: digest_of_state(self.sequence.state), rows, last })
     }
 }
 
-/// A state, and the last write of one of the paths to it.
+/// A state with its rows, and the last write of one of the paths to it.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 struct Point {
     state: Option<u64>,
+    rows: u64,
     last: Option<usize>,
 }
 
 impl PartialEq for Point {
     fn eq(&self, other: &Self) -> bool {
-        self.state == other.state
+        self.state == other.state && self.rows == other.rows
     }
 }
 

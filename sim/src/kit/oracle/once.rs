@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordu::simulation::SandboxRows;
+use ordu::store::Key;
 use ordu_core::Blob;
 
 use crate::kit::history::{CallRecord, Caller, EntityId, TurnRecord, is_same_state, show_state};
@@ -112,19 +114,24 @@ fn check_sends(
 /// Explains why the loss of `message` matters, unless it would leave `entity` as it is at the end
 /// of the run. `last` is the last write of the entity, or else a turn of another entity.
 fn harm(case: Case<'_>, entity: &EntityId, last: &TurnRecord, message: &Blob) -> Option<String> {
+    let stored = SandboxRows::of_kind(case.store, &entity.0).remove(&Key::new(entity.1.as_bytes()));
+    let rows = stored.map(|(_, rows)| rows).unwrap_or_default();
     let repeat = || {
         let place = (last.host, last.release, &last.process);
         let replica = Replica::new(case, (&entity.0, entity.1.clone()), place);
-        let mut replica = replica.ok_or("its kind was not added with `.entity`")?;
+        let mut replica = replica.ok_or("its kind was not added with `.entity`")?.with_rows(&rows);
         replica.load(last.state().filter(|_| last.entity.as_ref() == Some(entity)), NO_ARGS)?;
         replica.run(|sandbox| sandbox.start())?;
         let before = replica.state()?;
+        let entries = rows.digest();
         replica.run(|sandbox| sandbox.run(message, 0))?;
-        Ok::<_, String>((before, replica.state()?))
+        Ok::<_, String>((before, replica.state()?, entries == rows.digest()))
     };
     match repeat() {
-        Ok((before, after)) if is_same_state(before.as_ref(), after.as_ref()) => None,
-        Ok((before, after)) => {
+        Ok((before, after, keeps_entries)) if is_same_state(before.as_ref(), after.as_ref()) => {
+            (!keeps_entries).then(|| "The message would change an entry of a map.".to_owned())
+        }
+        Ok((before, after, _)) => {
             let before = show_state(before.as_ref());
             let after = show_state(after.as_ref());
             Some(format!("The message would change the state {before} to {after}."))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
 use std::sync::{Arc, Mutex};
 
-use ordu::simulation::{Activity, Fact, Observer, Reading, Sandbox, Work, idle_node};
+use ordu::simulation::{Activity, Fact, Observer, Reading, Sandbox, SandboxRows, Work, idle_node};
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Blob, CallError, Name, ProcessId};
 
@@ -20,6 +20,7 @@ use crate::shell::MadsimRuntime;
 pub(super) struct Replica<'a> {
     case: Case<'a>,
     sandbox: Box<dyn Sandbox>,
+    rows: SandboxRows,
     prompter: Arc<Prompter>,
     nodes: BTreeMap<Host, ordu::Node>,
 }
@@ -51,7 +52,15 @@ impl<'a> Replica<'a> {
         let node = idle_node(&host.id(), Some(Arc::clone(&prompter) as _));
         let testbed = Testbed::new(host, SharedValues::default());
         let sandbox = code.sandbox((&node, process), name, &testbed);
-        Some(Self { case, sandbox, prompter, nodes: [(host, node)].into() })
+        let rows = SandboxRows::default();
+        Some(Self { case, sandbox, rows, prompter, nodes: [(host, node)].into() })
+    }
+
+    /// Lets an entity have these rows.
+    pub(super) fn with_rows(mut self, rows: &SandboxRows) -> Self {
+        self.rows = rows.clone();
+        self.sandbox.begin_turn(rows, 0);
+        self
     }
 
     /// Replaces the value by `state`, or else by a new one from `args`.
@@ -65,6 +74,7 @@ impl<'a> Replica<'a> {
         let node = self.nodes.entry(turn.host);
         let node = node.or_insert_with(|| idle_node(&turn.host.id(), observer()));
         self.sandbox.relocate(node, &turn.process);
+        self.sandbox.begin_turn(&self.rows, turn.seed);
         let outcome =
             |call: &usize| self.case.history.calls[*call].outcome.clone().map(|(_, result)| result);
         let mut cues = locked(&self.prompter.0);

@@ -1,0 +1,34 @@
+//! Maps and logs of any size, as fields of an [entity](macro@crate::entity).
+//!
+//! An entity's plain state is read and written as a whole. A [`Map`] or a [`Log`] keeps only a few
+//! numbers there, and each entry is a row of the store. So a turn writes only the entries that it
+//! changes, and reads only those that it asks for.
+//!
+//! * **They commit with the turn.** A turn sees its own writes and those of all earlier turns, and
+//!   none of a discarded turn.
+//! * **They are values.** A collection can lie in an `Option`, an enum or a `Vec`, and can move
+//!   within the state. If the state no longer has it, its rows go in the background. It cannot be
+//!   an entry of another collection, an argument or a reply.
+//! * **They return no errors of the store.** A read waits while the store is away. A value that
+//!   does not encode or decode, or that exceeds a limit, discards the turn.
+//!
+//! | limit | |
+//! |---|---|
+//! | an encoded value | 512 KiB |
+//! | an encoded key of a map | 1,000 bytes |
+//! | the writes of one turn, with about 80 bytes for each entry | 4 MiB |
+//!
+//! Outside a turn, a new collection works in memory, so a unit test needs no node. A stored one
+//! panics there if it must read.
+
+mod log;
+mod map;
+mod position;
+mod table;
+pub(crate) mod turn_rows;
+pub(crate) mod value;
+
+pub use crate::collections::log::Log;
+pub(crate) use crate::collections::log::{Cursor, LogHeader, entry_number};
+pub use crate::collections::map::{Map, Range};
+pub use crate::collections::position::{ParsePositionError, Position, PositionError};

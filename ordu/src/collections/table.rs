@@ -1,0 +1,248 @@
+//! The ordered bytes behind a map or a log: the stored rows, and over them the writes of the turn.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::ops::Bound::{Excluded, Included};
+use std::sync::{Arc, Mutex};
+
+use futures_util::FutureExt;
+use ordu_core::entity::store::{RowRange, Selection};
+use ordu_core::entity::{Collection, ENTRY_KEY_BYTES_MAX, RowChanges, Rows};
+use ordu_core::{Blob, DiscardCause, Set};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::collections::turn_rows::{Purpose, TurnRows};
+use crate::util::locks::lock;
+
+/// Precedes the digits of each id in an encoded state: the field `$rows`, and the start of a text
+/// of 16 bytes. It is no valid UTF-8, so no text contains it.
+const MARK: &[u8] = b"\xa5$rows\xb0";
+const ID_DIGITS: usize = 16;
+
+/// Names a collection for all time. It is random, and 0 until the first write in a turn.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub(crate) struct CollectionId(u64);
+
+impl CollectionId {
+    pub(crate) const NONE: Self = Self(0);
+
+    pub(super) const fn new(number: u64) -> Self {
+        Self(number)
+    }
+
+    pub(super) fn parse(digits: &str) -> Option<Self> {
+        u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == ID_DIGITS).map(Self)
+    }
+
+    pub(super) const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl Serialize for CollectionId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&format!("{:016x}", self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for CollectionId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(deserializer)?)
+            .ok_or_else(|| de::Error::custom("the id of a map or a log has 16 hexadecimal digits"))
+    }
+}
+
+/// Returns the collections in an encoded state. Other bytes can only add to them, which is safe.
+pub(super) fn ids_in(state: &[u8]) -> Set<CollectionId> {
+    if !state.contains(&b'$') {
+        return Set::new();
+    }
+    let marks = state.windows(MARK.len() + ID_DIGITS).filter_map(|bytes| bytes.strip_prefix(MARK));
+    let ids = marks.filter_map(|digits| CollectionId::parse(str::from_utf8(digits).ok()?));
+    ids.filter(|id| *id != CollectionId::NONE).collect()
+}
+
+/// All keys here are those of entries, without the prefix of their collection.
+#[derive(Default)]
+pub(super) struct Table(Mutex<TableState>);
+
+#[derive(Default)]
+struct TableState {
+    id: CollectionId,
+    /// Whether a read must ask the store.
+    has_rows: bool,
+    /// `None` removes an entry.
+    writes: BTreeMap<Blob, Option<Blob>>,
+    garbage: Vec<RowRange>,
+}
+
+impl Table {
+    /// Returns the table of a collection that is being decoded.
+    pub(super) fn stored<E: de::Error>(id: CollectionId, has_rows: bool) -> Result<Self, E> {
+        let table = Self(Mutex::new(TableState { id, has_rows, ..TableState::default() }));
+        match TurnRows::current().map(|rows| rows.purpose()) {
+            None | Some(Purpose::State) => Ok(table),
+            Some(Purpose::Copy) => table.into_memory().map_err(E::custom),
+            Some(Purpose::Code | Purpose::Collect | Purpose::Export) => {
+                Err(E::custom("only the state of an entity can hold a map or a log"))
+            }
+        }
+    }
+
+    /// Reads all entries from a source that answers at once.
+    fn into_memory(self) -> Result<Self, DiscardCause> {
+        let mut writes = BTreeMap::new();
+        let mut rest = Some(RowRange { start: Blob::default(), end: end_of_keys() });
+        while let Some(keys) = rest {
+            let page = self.page(keys, false, usize::MAX).now_or_never();
+            let page = page.expect("the rows of a copy are in memory")?;
+            writes.extend(page.found.into_iter().map(|(key, value)| (key, Some(value))));
+            rest = page.rest;
+        }
+        Ok(Self(Mutex::new(TableState { id: self.id(), writes, ..TableState::default() })))
+    }
+
+    /// Returns a table with the same id and stored rows.
+    pub(super) fn alias(&self) -> Self {
+        let TableState { id, has_rows, .. } = *lock(&self.0);
+        Self(Mutex::new(TableState { id, has_rows, ..TableState::default() }))
+    }
+
+    pub(super) fn id(&self) -> CollectionId {
+        lock(&self.0).id
+    }
+
+    /// Returns the id for the encoding of the collection. At the end of a turn, it also hands its
+    /// changes over.
+    pub(super) fn id_to_encode(&self) -> Result<CollectionId, String> {
+        let mut state = lock(&self.0);
+        let has_changes = !state.writes.is_empty() || !state.garbage.is_empty();
+        let Some(rows) = TurnRows::current() else {
+            let advice = "only an entity stores a map or a log; use those of `std` in a process";
+            return if has_changes { Err(advice.into()) } else { Ok(state.id) };
+        };
+        match rows.purpose() {
+            Purpose::Code | Purpose::Copy => (),
+            Purpose::State => rows.meet(has_changes),
+            Purpose::Collect if !has_changes && state.id == CollectionId::NONE => (),
+            Purpose::Collect => state.hand_over(&rows)?,
+            Purpose::Export => {
+                return Err("a map or a log cannot leave its state; pass its entries".into());
+            }
+        }
+        Ok(state.id)
+    }
+
+    /// Writes an entry, or removes it with `None`.
+    pub(super) fn set(&self, key: Blob, value: Option<Blob>) {
+        let mut state = lock(&self.0);
+        if state.id == CollectionId::NONE
+            && let Some(rows) = TurnRows::current()
+        {
+            state.id = rows.new_id();
+        }
+        if value.is_none() && !state.has_rows {
+            state.writes.remove(&key);
+        } else {
+            state.writes.insert(key, value);
+        }
+    }
+
+    /// Gives entries up that the collection never reads or writes again.
+    pub(super) fn drop_range(&self, keys: RowRange) {
+        let mut state = lock(&self.0);
+        state.writes.retain(|key, _| !keys.contains(key));
+        if state.has_rows {
+            state.garbage.push(keys);
+        }
+    }
+
+    pub(super) async fn get(&self, key: &Blob) -> Result<Option<Blob>, DiscardCause> {
+        if let Some(written) = lock(&self.0).writes.get(key) {
+            return Ok(written.clone());
+        }
+        let Some((rows, collection)) = self.source()? else { return Ok(None) };
+        Ok(rows.read_one(collection.row(key)).await)
+    }
+
+    /// Returns the first entries in `keys`: up to `limit`, which is at least 1.
+    pub(super) async fn page(
+        &self,
+        keys: RowRange,
+        is_reversed: bool,
+        limit: usize,
+    ) -> Result<Rows, DiscardCause> {
+        if keys.is_empty() {
+            return Ok(Rows::default());
+        }
+        let mut stored = Rows::default();
+        if let Some((rows, collection)) = self.source()? {
+            let range = rows_of(&collection, &keys);
+            let Rows { found, rest } =
+                rows.read(Selection::Range { range, is_reversed, limit }).await;
+            let key = |row: &Blob| Blob::from(collection.key(row));
+            stored.found = found.into_iter().map(|(row, value)| (key(&row), value)).collect();
+            stored.rest =
+                rest.map(|rest| RowRange { start: key(&rest.start), end: key(&rest.end) });
+        }
+        let writes = lock(&self.0).first_writes(&keys, is_reversed, limit);
+        Ok(stored.after(&Selection::Range { range: keys, is_reversed, limit }, writes))
+    }
+
+    /// Returns the way to the stored rows; `None` if there are none.
+    pub(super) fn source(&self) -> Result<Option<(Arc<TurnRows>, Collection)>, DiscardCause> {
+        let TableState { id, has_rows, .. } = *lock(&self.0);
+        if !has_rows {
+            return Ok(None);
+        }
+        let reason = || "only a turn of its entity can read the stored entries".into();
+        let rows = TurnRows::current().ok_or_else(|| DiscardCause::Failed { reason: reason() })?;
+        let collection = rows.collection(id)?;
+        Ok(Some((rows, collection)))
+    }
+}
+
+impl TableState {
+    fn hand_over(&mut self, rows: &TurnRows) -> Result<(), String> {
+        if self.id == CollectionId::NONE {
+            self.id = rows.new_id();
+        }
+        let collection = rows.collection(self.id).map_err(|cause| cause.to_string())?;
+        self.has_rows |= !self.writes.is_empty();
+        let writes = mem::take(&mut self.writes).into_iter();
+        let changes = RowChanges {
+            writes: writes.map(|(key, value)| (collection.row(&key), value)).collect(),
+            garbage: self.garbage.drain(..).map(|keys| rows_of(&collection, &keys)).collect(),
+        };
+        let advice = "it has one map or log twice; use `for_downgrade` only in a downgrade";
+        if rows.collect(self.id, changes) { Ok(()) } else { Err(advice.into()) }
+    }
+
+    /// Returns the writes that can matter to a page of `limit` entries.
+    fn first_writes(
+        &self,
+        keys: &RowRange,
+        is_reversed: bool,
+        limit: usize,
+    ) -> Vec<(Blob, Option<Blob>)> {
+        let mut writes = self.writes.range::<Blob, _>((Included(&keys.start), Excluded(&keys.end)));
+        let mut first = Vec::new();
+        let mut entries = 0;
+        while entries < limit
+            && let Some((key, value)) = if is_reversed { writes.next_back() } else { writes.next() }
+        {
+            entries += usize::from(value.is_some());
+            first.push((key.clone(), value.clone()));
+        }
+        first
+    }
+}
+
+pub(super) fn rows_of(collection: &Collection, keys: &RowRange) -> RowRange {
+    RowRange { start: collection.row(&keys.start), end: collection.row(&keys.end) }
+}
+
+/// Returns a key above those of all entries.
+pub(super) fn end_of_keys() -> Blob {
+    [u8::MAX; ENTRY_KEY_BYTES_MAX + 1].into()
+}

@@ -1,0 +1,130 @@
+//! The newest entries of the logs that are followed on this node.
+//!
+//! One call for each log waits at its entity, and fills the **tail**. All followers that have
+//! caught up read from there. A follower that falls behind it reads its own pages again.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use ordu_core::{Blob, CallError, Map, Name};
+use tokio::sync::Notify;
+
+use crate::util::locks::{lock, wait_for};
+
+/// A tail drops its oldest entries above this size, but keeps those of its last change.
+const TAIL_BYTES: usize = 256 << 10;
+const ENTRY_BYTES: usize = 32;
+
+/// The key of an entity, and the encoded method that returns its log.
+pub(crate) type LogName = (Name, Blob);
+
+/// The id of a log, and the number of an entry.
+pub(crate) type Place = (u64, u64);
+
+#[derive(Default)]
+pub(crate) struct Tails(Mutex<Map<LogName, Arc<Tail>>>);
+
+pub(crate) struct Tail {
+    state: Mutex<TailState>,
+    changed: Notify,
+}
+
+struct TailState {
+    /// Rises with each change.
+    version: u64,
+    /// The place of the last entry; `None` if the tail does not know how the log continues.
+    end: Option<Place>,
+    entries: VecDeque<Blob>,
+    bytes: usize,
+    /// Why the last call has failed.
+    failure: Option<CallError>,
+}
+
+impl Tails {
+    /// Returns the tail of `log`, and whether it is new. The caller must fill a new one from `end`.
+    pub(crate) fn join(&self, log: &LogName, end: Place) -> (Arc<Tail>, bool) {
+        let mut tails = lock(&self.0);
+        if let Some(tail) = tails.get(log) {
+            return (Arc::clone(tail), false);
+        }
+        let state = TailState {
+            version: 0,
+            end: Some(end),
+            entries: VecDeque::new(),
+            bytes: 0,
+            failure: None,
+        };
+        let tail = Arc::new(Tail { state: Mutex::new(state), changed: Notify::new() });
+        tails.insert(log.clone(), Arc::clone(&tail));
+        (tail, true)
+    }
+
+    /// Removes the tail of `log` if only the task that fills it is left. Returns whether it has.
+    pub(crate) fn remove_unused(&self, log: &LogName) -> bool {
+        let mut tails = lock(&self.0);
+        let is_unused = tails.get(log).is_some_and(|tail| Arc::strong_count(tail) <= 2);
+        is_unused && tails.remove(log).is_some()
+    }
+}
+
+impl Tail {
+    /// Returns the version, and the entries that follow `after`; `None` if the tail cannot tell.
+    pub(crate) fn read(&self, (log, after): Place) -> (u64, Option<VecDeque<Blob>>) {
+        let state = lock(&self.state);
+        let Some((own_log, last)) = state.end else { return (state.version, None) };
+        let skipped = state.entries.len().checked_sub(last.saturating_sub(after) as usize);
+        let skipped = skipped.filter(|_| log == own_log);
+        (state.version, skipped.map(|skipped| state.entries.range(skipped..).cloned().collect()))
+    }
+
+    /// Waits for a later version than `seen`.
+    pub(crate) async fn changed(&self, seen: u64) -> Result<(), CallError> {
+        let result = |state: &mut TailState| {
+            (seen < state.version).then(|| state.failure.clone().map_or(Ok(()), Err))
+        };
+        wait_for(&self.state, &self.changed, result).await
+    }
+
+    /// Adds the `entries` that follow `after`. Older ones go unless they end there.
+    pub(crate) fn push(&self, after: Place, entries: VecDeque<Blob>) {
+        let mut state = lock(&self.state);
+        if state.failure.take().is_none() && state.end == Some(after) && entries.is_empty() {
+            return;
+        }
+        if state.end != Some(after) {
+            state.entries.clear();
+            state.bytes = 0;
+        }
+        let (log, number) = after;
+        state.end = Some((log, number + entries.len() as u64));
+        state.bytes += entries.iter().map(size_of_entry).sum::<usize>();
+        while TAIL_BYTES < state.bytes
+            && let Some(oldest) = state.entries.pop_front()
+        {
+            state.bytes -= size_of_entry(&oldest);
+        }
+        state.entries.extend(entries);
+        state.version += 1;
+        self.changed.notify_waiters();
+    }
+
+    /// Lets each follower ask the entity itself, and so learn of a gap.
+    pub(crate) fn reset(&self) {
+        let mut state = lock(&self.state);
+        state.end = None;
+        state.failure = None;
+        state.version += 1;
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn fail(&self, error: CallError) {
+        let mut state = lock(&self.state);
+        state.failure = Some(error);
+        state.version += 1;
+        self.changed.notify_waiters();
+    }
+}
+
+fn size_of_entry(entry: &Blob) -> usize {
+    ENTRY_BYTES + entry.len()
+}
