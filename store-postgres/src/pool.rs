@@ -15,8 +15,6 @@ use tokio::sync::Semaphore;
 use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres::{Client, Config, Error, NoTls};
 
-use crate::sql::Prepared;
-
 const CONNECTIONS_MAX: usize = 6;
 
 pub(crate) struct Pool {
@@ -33,7 +31,6 @@ struct Connection {
     client: Client,
     /// Does the I/O of the client, and ends with the connection.
     socket: BoxFuture<'static, Result<(), Error>>,
-    prepared: Prepared,
 }
 
 /// Closes the idle connections when it is dropped. They probably share the fate of a failed one,
@@ -72,15 +69,15 @@ impl Pool {
 
     pub(crate) async fn run<T>(
         &self,
-        operation: impl AsyncFnOnce(&Client, &mut Prepared) -> Result<T, Error>,
+        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, StoreError> {
         let _permit = self.permits.acquire().await;
-        let Connection { client, mut socket, mut prepared } = match self.reuse() {
+        let Connection { client, mut socket } = match self.reuse() {
             Some(connection) => connection,
             None => Box::pin(self.connect()).await.map_err(explain)?,
         };
         let suspicion = Suspicion(self);
-        let result = match select(pin!(operation(&client, &mut prepared)), &mut socket).await {
+        let result = match select(pin!(operation(&client)), &mut socket).await {
             Either::Left((result, _)) => result.map_err(explain)?,
             Either::Right((end, operation)) => {
                 // The last message of the server has the better reason.
@@ -89,7 +86,7 @@ impl Pool {
             }
         };
         std::mem::forget(suspicion);
-        self.idle().push(Connection { client, socket, prepared });
+        self.idle().push(Connection { client, socket });
         Ok(result)
     }
 
@@ -106,10 +103,10 @@ impl Pool {
         #[cfg(feature = "tls")]
         if self.config.get_ssl_mode() == SslMode::Require {
             let (client, socket) = self.config.connect(self.connector()).await?;
-            return Ok(Connection { client, socket: socket.boxed(), prepared: Vec::new() });
+            return Ok(Connection { client, socket: socket.boxed() });
         }
         let (client, socket) = self.config.connect(NoTls).await?;
-        Ok(Connection { client, socket: socket.boxed(), prepared: Vec::new() })
+        Ok(Connection { client, socket: socket.boxed() })
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
@@ -150,7 +147,7 @@ impl Drop for Suspicion<'_> {
     }
 }
 
-/// Leaves out the URL, and the details of the server, which can quote a record. So only a failure
+/// Leaves out the URL, and the details of the server, which can quote a row. So only a failure
 /// of the connection has a source.
 pub(crate) fn explain(error: Error) -> StoreError {
     let Some(error) = error.as_db_error() else {
@@ -159,15 +156,14 @@ pub(crate) fn explain(error: Error) -> StoreError {
         return StoreError::new(reason).with_source(error);
     };
     let advice = match error.code().code() {
-        "0A000" => "the server may be a standby; connect to a primary",
-        // Only `GUARD` divides.
-        "22012" => {
-            return StoreError::new("its URL now leads to another store; bring the first one back");
-        }
+        // `ordu_begin` raises these two.
+        "OR001" => "connect to a primary",
+        "OR002" => "bring the first one back",
         "25006" => "connect to a primary that allows writes",
         "28000" | "28P01" => "check the user and the password in the URL, and pg_hba.conf",
         "3D000" => "create the database, or correct the URL",
         "42501" => "grant this right to the user in the URL",
+        "42883" => "correct the URL, or restore the tables and the routines ordu_*",
         "53100" => "free some space on the disk of PostgreSQL",
         "53300" => "raise max_connections, or use PgBouncer",
         "55P03" => "look in pg_locks for a session that locks the tables ordu_*",

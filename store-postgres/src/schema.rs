@@ -1,53 +1,49 @@
-//! The creation and the migration of the tables.
+//! The creation and the migration of the tables and the routines.
+//!
+//! Each script here is one message of the simple protocol. The server has all of it before it takes
+//! a lock, and ends the transaction without the client.
 
-use ordu::store::Manifest;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Error, Row};
-
-use crate::sql;
+use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 /// The version of a schema is the number of its steps. Only append to this list, and let each step
-/// keep the statements of the previous build working, because its nodes still run.
-pub(crate) const STEPS: &[&str] = &[include_str!("schema.sql")];
+/// keep the calls of the previous build working, because its nodes still run.
+pub(crate) const STEPS: &[&str] =
+    &[concat!(include_str!("tables.sql"), include_str!("routines.sql"))];
 
-/// Applies the missing `steps`, each in one transaction. Returns the row of the manifest.
-pub(crate) async fn migrate(
-    client: &Client,
-    steps: &[&str],
-    proposed: &Manifest,
-) -> Result<Row, Error> {
+/// Returns the number of steps that the database has taken.
+pub(crate) async fn version(client: &Client) -> Result<usize, Error> {
+    let messages = match client.simple_query("SELECT version FROM ordu_manifest").await {
+        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(0),
+        result => result?,
+    };
+    let parse = |message: &SimpleQueryMessage| {
+        let SimpleQueryMessage::Row(row) = message else { return None };
+        row.get(0)?.parse().ok()
+    };
+    Ok(messages.iter().find_map(parse).unwrap_or(0))
+}
+
+/// Applies the missing `steps`, each in one transaction. Returns the version, which can be higher.
+pub(crate) async fn migrate(client: &Client, steps: &[&str]) -> Result<usize, Error> {
     let mut failure = None;
-    let database = sql::DATABASE;
-    let find = format!("SELECT *, id # {database} AS store FROM ordu_manifest");
     loop {
-        let version = match client.query_typed_one(&find, &[]).await {
-            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => 0,
-            Err(error) => return Err(error),
-            Ok(found) => match found.try_get::<_, i32>("version")? as usize {
-                version if version < steps.len() => version,
-                _ => return Ok(found),
-            },
-        };
+        let version = version(client).await?;
+        let Some(step) = steps.get(version) else { return Ok(version) };
         // A failure does not matter if another node has succeeded.
         if let Some((_, error)) = failure.filter(|(failed, _)| *failed == version) {
             return Err(error);
         }
-        let step = steps[version];
-        let Manifest { cluster, shards, id } = proposed;
-        let script = if version == 0 {
-            let id = *id as i64;
-            let cluster = sql::text(cluster);
-            let row = format!("'{id}'::bigint # {database}, 1, {cluster}, {shards}");
-            format!("{step} INSERT INTO ordu_manifest VALUES ({row})")
-        } else {
+        let mut script = String::from("SET LOCAL synchronous_commit = on;");
+        if 0 < version {
             // Concurrent nodes wait for the row, and then fail because a version cannot be null.
-            format!(
+            script += &format!(
                 "UPDATE ordu_manifest
                  SET version = CASE version WHEN {version} THEN version + 1 END;
-                 SET LOCAL lock_timeout = 2000; {step}"
-            )
-        };
-        let script = format!("SET LOCAL synchronous_commit = on; {script}");
+                 SET LOCAL lock_timeout = 2000;"
+            );
+        }
+        script += step;
         failure = client.batch_execute(&script).await.err().map(|error| (version, error));
     }
 }
@@ -55,7 +51,7 @@ pub(crate) async fn migrate(
 #[cfg(all(test, unix))]
 mod tests {
     use futures_util::future::try_join_all;
-    use ordu::store::{Shard, Store};
+    use ordu::store::{Manifest, Shard, Store};
 
     use super::*;
     use crate::{Postgres, TestServer};
@@ -71,7 +67,7 @@ mod tests {
         let start = async |later: &[&str]| {
             let new = Postgres::new(server.url());
             let steps = [STEPS, later].concat();
-            new.pool()?.run(async |client, _| migrate(client, &steps, &manifest).await).await
+            new.pool()?.run(async |client| migrate(client, &steps).await).await
         };
         let later = [
             "ALTER TABLE ordu_shards ADD IF NOT EXISTS runs integer DEFAULT 0;

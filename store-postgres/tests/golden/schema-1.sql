@@ -1,10 +1,14 @@
 -- A database of schema 1. Later releases must open it, so this file never changes.
+-- This table comes first. Concurrent creators wait here, and all but one fail.
 CREATE TABLE ordu_manifest (
-    id bigint PRIMARY KEY,
-    version integer NOT NULL,
-    cluster text NOT NULL,
-    shards bigint NOT NULL
+    version integer PRIMARY KEY,
+    -- These are null until the first `ordu_prepare`.
+    id bigint,
+    cluster text,
+    shards bigint
 );
+
+INSERT INTO ordu_manifest (version) VALUES (1);
 
 CREATE TABLE ordu_shards (
     shard bigint,
@@ -14,20 +18,298 @@ CREATE TABLE ordu_shards (
     PRIMARY KEY (shard, kind)
 ) WITH (fillfactor = 20);
 
-CREATE TABLE ordu_records (
+-- The free space lets an update stay in its page, and leave the indexes alone. By default, a
+-- vacuum would wait until a fifth of the table is dead.
+CREATE TABLE ordu_rows (
     hash bigint,
     shard bigint NOT NULL,
     due bigint,
     is_listed boolean NOT NULL,
     kind text COLLATE "C",
     key bytea,
+    row_key bytea,
     bytes bytea NOT NULL,
-    PRIMARY KEY (hash, kind, key)
-) WITH (fillfactor = 80, toast_tuple_target = 4080);
+    PRIMARY KEY (hash, kind, key, row_key)
+) WITH (
+    fillfactor = 80,
+    toast_tuple_target = 4080,
+    autovacuum_vacuum_scale_factor = 0.02,
+    toast.autovacuum_vacuum_scale_factor = 0.02
+);
 
-CREATE INDEX ordu_timers ON ordu_records (shard, kind, due, hash, key) WHERE due IS NOT NULL;
+CREATE INDEX ordu_due_rows ON ordu_rows (shard, kind, due, hash, key, row_key)
+WHERE due IS NOT NULL;
 
-INSERT INTO ordu_manifest
-SELECT 7 # oid::bigint, 1, 'ordu', 1 FROM pg_database WHERE datname = current_database();
+-- The primary key has the order of `hash`, but not that of `hash + 0`. So no plan for a scan takes
+-- it, and passes over the rows that are not listed.
+CREATE INDEX ordu_listed_rows ON ordu_rows (kind, (hash + 0), key) WHERE is_listed;
+
+-- The id of a store depends on the number of its database, so that a copy is another store. A
+-- session never changes its database, so a plan can keep the result.
+CREATE OR REPLACE FUNCTION ordu_database() RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT oid::bigint FROM pg_database WHERE datname = current_database()
+$$;
+
+-- Begins the transaction of a procedure. Fails on a standby, and in another store than `store`,
+-- unless that is null. Its result has no meaning, but an assignment costs less than PERFORM.
+CREATE OR REPLACE FUNCTION ordu_begin(store bigint) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    -- A backend that waits for a lock does not notice that its client has left.
+    ignored text := set_config('lock_timeout', '2000', true)
+        || set_config('synchronous_commit', 'on', true)
+        || set_config('plan_cache_mode', 'force_generic_plan', true);
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RAISE 'the server is a standby' USING ERRCODE = 'OR001';
+    END IF;
+    PERFORM FROM ordu_manifest WHERE store IS NULL OR id = store # ordu_database();
+    IF NOT FOUND THEN
+        RAISE 'its URL now leads to another store' USING ERRCODE = 'OR002';
+    END IF;
+    -- A plan can date from an empty table, so these rule out all but index scans.
+    RETURN set_config('enable_seqscan', 'off', true)
+        || set_config('enable_bitmapscan', 'off', true)
+        || set_config('enable_sort', 'off', true)
+        || set_config('jit', 'off', true);
+END $$;
+
+-- Each procedure below is one operation, and its arrays have one element for each item. It ends
+-- with COMMIT, so it holds no lock and no snapshot when the server turns to the client again.
+
+CREATE OR REPLACE PROCEDURE ordu_prepare(
+    store bigint, new_id bigint, new_cluster text, new_shards bigint,
+    OUT kept_id bigint, OUT kept_cluster text, OUT kept_shards bigint
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+BEGIN
+    IF EXISTS (SELECT FROM ordu_manifest WHERE id IS NULL) THEN
+        UPDATE ordu_manifest
+        SET id = new_id # ordu_database(), cluster = new_cluster, shards = new_shards
+        WHERE id IS NULL;
+    END IF;
+    SELECT id # ordu_database(), cluster, shards INTO kept_id, kept_cluster, kept_shards
+    FROM ordu_manifest;
+    COMMIT;
+END $$;
+
+-- Locks the shards in the given order.
+CREATE OR REPLACE PROCEDURE ordu_open(
+    store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+BEGIN
+    WITH opened AS (
+        INSERT INTO ordu_shards AS old (kind, shard, epoch, sequence)
+        SELECT kind, shard, 1, 0 FROM unnest(kinds, shards) AS given(kind, shard)
+        ON CONFLICT (shard, kind) DO UPDATE SET epoch = old.epoch + 1, sequence = 0
+        RETURNING epoch
+    )
+    SELECT ARRAY(SELECT epoch FROM opened) INTO epochs;
+    COMMIT;
+END $$;
+
+-- Locks no row. The epoch of a shard that was never opened is null.
+CREATE OR REPLACE PROCEDURE ordu_check(
+    store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+    stored bigint;
+BEGIN
+    FOR item IN 1..cardinality(kinds) LOOP
+        SELECT epoch INTO stored FROM ordu_shards
+        WHERE shard = shards[item] AND kind = kinds[item];
+        epochs[item] := stored;
+    END LOOP;
+    COMMIT;
+END $$;
+
+-- Locks the shards in the given order, and then the rows in the given order.
+CREATE OR REPLACE PROCEDURE ordu_commit(
+    store bigint,
+    -- The commits. One without writes has no sequence.
+    kinds text[], shards bigint[], epochs bigint[], sequences bigint[],
+    -- The writes. Each has the place of its commit, and a removal has no contents.
+    places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
+    row_keys bytea[], contents bytea[], dues bigint[], listed boolean[],
+    -- The place of the last write of each run, which has only removals or none.
+    run_ends integer[],
+    OUT accepted boolean[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+    is_new boolean[];
+    run_start integer := 1;
+    run_end integer;
+    locked tid[];
+BEGIN
+    FOR item IN 1..cardinality(kinds) LOOP
+        IF sequences[item] IS NULL THEN
+            PERFORM FROM ordu_shards
+            WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
+        ELSE
+            UPDATE ordu_shards SET sequence = sequences[item]
+            WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+                AND sequence < sequences[item];
+            is_new[item] := FOUND;
+            IF NOT FOUND THEN
+                -- A repetition also writes, so that it waits for the synchronous replicas.
+                UPDATE ordu_shards SET sequence = sequence
+                WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
+            END IF;
+        END IF;
+        accepted[item] := FOUND;
+    END LOOP;
+
+    FOREACH run_end IN ARRAY run_ends LOOP
+        IF contents[run_start] IS NULL THEN
+            -- A join could begin with the table. The second statement sees what the first locks.
+            locked := ARRAY(
+                SELECT (SELECT ctid FROM ordu_rows
+                    WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
+                        AND row_key = row_keys[item]
+                    FOR UPDATE)
+                FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
+            );
+            DELETE FROM ordu_rows WHERE ctid = ANY (locked);
+        ELSE
+            INSERT INTO ordu_rows (hash, shard, due, is_listed, kind, key, row_key, bytes)
+            SELECT hashes[item], row_shards[item], dues[item], listed[item], row_kinds[item],
+                keys[item], row_keys[item], contents[item]
+            FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
+            ON CONFLICT (hash, kind, key, row_key) DO UPDATE
+            SET due = excluded.due, is_listed = excluded.is_listed, bytes = excluded.bytes;
+        END IF;
+        run_start := run_end + 1;
+    END LOOP;
+    COMMIT;
+END $$;
+
+-- Answers the first reads, until the rows have 16 MiB. Each gets an epoch, and each row has the
+-- place of its read. One statement finds the epoch and the rows, so they are of one moment.
+CREATE OR REPLACE PROCEDURE ordu_read(
+    store bigint, page_bytes bigint,
+    kinds text[], shards bigint[], hashes bigint[], keys bytea[],
+    -- A read of one row has only a start.
+    starts bytea[], ends bytea[], reversed boolean[], limits bigint[],
+    OUT epochs bigint[], OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+    entry record;
+    paged record;
+    size bigint := 0;
+    page_end bigint;
+BEGIN
+    FOR item IN 1..cardinality(kinds) LOOP
+        IF ends[item] IS NULL THEN
+            SELECT
+                (SELECT epoch FROM ordu_shards WHERE shard = shards[item] AND kind = kinds[item]),
+                (SELECT bytes FROM ordu_rows
+                WHERE hash = hashes[item] AND kind = kinds[item] AND key = keys[item]
+                    AND row_key = starts[item])
+            INTO entry;
+            epochs[item] := entry.epoch;
+            CONTINUE WHEN entry.bytes IS NULL;
+            places := places || item;
+            row_keys := row_keys || starts[item];
+            contents := contents || entry.bytes;
+            size := size + length(entry.bytes);
+        ELSE
+            page_end := size + page_bytes;
+            FOR paged IN
+                SELECT row_key, bytes, (SELECT epoch FROM ordu_shards
+                    WHERE shard = shards[item] AND kind = kinds[item])
+                FROM (SELECT) AS even_without_rows LEFT JOIN (
+                    (SELECT row_key, bytes FROM ordu_rows
+                    WHERE NOT reversed[item] AND hash = hashes[item] AND kind = kinds[item]
+                        AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
+                    ORDER BY row_key LIMIT limits[item])
+                    UNION ALL
+                    (SELECT row_key, bytes FROM ordu_rows
+                    WHERE reversed[item] AND hash = hashes[item] AND kind = kinds[item]
+                        AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
+                    ORDER BY row_key DESC LIMIT limits[item])
+                ) AS page ON true
+            LOOP
+                epochs[item] := paged.epoch;
+                EXIT WHEN paged.row_key IS NULL;
+                places := places || item;
+                row_keys := row_keys || paged.row_key;
+                contents := contents || paged.bytes;
+                size := size + length(paged.row_key) + length(paged.bytes);
+                EXIT WHEN page_end <= size;
+            END LOOP;
+        END IF;
+        EXIT WHEN 16 << 20 <= size;
+    END LOOP;
+    COMMIT;
+END $$;
+
+-- Each row has the place of its query.
+CREATE OR REPLACE PROCEDURE ordu_due(
+    store bigint, kinds text[], shards bigint[], untils bigint[], limits bigint[],
+    after_dues bigint[], after_hashes bigint[], after_keys bytea[], after_row_keys bytea[],
+    OUT places integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
+    OUT row_keys bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+BEGIN
+    SELECT array_agg(item), array_agg(due), array_agg(hash), array_agg(key), array_agg(row_key)
+    INTO places, dues, hashes, keys, row_keys
+    FROM generate_series(1, cardinality(kinds)) AS item, LATERAL (
+        SELECT due, hash, key, row_key FROM ordu_rows
+        WHERE shard = shards[item] AND kind = kinds[item] AND due < untils[item]
+            AND (due, hash, key, row_key)
+                > (after_dues[item], after_hashes[item], after_keys[item], after_row_keys[item])
+        ORDER BY due, hash, key, row_key LIMIT limits[item]
+    ) AS page;
+    COMMIT;
+END $$;
+
+CREATE OR REPLACE PROCEDURE ordu_scan(
+    store bigint, scanned_kind text, after_hash bigint, after_key bytea, most bigint,
+    OUT hashes bigint[], OUT keys bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+BEGIN
+    SELECT array_agg(hash), array_agg(key) INTO hashes, keys FROM (
+        SELECT hash, key FROM ordu_rows
+        WHERE is_listed AND kind = scanned_kind AND (hash + 0, key) > (after_hash, after_key)
+        ORDER BY hash + 0, key LIMIT most
+    ) AS page;
+    COMMIT;
+END $$;
+
+-- A page ends with the row that reaches 8 MB.
+CREATE OR REPLACE PROCEDURE ordu_export(
+    store bigint, after_hash bigint, after_kind text, after_key bytea, after_row_key bytea,
+    most bigint,
+    OUT kinds text[], OUT hashes bigint[], OUT keys bytea[], OUT row_keys bytea[],
+    OUT contents bytea[], OUT dues bigint[], OUT listed boolean[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := ordu_begin(store);
+BEGIN
+    SELECT array_agg(kind), array_agg(hash), array_agg(key), array_agg(row_key), array_agg(bytes),
+        array_agg(due), array_agg(is_listed)
+    INTO kinds, hashes, keys, row_keys, contents, dues, listed
+    FROM (
+        SELECT *, sum(length(bytes)) OVER (ORDER BY hash, kind, key, row_key) AS size
+        FROM (
+            SELECT * FROM ordu_rows
+            WHERE (hash, kind, key, row_key) > (after_hash, after_kind, after_key, after_row_key)
+            ORDER BY hash, kind, key, row_key LIMIT most
+        ) AS page
+    ) AS sized
+    WHERE size - length(bytes) < 8000000;
+    COMMIT;
+END $$;
+
+UPDATE ordu_manifest SET id = 7 # ordu_database(), cluster = 'ordu', shards = 1;
 INSERT INTO ordu_shards VALUES (0, 'tally', 1, 3);
-INSERT INTO ordu_records VALUES (1374969789, 0, 5, false, 'tally', 'ordu', 'xyz');
+INSERT INTO ordu_rows VALUES (1374969789, 0, 5, false, 'tally', 'ordu', 'row', 'xyz');

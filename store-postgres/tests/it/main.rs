@@ -4,16 +4,16 @@
 #![cfg(unix)]
 
 mod copy;
+mod frozen;
 mod locked_row;
+mod plans;
 
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError};
+use ordu::store::{Commit, DueQuery, Key, Manifest, Read, Row, Shard, Store, StoreError};
 use ordu::{CallError, Node, NodeBuilder, StartNodeError, Turn, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 /// Only a failing test waits for so long.
@@ -63,9 +63,24 @@ async fn opened(url: String) -> Postgres {
 }
 
 async fn commit(store: &Postgres, keys: &[&str]) -> Result<Vec<bool>, StoreError> {
-    let record = Record { bytes: "x".into(), due: None, is_listed: true };
-    let writes = keys.iter().map(|key| (Key::new(key), Some(record.clone()))).collect();
+    let record = Row { bytes: "x".into(), due: None, is_listed: true };
+    let write = |key| (shard().record_id(Key::new(key)), Some(record.clone()));
+    let writes = keys.iter().map(write).collect();
     store.commit(&[Commit { shard: shard(), epoch: 1, sequence: 1, writes }]).await
+}
+
+async fn errors_of_all_operations(store: &Postgres) -> [String; 7] {
+    let query = DueQuery { shard: shard(), after: None, until: WallTime::default(), limit: 1 };
+    let errors = [
+        store.open(&[shard()]).await.unwrap_err(),
+        store.read(&[Read::record(shard(), Key::new("7"))]).await.unwrap_err(),
+        commit(store, &[]).await.unwrap_err(),
+        commit(store, &["7"]).await.unwrap_err(),
+        store.due(&[query]).await.unwrap_err(),
+        store.scan("tally", None, 1).await.unwrap_err(),
+        store.export(None, 1).await.unwrap_err(),
+    ];
+    errors.map(|error| error.to_string())
 }
 
 async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
@@ -85,19 +100,21 @@ async fn golden_database_is_opened_and_written_again() {
         let dump = server.run("pg_dump", &[]);
         Vec::from_iter(dump.lines().filter(|line| !line.starts_with('\\')).map(String::from))
     };
+    let clear = || server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+    clear();
     let due = Some(WallTime::from_millis(5));
-    let key = Key::new("ordu");
-    let record = Record { bytes: "xyz".into(), due, is_listed: false };
-    let writes = vec![(key.clone(), Some(record.clone()))];
+    let id = shard().row_id(Key::new("ordu"), "row".into());
+    let row = Row { bytes: "xyz".into(), due, is_listed: false };
+    let writes = vec![(id.clone(), Some(row.clone()))];
     let commit = Commit { shard: shard(), epoch: 1, sequence: 3, writes };
     opened(server.url()).await.commit(&[commit]).await.unwrap();
     let written = dump();
 
-    server.sql("DROP TABLE ordu_manifest, ordu_shards, ordu_records");
+    clear();
     server.sql(include_str!("../golden/schema-1.sql"));
     let store = Postgres::new(server.url());
     assert_eq!(store.prepare(&manifest(8)).await, Ok(manifest(7)));
-    assert_eq!(store.export(None, 9).await, Ok(vec![("tally".into(), key, record)]));
+    assert_eq!(store.export(None, 9).await, Ok(vec![(id, row)]));
     assert_eq!(dump(), written);
 }
 
@@ -122,8 +139,16 @@ async fn copy_of_the_database_is_another_store_and_is_refused_under_the_same_url
         commit(&store, &["7"]).await.unwrap_err().to_string().contains("another store")
     })
     .await;
-    assert!(store.load(&[(shard(), Key::new("7"))]).await.is_err());
-    assert!(store.open(&[shard()]).await.is_err());
+    for error in errors_of_all_operations(&store).await {
+        assert!(error.contains("another store"), "{error}");
+    }
+
+    leave("shop");
+    server.sql("DROP DATABASE shop");
+    server.sql("CREATE DATABASE shop");
+    for error in errors_of_all_operations(&store).await {
+        assert!(error.contains("correct the URL"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -139,7 +164,7 @@ async fn nodes_start_at_once_and_a_wrong_setup_says_what_to_do() {
     assert_refused(at(&format!("{guest}?sslmode=require")), "does not support TLS").await;
     assert_refused(at(&guest), "grant this right").await;
     try_join_all((0..12).map(|_| at(&server.url()).start())).await.unwrap();
-    server.sql("GRANT SELECT ON ordu_manifest, ordu_shards, ordu_records TO guest");
+    server.sql("GRANT SELECT ON ordu_manifest, ordu_shards, ordu_rows TO guest");
     assert_refused(at(&guest).cluster("other"), "its own store").await;
     assert_refused(at(&guest).shards(2), "set `.shards(1)`").await;
     server.sql("UPDATE ordu_manifest SET version = 2");
@@ -177,14 +202,13 @@ async fn commit_survives_a_crash_and_a_standby_never_answers() {
     server.write("data/standby.signal", "");
     server.resume();
     let store = Postgres::new(server.url());
-    let keys = [(shard(), Key::new("7"))];
     assert_refused(node(Postgres::new(server.url())), "standby; connect to a primary").await;
-    assert!(store.load(&keys).await.is_err() && commit(&store, &[]).await.is_err());
-    assert!(store.scan("tally", None, 1).await.is_err());
-    let query = DueQuery { shard: shard(), after: None, until: WallTime::default(), limit: 1 };
-    assert!(store.due(&[query]).await.is_err());
+    for error in errors_of_all_operations(&store).await {
+        assert!(error.contains("standby; connect to a primary"), "{error}");
+    }
     server.sql("SELECT pg_promote()");
-    assert_eq!(store.load(&keys).await, Ok(vec![(1, Some("x".into()))]));
+    let page = store.read(&[Read::record(shard(), Key::new("7"))]).await.unwrap().remove(0);
+    assert_eq!((page.epoch, page.into_bytes()), (1, Some("x".into())));
 }
 
 #[cfg(target_os = "linux")]
@@ -192,7 +216,7 @@ async fn commit_survives_a_crash_and_a_standby_never_answers() {
 async fn calls_name_the_trouble_and_continue_after_it() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     let node = node(Postgres::new(server.url())).start().await.unwrap();
-    let table = server.sql("SELECT pg_relation_filepath('ordu_records')");
+    let table = server.sql("SELECT pg_relation_filepath('ordu_rows')");
     let shell = |script| server.run("/bin/sh", &["-c", &format!("cd data; {script}"), &table]);
     let read_only = "echo default_transaction_read_only = on >postgresql.auto.conf";
     for (sum, cause, damage, repair) in [
@@ -238,7 +262,8 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
     let other = Shard::new("other", 0, 1);
     store.open(std::slice::from_ref(&other)).await.unwrap();
     let check = Commit { shard: shard(), epoch: 1, sequence: 1, writes: Vec::new() };
-    let write = Commit { shard: other, epoch: 1, sequence: 1, writes: vec![(Key::new("7"), None)] };
+    let writes = vec![(other.record_id(Key::new("7")), None)];
+    let write = Commit { shard: other, epoch: 1, sequence: 1, writes };
     assert_eq!(store.commit(&[check, write]).await, Ok(vec![true, true]));
 
     drop(timeout(Duration::from_millis(100), commit(&store, &["7"])).await);
@@ -247,99 +272,47 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
 }
 
 #[tokio::test]
-async fn frozen_connection_holds_no_lock_and_is_not_reused() {
-    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
-    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = server.port();
-    let store = Postgres::new(server.url_at(&proxy.local_addr().unwrap().to_string()));
-    let (frozen, mut freezes) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = proxy.accept().await {
-            tokio::spawn(freeze_in_commit(client, port, frozen.clone()));
-        }
-    });
-    let direct = opened(server.url()).await;
-    tokio::select! {
-        answer = commit(&store, &["7"]) => panic!("{answer:?}"),
-        _ = freezes.recv() => assert_eq!(commit(&direct, &["7"]).await, Ok(vec![true])),
-    }
-    assert_eq!(timeout(TIMEOUT, store.open(&[shard()])).await, Ok(Ok(vec![2])));
-}
-
-/// The server sends a part of an answer once it has 8 kB, and a frozen client can block that. Here
-/// a trigger fails each transaction at its very end, so the client gets only what precedes it.
-#[tokio::test]
-async fn largest_batches_fill_no_buffer_while_they_hold_locks() {
-    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
-    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let store = Postgres::new(server.url_at(&proxy.local_addr().unwrap().to_string()));
-    let shards = Vec::from_iter((0..4_096).map(|kind| Shard::new(&kind.to_string(), 0, 1)));
-    opened(server.url()).await.open(&shards).await.unwrap();
-    server.sql(
-        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'the end'; END$$;
-         CREATE CONSTRAINT TRIGGER fail AFTER UPDATE ON ordu_shards INITIALLY DEFERRED
-         FOR EACH ROW EXECUTE FUNCTION fail()",
-    );
-    // A failure closes the connection.
-    let count_bytes = async || {
-        let (mut client, _) = proxy.accept().await.unwrap();
-        let mut backend = TcpStream::connect(("127.0.0.1", server.port())).await.unwrap();
-        let (mut requests, mut to_client) = client.split();
-        let (mut answers, mut to_backend) = backend.split();
-        let mut received = Vec::new();
-        let forward_answers = async {
-            let mut forwarded = 0;
-            while 0 < answers.read_buf(&mut received).await? {
-                to_client.write_all(&received[forwarded..]).await?;
-                forwarded = received.len();
-            }
-            std::io::Result::Ok(())
-        };
-        tokio::select! {
-            _ = tokio::io::copy(&mut requests, &mut to_backend) => (),
-            _ = forward_answers => (),
-        }
-        received.len()
-    };
-    // The first operation also reads the settings of the server.
-    drop(tokio::join!(store.open(&shards[..1]), count_bytes()));
-
-    let (result, received) = tokio::join!(store.open(&shards), count_bytes());
-    assert!(result.unwrap_err().to_string().contains("the end"));
-    assert!(received < 8_192, "{received}");
-
-    let refused =
-        |shard| Commit { shard, epoch: 9, sequence: 1, writes: vec![(Key::new("7"), None)] };
-    let mut commits = Vec::from_iter(shards.into_iter().map(refused));
-    commits[0].epoch = 1;
-    let (result, received) = tokio::join!(store.commit(&commits), count_bytes());
-    assert!(result.unwrap_err().to_string().contains("the end"));
-    assert!(received < 8_192, "{received}");
-}
-
-#[tokio::test]
 async fn failed_connection_is_the_source_of_the_error() {
     let error = Postgres::new("postgres://guest@127.0.0.1:1/shop").open(&[]).await.unwrap_err();
     assert!(std::error::Error::source(&error).unwrap().is::<tokio_postgres::Error>());
 }
 
-/// Forwards all but the last byte of the first commit, and then keeps the connection open.
-async fn freeze_in_commit(
-    client: TcpStream,
-    port: u16,
-    frozen: tokio::sync::mpsc::UnboundedSender<()>,
-) -> std::io::Result<()> {
-    let (mut answers, mut server) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
-    let (mut requests, mut client) = client.into_split();
-    let mut seen = String::new();
-    tokio::spawn(async move { tokio::io::copy(&mut answers, &mut client).await });
-    loop {
-        let byte = requests.read_u8().await?;
-        seen.push(byte.into());
-        if seen.ends_with(");\0") && seen.contains("FOR UPDATE") {
-            frozen.send(()).unwrap();
-            return std::future::pending().await;
+#[tokio::test]
+async fn failed_commit_leaves_no_key_and_no_state_in_the_log() {
+    let Some(server) = TestServer::start(&["max_prepared_transactions = 1", NO_FSYNC]) else {
+        return;
+    };
+    let store = opened(server.url()).await;
+    server.sql("BEGIN; SELECT FROM ordu_shards FOR UPDATE; PREPARE TRANSACTION 'lock'");
+    let id = shard().row_id(Key::new("hush"), "hush".into());
+    let writes = vec![(id, Some(Row::plain("hush".into())))];
+    let commit = Commit { shard: shard(), epoch: 1, sequence: 1, writes };
+    let error = store.commit(&[commit]).await.unwrap_err().to_string();
+    assert!(error.contains("look in pg_locks"), "{error}");
+    let log = server.run("/bin/cat", &["log"]);
+    assert!(log.contains("CALL ordu_commit"), "{log}");
+    assert!(!log.contains("hush") && !log.contains("68757368"), "{log}");
+}
+
+/// The standby never connects. The first attempt is cancelled while it waits for the standby, so
+/// the primary shows its rows.
+#[tokio::test]
+async fn repeated_commit_waits_for_the_synchronous_replica() {
+    let Some(server) = TestServer::start(&["autovacuum = off", NO_FSYNC]) else { return };
+    opened(server.url()).await;
+    server.stop();
+    server.write("data/postgresql.auto.conf", "synchronous_standby_names = 'absent'");
+    server.resume();
+    let store = Postgres::new(server.url());
+    let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    for _ in 0..2 {
+        tokio::select! {
+            answer = commit(&store, &["7"]) => panic!("the commit has not waited: {answer:?}"),
+            () = eventually(async || !server.sql(waiting).is_empty()) => (),
         }
-        server.write_u8(byte).await?;
+        server.sql(cancel);
+        eventually(async || server.sql(waiting).is_empty()).await;
+        eventually(async || server.sql("SELECT sequence FROM ordu_shards") == "1").await;
     }
 }

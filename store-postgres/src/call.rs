@@ -1,0 +1,111 @@
+//! One call of a stored procedure, with bound parameters in binary.
+//!
+//! Parameters need the extended protocol, in which a statement takes several messages. The server
+//! keeps the locks of an ordinary statement until the last one, which a frozen client never sends.
+//! But `CALL` locks nothing before `Execute`, and each procedure commits before it returns.
+//!
+//! The statement has no name, so any session behind a pooler can run it. The plans inside the
+//! procedure stay in the session.
+
+use std::fmt::Write;
+
+use ordu::store::StoreError;
+use tokio_postgres::types::{FromSql, ToSql, Type};
+use tokio_postgres::{Client, Row};
+
+use crate::pool::Pool;
+
+/// A Rust type whose values are parameters of one type in PostgreSQL.
+pub(crate) trait Parameter: ToSql + Send + Sync {
+    const TYPE: Type;
+    const ARRAY: Type;
+}
+
+impl Parameter for bool {
+    const TYPE: Type = Type::BOOL;
+    const ARRAY: Type = Type::BOOL_ARRAY;
+}
+
+impl Parameter for i32 {
+    const TYPE: Type = Type::INT4;
+    const ARRAY: Type = Type::INT4_ARRAY;
+}
+
+impl Parameter for i64 {
+    const TYPE: Type = Type::INT8;
+    const ARRAY: Type = Type::INT8_ARRAY;
+}
+
+impl Parameter for &str {
+    const TYPE: Type = Type::TEXT;
+    const ARRAY: Type = Type::TEXT_ARRAY;
+}
+
+impl Parameter for &[u8] {
+    const TYPE: Type = Type::BYTEA;
+    const ARRAY: Type = Type::BYTEA_ARRAY;
+}
+
+impl<T: Parameter> Parameter for Option<T> {
+    const TYPE: Type = T::TYPE;
+    const ARRAY: Type = T::ARRAY;
+}
+
+/// A procedure and its first arguments.
+pub(crate) struct Call<'a> {
+    pool: &'a Pool,
+    procedure: &'static str,
+    arguments: Vec<(Box<dyn ToSql + Send + Sync + 'a>, Type)>,
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn new(pool: &'a Pool, procedure: &'static str) -> Self {
+        Self { pool, procedure, arguments: Vec::new() }
+    }
+
+    pub(crate) fn value<T: Parameter + 'a>(mut self, value: T) -> Self {
+        self.arguments.push((Box::new(value), T::TYPE));
+        self
+    }
+
+    /// Adds an array with one element for each of `items`.
+    pub(crate) fn array<I, T: Parameter + 'a>(
+        mut self,
+        items: &'a [I],
+        element: impl Fn(&'a I) -> T,
+    ) -> Self {
+        self.arguments.push((Box::new(Vec::from_iter(items.iter().map(element))), T::ARRAY));
+        self
+    }
+
+    /// Makes one round trip. `outputs` is the number of `OUT` parameters, which come last.
+    pub(crate) async fn run(self, outputs: usize) -> Result<Outputs, StoreError> {
+        let mut statement = format!("CALL {}(", self.procedure);
+        for number in 1..=self.arguments.len() {
+            write!(statement, "${number},").expect("a string has room");
+        }
+        statement += &vec!["NULL"; outputs].join(",");
+        statement.push(')');
+
+        let mut parameters = Vec::<(&(dyn ToSql + Sync), Type)>::new();
+        for (value, sql_type) in &self.arguments {
+            parameters.push((&**value, sql_type.clone()));
+        }
+        let call = async |client: &Client| client.query_typed_one(&statement, &parameters).await;
+        self.pool.run(call).await.map(Outputs)
+    }
+}
+
+/// The `OUT` parameters of a procedure.
+pub(crate) struct Outputs(Row);
+
+impl Outputs {
+    pub(crate) fn value<'a, T: FromSql<'a>>(&'a self, name: &str) -> T {
+        self.0.get(name)
+    }
+
+    /// An array that the procedure has never assigned is empty.
+    pub(crate) fn array<'a, T: FromSql<'a>>(&'a self, name: &str) -> Vec<T> {
+        self.value::<Option<Vec<T>>>(name).unwrap_or_default()
+    }
+}

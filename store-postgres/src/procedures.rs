@@ -1,0 +1,293 @@
+//! The arguments and the results of the procedures in `routines.sql`.
+
+use ordu::store::{
+    Commit, DueQuery, DueRow, Key, Manifest, PAGE_BYTES, Page, Read, Row, RowId, Selection, Shard,
+    StoreError,
+};
+use ordu::{Blob, WallTime};
+
+use crate::call::{Call, Outputs};
+use crate::pool::Pool;
+
+/// A cursor with this hash or this time precedes all rows.
+const BEFORE_ALL: i64 = -1;
+
+pub(crate) struct Procedures<'a> {
+    pool: &'a Pool,
+    /// The id of the only store in which the procedures may run.
+    store: Option<i64>,
+}
+
+/// One write among those of several commits.
+struct Write<'a> {
+    /// The place of its commit among the arguments, from 1.
+    place: i32,
+    /// The number of the shard of the row, which need not be that of the commit.
+    shard: u32,
+    id: &'a RowId,
+    /// `None` removes the row.
+    row: Option<&'a Row>,
+}
+
+/// A [`Selection`] as `ordu_read` takes it.
+struct Bounds<'a> {
+    start: &'a [u8],
+    /// `None` selects only the row `start`.
+    end: Option<&'a [u8]>,
+    is_reversed: bool,
+    limit: usize,
+}
+
+impl<'a> Procedures<'a> {
+    pub(crate) fn new(pool: &'a Pool, store: Option<i64>) -> Self {
+        Self { pool, store }
+    }
+
+    fn call(&self, procedure: &'static str) -> Call<'_> {
+        Call::new(self.pool, procedure).value(self.store)
+    }
+
+    pub(crate) async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
+        let call = self
+            .call("ordu_prepare")
+            .value(proposed.id.cast_signed())
+            .value(proposed.cluster.as_str())
+            .value(signed(proposed.shards));
+        let outputs = call.run(3).await?;
+        Ok(Manifest {
+            cluster: outputs.value("kept_cluster"),
+            shards: outputs.value::<i64>("kept_shards") as u32,
+            id: outputs.value::<i64>("kept_id").cast_unsigned(),
+        })
+    }
+
+    pub(crate) async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
+        let order = lock_order(shards, |shard| shard);
+        let call = self
+            .call("ordu_open")
+            .array(&order, |index| shards[*index].kind())
+            .array(&order, |index| signed(shards[*index].number()));
+        Ok(in_given_order(&order, epochs(&call.run(1).await?)))
+    }
+
+    /// Answers for commits without writes.
+    pub(crate) async fn check(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+        let call = self
+            .call("ordu_check")
+            .array(commits, |commit| commit.shard.kind())
+            .array(commits, |commit| signed(commit.shard.number()));
+        let epochs = epochs(&call.run(1).await?);
+        assert_eq!(epochs.len(), commits.len(), "each commit has an epoch");
+        let is_current = |(commit, epoch): (&Commit, u64)| 0 < epoch && commit.epoch == epoch;
+        Ok(commits.iter().zip(epochs).map(is_current).collect())
+    }
+
+    pub(crate) async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+        let order = lock_order(commits, |commit| &commit.shard);
+        let sorted = Vec::from_iter(order.iter().map(|index| &commits[*index]));
+        let writes = writes_in_lock_order(&sorted);
+        let run_ends = run_ends(&writes);
+        let call = self
+            .call("ordu_commit")
+            .array(&sorted, |commit| commit.shard.kind())
+            .array(&sorted, |commit| signed(commit.shard.number()))
+            .array(&sorted, |commit| signed(commit.epoch))
+            .array(&sorted, |commit| (!commit.writes.is_empty()).then(|| signed(commit.sequence)))
+            .array(&writes, |write| write.place)
+            .array(&writes, |write| &*write.id.kind)
+            .array(&writes, |write| signed(write.shard))
+            .array(&writes, |write| signed(write.id.key.hash()))
+            .array(&writes, |write| write.id.key.bytes().as_bytes())
+            .array(&writes, |write| write.id.row.as_bytes())
+            .array(&writes, |write| Some(write.row?.bytes.as_bytes()))
+            .array(&writes, |write| write.row?.due.map(millis))
+            .array(&writes, |write| Some(write.row?.is_listed))
+            .array(&run_ends, |end| *end);
+        Ok(in_given_order(&order, call.run(1).await?.array("accepted")))
+    }
+
+    /// Returns pages for the first `reads`, at least one. That bounds the memory of the server.
+    pub(crate) async fn read_first(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
+        let bounds = Vec::from_iter(reads.iter().map(|read| Bounds::new(&read.rows)));
+        let call = self
+            .call("ordu_read")
+            .value(signed(PAGE_BYTES))
+            .array(reads, |read| read.shard.kind())
+            .array(reads, |read| signed(read.shard.number()))
+            .array(reads, |read| signed(read.key.hash()))
+            .array(reads, |read| read.key.bytes().as_bytes())
+            .array(&bounds, |bounds| bounds.start)
+            .array(&bounds, |bounds| bounds.end)
+            .array(&bounds, |bounds| bounds.is_reversed)
+            .array(&bounds, |bounds| signed(bounds.limit));
+        let outputs = call.run(4).await?;
+
+        let empty_page = |epoch| Page { epoch, rows: Vec::new() };
+        let mut pages = Vec::from_iter(epochs(&outputs).into_iter().map(empty_page));
+        assert!((1..=reads.len()).contains(&pages.len()), "the first reads have an epoch each");
+        let rows = blobs(&outputs, "row_keys").zip(blobs(&outputs, "contents"));
+        for (index, row) in indexes(&outputs).zip(rows) {
+            pages[index].rows.push(row);
+        }
+        Ok(pages)
+    }
+
+    pub(crate) async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
+        let cursors = Vec::from_iter(queries.iter().map(|query| query.after.as_ref()));
+        let call = self
+            .call("ordu_due")
+            .array(queries, |query| query.shard.kind())
+            .array(queries, |query| signed(query.shard.number()))
+            .array(queries, |query| millis(query.until))
+            .array(queries, |query| signed(query.limit))
+            .array(&cursors, |cursor| cursor.map_or(BEFORE_ALL, |after| millis(after.due)))
+            .array(&cursors, |cursor| hash_after(cursor.map(|after| &after.key)))
+            .array(&cursors, |cursor| bytes_after(cursor.map(|after| after.key.bytes())))
+            .array(&cursors, |cursor| bytes_after(cursor.map(|after| &after.row)));
+        let outputs = call.run(5).await?;
+
+        let mut pages = vec![Vec::new(); queries.len()];
+        let dues = outputs.array("dues").into_iter().map(time);
+        let rows = keys(&outputs).zip(blobs(&outputs, "row_keys"));
+        for ((index, due), (key, row)) in indexes(&outputs).zip(dues).zip(rows) {
+            pages[index].push(DueRow { due, key, row });
+        }
+        Ok(pages)
+    }
+
+    pub(crate) async fn scan(
+        &self,
+        kind: &str,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Vec<Key>, StoreError> {
+        let call = self
+            .call("ordu_scan")
+            .value(kind)
+            .value(hash_after(after))
+            .value(bytes_after(after.map(Key::bytes)))
+            .value(signed(limit));
+        Ok(keys(&call.run(2).await?).collect())
+    }
+
+    pub(crate) async fn export(
+        &self,
+        after: Option<&RowId>,
+        limit: usize,
+    ) -> Result<Vec<(RowId, Row)>, StoreError> {
+        let call = self
+            .call("ordu_export")
+            .value(hash_after(after.map(|id| &id.key)))
+            .value(after.map_or("", |id| &id.kind))
+            .value(bytes_after(after.map(|id| id.key.bytes())))
+            .value(bytes_after(after.map(|id| &id.row)))
+            .value(signed(limit));
+        let outputs = call.run(7).await?;
+
+        let kinds = outputs.array::<&str>("kinds");
+        let dues = outputs.array::<Option<i64>>("dues");
+        let listed = outputs.array::<bool>("listed");
+        let rows = blobs(&outputs, "row_keys").zip(blobs(&outputs, "contents"));
+        let mut page = Vec::new();
+        for (index, (key, (row, bytes))) in keys(&outputs).zip(rows).enumerate() {
+            let id = RowId { kind: kinds[index].into(), key, row };
+            page.push((id, Row { bytes, due: dues[index].map(time), is_listed: listed[index] }));
+        }
+        Ok(page)
+    }
+}
+
+impl<'a> Bounds<'a> {
+    fn new(selection: &'a Selection) -> Self {
+        match selection {
+            Selection::One(row) => Self { start: row, end: None, is_reversed: false, limit: 1 },
+            Selection::Range { range, is_reversed, limit } => Self {
+                start: &range.start,
+                end: Some(&range.end),
+                is_reversed: *is_reversed,
+                limit: *limit,
+            },
+        }
+    }
+}
+
+/// Returns the indexes of `items`, in the order in which all operations of all nodes lock shards.
+fn lock_order<T>(items: &[T], shard: impl Fn(&T) -> &Shard) -> Vec<usize> {
+    let mut order = Vec::from_iter(0..items.len());
+    order.sort_by_key(|index| shard(&items[*index]));
+    order
+}
+
+/// Undoes the `order` from [`lock_order`].
+fn in_given_order<T: Copy + Default>(order: &[usize], results: Vec<T>) -> Vec<T> {
+    assert_eq!(results.len(), order.len(), "each item has one result");
+    let mut given = vec![T::default(); order.len()];
+    for (index, result) in order.iter().zip(results) {
+        given[*index] = result;
+    }
+    given
+}
+
+/// Commits of different shards can write the same rows, so the rows have one order as well.
+fn writes_in_lock_order<'a>(commits: &[&'a Commit]) -> Vec<Write<'a>> {
+    let mut writes = Vec::new();
+    for (place, commit) in (1..).zip(commits) {
+        for (id, row) in &commit.writes {
+            let shard = id.key.shard(commit.shard.count());
+            writes.push(Write { place, shard, id, row: row.as_ref() });
+        }
+    }
+    writes.sort_by_key(|write| write.id);
+    writes
+}
+
+/// Returns the place, from 1, of the last write of each run of removals or of other writes.
+fn run_ends(writes: &[Write<'_>]) -> Vec<i32> {
+    let mut ends = Vec::new();
+    let mut end = 0;
+    for run in writes.chunk_by(|a, b| a.row.is_none() == b.row.is_none()) {
+        end += run.len() as i32;
+        ends.push(end);
+    }
+    ends
+}
+
+fn hash_after(key: Option<&Key>) -> i64 {
+    key.map_or(BEFORE_ALL, |key| key.hash().into())
+}
+
+fn bytes_after(bytes: Option<&Blob>) -> &[u8] {
+    bytes.map_or(&[], Blob::as_bytes)
+}
+
+/// A shard that was never opened has the epoch 0.
+fn epochs(outputs: &Outputs) -> Vec<u64> {
+    let epochs = outputs.array::<Option<i64>>("epochs");
+    epochs.into_iter().map(|epoch| epoch.unwrap_or(0).cast_unsigned()).collect()
+}
+
+/// Returns for each row the index of the item that has asked for it.
+fn indexes(outputs: &Outputs) -> impl Iterator<Item = usize> {
+    outputs.array::<i32>("places").into_iter().map(|place| place as usize - 1)
+}
+
+fn blobs(outputs: &Outputs, name: &str) -> impl Iterator<Item = Blob> {
+    outputs.array::<&[u8]>(name).into_iter().map(Blob::from)
+}
+
+fn keys(outputs: &Outputs) -> impl Iterator<Item = Key> {
+    let hashes = outputs.array::<i64>("hashes").into_iter();
+    hashes.zip(blobs(outputs, "keys")).map(|(hash, bytes)| Key::from_parts(hash as u32, bytes))
+}
+
+fn time(millis: i64) -> WallTime {
+    WallTime::from_millis(millis.cast_unsigned())
+}
+
+fn millis(time: WallTime) -> i64 {
+    signed(time.as_millis())
+}
+
+fn signed(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
+}

@@ -1,0 +1,44 @@
+-- This table comes first. Concurrent creators wait here, and all but one fail.
+CREATE TABLE ordu_manifest (
+    version integer PRIMARY KEY,
+    -- These are null until the first `ordu_prepare`.
+    id bigint,
+    cluster text,
+    shards bigint
+);
+
+INSERT INTO ordu_manifest (version) VALUES (1);
+
+CREATE TABLE ordu_shards (
+    shard bigint,
+    kind text COLLATE "C",
+    epoch bigint NOT NULL,
+    sequence bigint NOT NULL,
+    PRIMARY KEY (shard, kind)
+) WITH (fillfactor = 20);
+
+-- The free space lets an update stay in its page, and leave the indexes alone. By default, a
+-- vacuum would wait until a fifth of the table is dead.
+CREATE TABLE ordu_rows (
+    hash bigint,
+    shard bigint NOT NULL,
+    due bigint,
+    is_listed boolean NOT NULL,
+    kind text COLLATE "C",
+    key bytea,
+    row_key bytea,
+    bytes bytea NOT NULL,
+    PRIMARY KEY (hash, kind, key, row_key)
+) WITH (
+    fillfactor = 80,
+    toast_tuple_target = 4080,
+    autovacuum_vacuum_scale_factor = 0.02,
+    toast.autovacuum_vacuum_scale_factor = 0.02
+);
+
+CREATE INDEX ordu_due_rows ON ordu_rows (shard, kind, due, hash, key, row_key)
+WHERE due IS NOT NULL;
+
+-- The primary key has the order of `hash`, but not that of `hash + 0`. So no plan for a scan takes
+-- it, and passes over the rows that are not listed.
+CREATE INDEX ordu_listed_rows ON ordu_rows (kind, (hash + 0), key) WHERE is_listed;
