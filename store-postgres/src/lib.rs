@@ -47,10 +47,7 @@ impl Postgres {
     /// `sslmode=require` and `sslmode=verify-full` need the feature `tls`. Both verify the server
     /// by the root certificates of the system. Without them, connections are not encrypted.
     pub fn new(url: impl AsRef<str>) -> Self {
-        Self {
-            pool: Pool::new(url.as_ref()),
-            id: OnceLock::new(),
-        }
+        Self { pool: Pool::new(url.as_ref()), id: OnceLock::new() }
     }
 
     /// Requires TLS, and trusts only the certificates in `pem`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::admin::{Copied, CopyError, copy_store};
-use ordu::store::{DueQuery, Key, Manifest, MemoryStore, Shard, Store};
+use ordu::store::{DueQuery, Key, Manifest, MemoryStore, Read, Shard, Store};
 use ordu::{Node, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 
@@ -36,7 +36,9 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
     for shard in (0..shards).map(|number| Shard::new("tally", number, shards)) {
         let query =
             DueQuery { shard, after: None, until: WallTime::from_millis(1 << 60), limit: 99 };
-        timers += store.due(&[query]).await.unwrap()[0].len();
+        let rows = store.due(&[query]).await.unwrap().remove(0);
+        timers +=
+            rows.iter().filter(|due| due.row.is_empty() && !due.key.bytes().is_empty()).count();
     }
     assert_eq!(timers, 20);
     let node = node(store).shards(shards).start().await.unwrap();
@@ -97,8 +99,8 @@ async fn idle_service_and_interruption_leave_a_target_that_no_node_serves() {
     let (from, running) = filled().await;
     let to = MemoryStore::new();
     // The node has opened the shard, then the copy, and then the node again.
-    let keys = [(Shard::new("tally", Key::new("7").shard(4), 4), Key::new("7"))];
-    let taken_back = |_| eventually(async || 3 <= from.load(&keys).await.unwrap()[0].0);
+    let reads = [Read::record(Shard::new("tally", Key::new("7").shard(4), 4), Key::new("7"))];
+    let taken_back = |_| eventually(async || 3 <= from.read(&reads).await.unwrap()[0].epoch);
     assert_eq!(copy_store(&from, &to, None, taken_back).await, Err(CopyError::SourceInUse));
     assert_refused(node(to.clone()).shards(4), "repeat that copy").await;
     running.leave().await.unwrap();

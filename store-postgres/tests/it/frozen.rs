@@ -146,7 +146,8 @@ async fn commit_without_its_last_message_blocks_no_owner_and_its_connection_is_n
 async fn server_holds_nothing_while_a_client_does_not_take_its_answer() {
     let Some((proxy, store)) = Proxy::start().await else { return };
     let mut link = proxy.link(&store).await;
-    let writes = vec![(shard().record_id(Key::new("7")), Some(Row::plain(vec![7; 7 << 20].into())))];
+    let writes =
+        vec![(shard().record_id(Key::new("7")), Some(Row::plain(vec![7; 7 << 20].into())))];
     let large = Commit { shard: shard(), epoch: 1, sequence: 1, writes };
     Postgres::new(proxy.server.url()).commit(&[large]).await.unwrap();
     let reads = vec![Read::record(shard(), Key::new("7")); 3];

@@ -2,6 +2,8 @@
 //!
 //! They cannot show that a commit survives a crash. Test that with the means of your store.
 
+mod rows;
+
 use futures_util::future::{try_join, try_join_all};
 use ordu_core::{Blob, WallTime};
 
@@ -27,7 +29,7 @@ type Checked<T = ()> = Result<T, StoreError>;
 pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
     assert_eq!(a.export(None, 1).await?, [], "a store needs no manifest for an export");
     one_manifest_wins(a, b).await?;
-    export_returns_each_record_once(a, b).await?;
+    export_returns_each_row_once(a, b).await?;
     each_open_gets_its_own_epoch(a, b).await?;
     only_the_current_epoch_commits(a, b).await?;
     repeated_and_late_commits_change_nothing(a, b).await?;
@@ -37,7 +39,8 @@ pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
     racing_commit_precedes_the_open_or_fails(a, b).await?;
     racing_batches_end_with_the_higher_sequence(a, b).await?;
     racing_opens_do_not_deadlock(a, b).await?;
-    largest_batches_keep_their_order(a, b).await
+    largest_batches_keep_their_order(a, b).await?;
+    rows::check(a, b).await
 }
 
 async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
@@ -53,16 +56,24 @@ async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
 }
 
 /// The second export removes each page before it asks for the next one.
-async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checked {
+async fn export_returns_each_row_once(a: &dyn Store, b: &dyn Store) -> Checked {
     let mut written = Vec::new();
     for shard in [shard("export", 0), shard("export", 7), shard("Export", 0)] {
         let mut commit = Commit { writes: Vec::new(), ..put(&shard, open(a, &shard).await?, 1) };
-        for (name, size) in [("", 0), ("a", 4 << 20), ("b", 9)] {
-            let key = Key::from_parts(shard.own_key().hash(), name.into());
+        let rows = [
+            ("", "", 0),
+            ("a", "", 4 << 20),
+            ("a", "\0", 0),
+            ("a", "b", 9),
+            ("ab", "", 9),
+            ("c", "d", 1),
+        ];
+        for (name, row, size) in rows {
+            let id = shard.row_id(Key::from_parts(shard.own_key().hash(), name.into()), row.into());
             let due = (size == 9).then_some(WallTime::from_millis(5));
-            let record = Row { bytes: vec![7; size].into(), due, is_listed: 9 < size };
-            written.push((shard.record_id(key.clone()), record.clone()));
-            commit.writes.push((shard.record_id(key), Some(record)));
+            let row = Row { bytes: vec![7; size].into(), due, is_listed: 9 < size };
+            written.push((id.clone(), row.clone()));
+            commit.writes.push((id, Some(row)));
         }
         assert_eq!(a.commit(&[commit]).await?, [true]);
     }
@@ -85,6 +96,7 @@ async fn export_returns_each_record_once(a: &dyn Store, b: &dyn Store) -> Checke
         }
         assert!(found.len() == written.len() && written.iter().all(|row| found.contains(row)));
     }
+    assert!(a.export(None, 1).await?.is_empty(), "an export must not find removed rows");
     Ok(())
 }
 
