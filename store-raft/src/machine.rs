@@ -11,14 +11,13 @@ use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, RaftSnapshotBuilder, SnapshotMeta};
-use ordu::Blob;
-use ordu::store::{Commit, Key, Record, Shard, StoreError};
+use ordu::store::{Commit, Page, Read, Row, RowId, Selection, Shard, StoreError};
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use crate::disk::{Disk, DiskResult, read, write};
 use crate::locks::lock;
 use crate::protocol::{
-    Answer, Command, Entry, Fence, Head, LogId, Membership, Query, Row, Types, weight,
+    Answer, Command, Entry, Fence, Head, LogId, Membership, Query, Rows, Types, weight,
 };
 use crate::tables::{self, CURRENT, STAGED};
 
@@ -38,7 +37,7 @@ pub(crate) struct Machine {
 struct State {
     head: Head,
     /// What the tables lack. Only a job of the disk removes from it.
-    changes: BTreeMap<String, BTreeMap<Key, Option<Record>>>,
+    changes: BTreeMap<RowId, Option<Row>>,
     /// The size of the entries that this run has applied.
     applied_bytes: u64,
     /// The value of `applied_bytes` at the last checkpoint.
@@ -109,7 +108,7 @@ impl Machine {
         let shared = Arc::clone(&self.state);
         match query {
             Query::Check(checks) => Ok(Answer::Accepted(self.check(&checks))),
-            Query::Load(keys) => self.disk.run(move |from| load(from, &shared, &keys)).await,
+            Query::Pages(reads) => self.disk.run(move |from| load(from, &shared, &reads)).await,
             Query::Due(queries) => {
                 self.read(move |from| tables::due(from, &queries)).await.map(Answer::Due)
             }
@@ -151,17 +150,13 @@ impl Machine {
         &self,
         is_first: bool,
         shards: u32,
-        rows: Vec<Row>,
+        rows: Rows,
     ) -> Result<(), StoreError> {
         let stage = move |to: &WriteTransaction| {
             if is_first {
                 STAGED.delete(to)?;
             }
-            STAGED.write(
-                to,
-                shards,
-                rows.iter().map(|(kind, key, record)| (&**kind, key, Some(record))),
-            )
+            STAGED.write(to, shards, rows.iter().map(|(id, row)| (id, Some(row))))
         };
         self.disk.transact(stage).await
     }
@@ -194,36 +189,40 @@ fn checkpoint(database: &Database, state: &Mutex<State>) -> DiskResult<Head> {
 
     let mut transaction = database.begin_write()?;
     transaction.set_durability(Durability::None)?;
-    for (kind, records) in &changes {
-        let writes = records.iter().map(|(key, record)| (&**kind, key, record.as_ref()));
-        CURRENT.write(&transaction, head.shard_count(), writes)?;
-    }
+    let writes = changes.iter().map(|(id, row)| (id, row.as_ref()));
+    CURRENT.write(&transaction, head.shard_count(), writes)?;
     write(&transaction, "head", &head)?;
     transaction.commit()?;
     Ok(head)
 }
 
 /// The tables change only between jobs, so the epoch and the record are of one moment.
-fn load(database: &Database, state: &Mutex<State>, keys: &[(Shard, Key)]) -> DiskResult<Answer> {
+fn load(database: &Database, state: &Mutex<State>, reads: &[Read]) -> DiskResult<Answer> {
+    let has_range = reads.iter().any(|read| matches!(read.rows, Selection::Range { .. }));
+    let head = if has_range { Some(checkpoint(database, state)?) } else { None };
     let transaction = database.begin_read()?;
-    let mut found = Vec::new();
+    let mut pages = Vec::new();
     let mut sum = 0;
-    for (shard, key) in keys {
+    for read in reads {
         let state = lock(state);
-        let epoch = state.head.shards.get(shard).map_or(0, |fence| fence.epoch);
-        let change = state.changes.get(shard.kind()).and_then(|records| records.get(key)).cloned();
-        drop(state);
-        let bytes: Option<Blob> = match change {
-            Some(record) => record.map(|record| record.bytes),
-            None => tables::get(&transaction, shard.kind(), key)?,
+        let shards = &head.as_ref().unwrap_or(&state.head).shards;
+        let epoch = shards.get(&read.shard).map_or(0, |fence| fence.epoch);
+        let change = match &read.rows {
+            Selection::One(row) if !has_range => {
+                let change = state.changes.get(&read.shard.row_id(read.key.clone(), row.clone()));
+                change.map(|new| Vec::from_iter(new.clone().map(|new| (row.clone(), new.bytes))))
+            }
+            Selection::One(_) | Selection::Range { .. } => None,
         };
-        sum += bytes.as_ref().map_or(0, |bytes| bytes.len());
-        found.push((epoch, bytes));
+        drop(state);
+        let rows = change.map_or_else(|| tables::select(&transaction, read), Ok)?;
+        sum += rows.iter().map(|(row, bytes)| 8 + row.len() + bytes.len()).sum::<usize>();
+        pages.push(Page { epoch, rows });
         if LOAD_BYTES <= sum {
             break;
         }
     }
-    Ok(Answer::Loaded(found))
+    Ok(Answer::Pages(pages))
 }
 
 impl State {
@@ -284,7 +283,7 @@ impl State {
         }
         if fence.sequence < sequence && !writes.is_empty() {
             fence.sequence = sequence;
-            self.changes.entry(shard.kind().to_owned()).or_default().extend(writes);
+            self.changes.extend(writes);
         }
         true
     }
@@ -299,7 +298,7 @@ impl Snapshot {
         &self.head
     }
 
-    pub(crate) async fn page(&self, after: Option<(String, Key)>) -> Result<Vec<Row>, StoreError> {
+    pub(crate) async fn page(&self, after: Option<RowId>) -> Result<Rows, StoreError> {
         let (disk, records) = self.records.clone().expect("only `install` gets a staged snapshot");
         disk.run(move |_| tables::page(&records, after.as_ref(), usize::MAX)).await
     }

@@ -9,8 +9,10 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, EntryPayload};
-use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, StoreError};
-use ordu::{Blob, NodeId, WallTime};
+use ordu::NodeId;
+use ordu::store::{
+    Commit, DueQuery, DueRow, Key, Manifest, Page, Read, Row, RowId, Shard, StoreError,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +29,7 @@ pub(crate) type Membership = StoredMembershipOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
 pub(crate) type Names = BTreeSet<NodeId>;
 
-/// A record with its kind and its key.
-pub(crate) type Row = (String, Key, Record);
+pub(crate) type Rows = Vec<(RowId, Row)>;
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("encoding into memory does not fail")
@@ -62,8 +63,9 @@ impl fmt::Display for Command {
 pub(crate) fn weight(entry: &Entry) -> usize {
     const HEADER: usize = 256;
     let EntryPayload::Normal(command) = &entry.payload else { return HEADER };
-    let write_size = |(key, record): &(Key, Option<Record>)| {
-        64 + key.bytes().len() + record.as_ref().map_or(0, |record| record.bytes.len())
+    let write_size = |(id, row): &(RowId, Option<Row>)| {
+        let id_size = id.kind.len() + id.key.bytes().len() + id.row.len();
+        32 + id_size + row.as_ref().map_or(0, |row| row.bytes.len())
     };
     let content = match command {
         Command::Form(_) | Command::Add(_) | Command::Remove(_) | Command::Prepare(_) => 0,
@@ -80,8 +82,8 @@ pub(crate) fn weight(entry: &Entry) -> usize {
 pub(crate) enum Query {
     /// Commits without writes.
     Check(Vec<Commit>),
-    /// A large answer covers only the first keys.
-    Load(Vec<(Shard, Key)>),
+    /// A large answer covers only the first reads.
+    Pages(Vec<Read>),
     /// A large answer covers only the first queries.
     Due(Vec<DueQuery>),
     Scan {
@@ -90,7 +92,7 @@ pub(crate) enum Query {
         limit: usize,
     },
     Export {
-        after: Option<(String, Key)>,
+        after: Option<RowId>,
         limit: usize,
     },
 }
@@ -103,8 +105,8 @@ pub(crate) enum Operation {
     Status,
     /// Keeps a snapshot of this moment under the number.
     BeginBackup(u64),
-    /// Reads the records of that snapshot that follow this kind and key.
-    BackupPage(u64, Option<(String, Key)>),
+    /// Reads the rows of that snapshot that follow this one.
+    BackupPage(u64, Option<RowId>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -126,7 +128,7 @@ pub(crate) enum Rpc {
     PreVote(Candidacy),
     Transfer(TransferLeaderRequest<Types>),
     /// A page of a snapshot, after the number of shards.
-    Stage(TransferProgress, u32, Vec<Row>),
+    Stage(TransferProgress, u32, Rows),
     /// Replaces the state by this head and the staged pages.
     Install(TransferProgress, Vote, Box<Head>),
 }
@@ -174,10 +176,10 @@ pub(crate) enum Answer {
     Manifest(Manifest),
     Epochs(Vec<u64>),
     Accepted(Vec<bool>),
-    Loaded(Vec<(u64, Option<Blob>)>),
-    Due(Vec<Vec<(WallTime, Key)>>),
+    Pages(Vec<Page>),
+    Due(Vec<Vec<DueRow>>),
     Keys(Vec<Key>),
-    Rows(Vec<Row>),
+    Rows(Rows),
     Head(Box<Head>),
     Status(Status),
     Appended(Appended),
@@ -232,7 +234,7 @@ pub(crate) enum DiskState {
     Replica(Identity),
 }
 
-/// All state of the store but its records.
+/// All state of the store but its rows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
     /// The last entry that this state contains.

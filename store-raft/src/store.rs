@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ordu::store::{Commit, DueQuery, Embedded, Key, Manifest, Record, Shard, Store, StoreError};
-use ordu::{Blob, WallTime};
+use ordu::store::{
+    self, Commit, DueQuery, DueRow, Embedded, Key, Manifest, Page, Row, RowId, Shard, Store,
+    StoreError,
+};
 
 use crate::Raft;
 use crate::backup::Backup;
@@ -33,16 +35,13 @@ macro_rules! impl_store {
                 ask!(self, Write(Command::Open(shards.to_vec())), Epochs)
             }
 
-            async fn load(
-                &self,
-                keys: &[(Shard, Key)],
-            ) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
-                let mut found = Vec::new();
-                while found.len() < keys.len() {
-                    let rest = keys[found.len()..].to_vec();
-                    found.extend(ask!(self, Read(Query::Load(rest)), Loaded)?);
+            async fn read(&self, reads: &[store::Read]) -> Result<Vec<Page>, StoreError> {
+                let mut pages = Vec::new();
+                while pages.len() < reads.len() {
+                    let rest = reads[pages.len()..].to_vec();
+                    pages.extend(ask!(self, Read(Query::Pages(rest)), Pages)?);
                 }
-                Ok(found)
+                Ok(pages)
             }
 
             async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
@@ -52,10 +51,7 @@ macro_rules! impl_store {
                 ask!(self, Write(Command::Commit(commits.to_vec())), Accepted)
             }
 
-            async fn due(
-                &self,
-                queries: &[DueQuery],
-            ) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError> {
+            async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
                 let mut pages = Vec::new();
                 while pages.len() < queries.len() {
                     let rest = queries[pages.len()..].to_vec();
@@ -70,15 +66,16 @@ macro_rules! impl_store {
                 after: Option<&Key>,
                 limit: usize,
             ) -> Result<Vec<Key>, StoreError> {
-                let (kind, after) = (kind.to_owned(), after.cloned());
+                let kind = kind.to_owned();
+                let after = after.cloned();
                 ask!(self, Read(Query::Scan { kind, after, limit }), Keys)
             }
 
             async fn export(
                 &self,
-                after: Option<&(String, Key)>,
+                after: Option<&RowId>,
                 limit: usize,
-            ) -> Result<Vec<(String, Key, Record)>, StoreError> {
+            ) -> Result<Vec<(RowId, Row)>, StoreError> {
                 ask!(self, Read(Query::Export { after: after.cloned(), limit }), Rows)
             }
 

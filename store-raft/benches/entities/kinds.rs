@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use ordu::placement::Rebalance;
-use ordu::store::{Commit, DueQuery, Key, Manifest, Record, Shard, Store, StoreError};
-use ordu::{Blob, Node, NodeBuilder, WallTime};
+use ordu::store::{
+    self, Commit, DueQuery, DueRow, Key, Manifest, Page, Row, RowId, Shard, Store, StoreError,
+};
+use ordu::{Node, NodeBuilder};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::sleep;
 
@@ -193,15 +195,15 @@ impl Store for Counted {
         epochs
     }
 
-    async fn load(&self, keys: &[(Shard, Key)]) -> Result<Vec<(u64, Option<Blob>)>, StoreError> {
-        self.count().load(keys).await
+    async fn read(&self, reads: &[store::Read]) -> Result<Vec<Page>, StoreError> {
+        self.count().read(reads).await
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
         self.count().commit(commits).await
     }
 
-    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<(WallTime, Key)>>, StoreError> {
+    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
         self.count().due(queries).await
     }
 
@@ -216,9 +218,9 @@ impl Store for Counted {
 
     async fn export(
         &self,
-        after: Option<&(String, Key)>,
+        after: Option<&RowId>,
         limit: usize,
-    ) -> Result<Vec<(String, Key, Record)>, StoreError> {
+    ) -> Result<Vec<(RowId, Row)>, StoreError> {
         self.count().export(after, limit).await
     }
 }

@@ -21,7 +21,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use ordu::config::Role;
 use ordu::placement::Rebalance;
-use ordu::store::{Commit, Key, Record, Shard, Store};
+use ordu::store::{Commit, Key, Row, Shard, Store};
 use ordu::{Node, NodeBuilder, Turn};
 use ordu_launcher::{NodeProcess, this_program};
 use ordu_store_postgres::{Postgres, TestServer};
@@ -375,14 +375,15 @@ async fn faults() {
 
 /// Commits the records of another kind directly. That is faster than a million calls.
 async fn fill(store: &Raft, count: u32) {
-    let record = Some(Record { bytes: vec![1; STATE_BYTES].into(), due: None, is_listed: true });
+    let record = Some(Row { bytes: vec![1; STATE_BYTES].into(), due: None, is_listed: true });
     let mut keys = Vec::from_iter((0..count).map(|key| Key::new(key.to_string())));
     keys.sort_unstable();
     for keys in keys.chunk_by(|a, b| a.shard(64) == b.shard(64)) {
         let shard = Shard::new("ballast", keys[0].shard(64), 64);
         let epoch = store.open(std::slice::from_ref(&shard)).await.unwrap()[0];
         for (sequence, keys) in (1..).zip(keys.chunks(400)) {
-            let writes = keys.iter().map(|key| (key.clone(), record.clone())).collect();
+            let writes =
+                keys.iter().map(|key| (shard.record_id(key.clone()), record.clone())).collect();
             let commit = Commit { shard: shard.clone(), epoch, sequence, writes };
             assert_eq!(store.commit(&[commit]).await, Ok(vec![true]));
         }
