@@ -1,11 +1,12 @@
 //! Copies between stores, with real entities.
 
 use std::future::{pending, ready};
+use std::mem::replace;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::admin::{Copied, CopyError, copy_store};
-use ordu::store::{DueQuery, Key, Manifest, MemoryStore, Read, Shard, Store};
+use ordu::store::{Commit, DueQuery, Key, Manifest, MemoryStore, Read, Row, Shard, Store};
 use ordu::{Node, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 
@@ -26,6 +27,7 @@ async fn filled() -> (MemoryStore, Node) {
     let node = node(store.clone()).shards(4).start().await.unwrap();
     for key in 0..20 {
         tally(&node, key).add(key).idempotency_key("first").timeout(TIMEOUT).await.unwrap();
+        tally(&node, key).note(key).timeout(TIMEOUT).await.unwrap();
         tally(&node, key).arm(DAY).timeout(TIMEOUT).await.unwrap();
     }
     (store, node)
@@ -36,9 +38,7 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
     for shard in (0..shards).map(|number| Shard::new("tally", number, shards)) {
         let query =
             DueQuery { shard, after: None, until: WallTime::from_millis(1 << 60), limit: 99 };
-        let rows = store.due(&[query]).await.unwrap().remove(0);
-        timers +=
-            rows.iter().filter(|due| due.row.is_empty() && !due.key.bytes().is_empty()).count();
+        timers += store.due(&[query]).await.unwrap()[0].len();
     }
     assert_eq!(timers, 20);
     let node = node(store).shards(shards).start().await.unwrap();
@@ -50,6 +50,7 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
         let other = tally(&node, key).add(key + 1).idempotency_key("first").timeout(TIMEOUT);
         assert_eq!(other.await, Err(ordu::CallError::IdempotencyKeyReused));
         assert_eq!(tally(&node, key).add(0).timeout(TIMEOUT).await, Ok(key));
+        assert_eq!(tally(&node, key).last_notes().timeout(TIMEOUT).await, Ok(vec![key]));
     }
     node
 }
@@ -72,26 +73,24 @@ async fn entities_move_to_postgres_with_more_shards_and_back_with_fewer() {
 async fn each_new_shard_gets_the_floor_of_removed_records() {
     let (from, node) = filled().await;
     let to = MemoryStore::new();
-    node.entity::<Tally>("gone").as_handle().delete().await.unwrap();
     node.leave().await.unwrap();
-    let floors = async |store: &MemoryStore| {
-        let records = store.export(None, 99).await.unwrap().into_iter();
-        let own = records.filter(|(_, key, _)| key.bytes().is_empty());
-        Vec::from_iter(own.map(|(_, key, record)| (key, record)))
+    let own_records = async |store: &MemoryStore| {
+        let rows = store.export(None, 999).await.unwrap().into_iter();
+        Vec::from_iter(rows.filter(|(id, _)| id.key.bytes().is_empty()))
     };
-    let shard = Shard::new("tally", 3, 4);
-    let own = |shard: Shard| Key::from_parts(*shard.hashes().start(), Default::default());
-    // The record of a deleted entity has the format of a floor.
-    let records = from.export(None, 99).await.unwrap();
-    let (.., gone) = records.into_iter().find(|(.., record)| !record.is_listed).unwrap();
-    let writes = vec![(own(shard.clone()), Some(gone))];
+    // The floor follows the format, and takes one byte while it is small.
+    let (id, row) = own_records(&from).await.pop().unwrap();
+    let mut bytes = row.bytes.to_vec();
+    assert_eq!(replace(&mut bytes[1], 77), 0);
+    let shard = Shard::new("tally", id.key.shard(4), 4);
+    let writes = vec![(id, Some(Row::plain(bytes.into())))];
     let epoch = from.open(std::slice::from_ref(&shard)).await.unwrap()[0];
-    from.commit(&[ordu::store::Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
+    from.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
+
     copy_now(&from, &to, 3).await.unwrap();
-    let (keys, records): (Vec<_>, Vec<_>) = floors(&to).await.into_iter().unzip();
-    assert_eq!(keys, [0, 1, 2].map(|number| own(Shard::new("tally", number, 3))));
-    // The floor 0 takes one byte, and the whole record six.
-    assert!(records.iter().all(|record| *record == records[0] && 6 < record.bytes.len()));
+    let floors = own_records(&to).await.into_iter().map(|(id, row)| (id.key, row.bytes[1]));
+    let expected = [0, 1, 2].map(|number| (Shard::new("tally", number, 3).own_key(), 77));
+    assert_eq!(Vec::from_iter(floors), expected);
 }
 
 #[tokio::test]

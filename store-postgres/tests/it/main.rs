@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use ordu::store::{Commit, DueQuery, Key, Manifest, Read, Row, Shard, Store, StoreError};
-use ordu::{CallError, Node, NodeBuilder, StartNodeError, Turn, WallTime};
+use ordu::{CallError, Log, Node, NodeBuilder, StartNodeError, Turn, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::{sleep, timeout};
 
@@ -23,13 +23,24 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const NO_FSYNC: &str = "fsync = off";
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Tally(u64);
+struct Tally {
+    sum: u64,
+    notes: Log<u64>,
+}
 
 #[ordu::entity(kind = "tally")]
 impl Tally {
     fn add(&mut self, more: u64) -> u64 {
-        self.0 += more;
-        self.0
+        self.sum += more;
+        self.sum
+    }
+
+    fn note(&mut self, number: u64) {
+        self.notes.append(number);
+    }
+
+    async fn last_notes(&self) -> Vec<u64> {
+        self.notes.latest(9).await.into_iter().map(|(_, number)| number).collect()
     }
 
     fn arm(&mut self, delay: Duration, cx: &mut Turn<Self>) {
