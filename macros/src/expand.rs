@@ -107,9 +107,9 @@ fn handle_type(Actor { flavor, ty, name, .. }: &Actor, handle: &Ident) -> TokenS
 }
 
 fn actor_impl(actor: &Actor, handle: &Ident) -> TokenStream {
-    let Actor { ty, options: Options { kind, env, version, .. }, .. } = actor;
+    let Actor { ty, options: Options { kind, env, versions, .. }, .. } = actor;
     let env = env.as_ref().map_or(quote!(()), ToTokens::to_token_stream);
-    let version = version.iter();
+    let version = versions.current();
     let state = state(actor);
     let args = args_type(actor);
     let context = context_type(actor);
@@ -122,7 +122,7 @@ fn actor_impl(actor: &Actor, handle: &Ident) -> TokenStream {
     quote! {
         impl ::ordu::manual::Actor for #ty {
             const KIND: &'static str = #kind;
-            #(const VERSION: u32 = #version;)*
+            const VERSION: u32 = #version;
             const STATE: Option<::ordu::manual::State<Self>> = #state;
             const METHODS: &'static [::ordu::manual::Handler<Self>] = &[#(#handlers),*];
             type Env = #env;
@@ -192,11 +192,14 @@ fn state(Actor { ty, options, functions, .. }: &Actor) -> TokenStream {
     if options.is_stateless {
         return quote!(None);
     }
-    let upgrade =
-        options.version.as_ref().map(|version| quote_spanned!(version.span()=> .with_upgrade()));
+    let versions = options.versions.expand(&ty.to_token_stream());
     let merge = functions.iter().filter(|hook| hook.role == Role::Merge).map(|hook| &hook.name);
     quote_spanned! {ty.span()=>
-        Some(::ordu::manual::State::<#ty>::new() #upgrade #(.with_merge(<#ty>::#merge))*)
+        Some(
+            ::ordu::manual::State::<#ty>::new()
+                .with_versions(#versions)
+                #(.with_merge(<#ty>::#merge))*
+        )
     }
 }
 

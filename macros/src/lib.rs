@@ -1,12 +1,14 @@
-//! The attributes `#[ordu::process]` and `#[ordu::entity]`. The crate `ordu` exports and documents
-//! them.
+//! The attributes `#[ordu::process]` and `#[ordu::entity]`, and the derive `Versioned`. The crate
+//! `ordu` exports and documents them.
 
 mod expand;
 mod parse;
+mod versioned;
+mod versions;
 
 use proc_macro::TokenStream;
 use quote::quote;
-use syn::{Error, Item, parse_macro_input};
+use syn::{DeriveInput, Error, Item, parse_macro_input};
 
 use crate::parse::Flavor;
 
@@ -20,6 +22,13 @@ pub fn process(options: TokenStream, item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn entity(options: TokenStream, item: TokenStream) -> TokenStream {
     attribute(Flavor::Entity, options, item)
+}
+
+#[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
+#[proc_macro_derive(Versioned, attributes(ordu, serde))]
+pub fn versioned(item: TokenStream) -> TokenStream {
+    let input = parse_macro_input!(item as DeriveInput);
+    versioned::derive(&input).unwrap_or_else(Error::into_compile_error).into()
 }
 
 fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenStream {

@@ -8,10 +8,11 @@ use syn::ext::IdentExt;
 use syn::parse::Parser;
 use syn::visit_mut::{self, VisitMut};
 use syn::{
-    Attribute, Error, Expr, FnArg, GenericArgument, Ident, ImplItem, ImplItemFn, ItemImpl, LitInt,
-    LitStr, Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Type, Visibility,
-    parse_quote,
+    Attribute, Error, Expr, FnArg, GenericArgument, Ident, ImplItem, ImplItemFn, ItemImpl, LitStr,
+    Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Type, Visibility, parse_quote,
 };
+
+use crate::versions::Versions;
 
 /// The attribute on the block. It displays as its name.
 #[derive(Clone, Copy, PartialEq)]
@@ -52,8 +53,7 @@ pub(crate) struct Actor {
 pub(crate) struct Options {
     pub(crate) kind: Option<Expr>,
     pub(crate) env: Option<Type>,
-    /// `None` stands for the first version.
-    pub(crate) version: Option<LitInt>,
+    pub(crate) versions: Versions,
     pub(crate) is_stateless: bool,
 }
 
@@ -149,6 +149,9 @@ fn check_role_of_entity(role: &Role, name: &Ident) -> Result<()> {
 fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
     let mut options = Options::default();
     let parser = syn::meta::parser(|meta| {
+        if options.versions.parse_option(&meta)? {
+            return Ok(());
+        }
         match meta.path.require_ident()?.to_string().as_str() {
             "kind" => options.kind = Some(meta.value()?.parse()?),
             "env" => options.env = Some(meta.value()?.parse()?),
@@ -157,18 +160,13 @@ fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
                 return Err(meta.error(advice));
             }
             "stateless" => options.is_stateless = true,
-            "version" => {
-                let version: LitInt = meta.value()?.parse()?;
-                match version.base10_parse::<u32>()? {
-                    0 => return refuse(version, "the first version is 1"),
-                    1 => (),
-                    _ => options.version = Some(version),
-                }
-            }
             _ if flavor == Flavor::Entity => {
-                return Err(meta.error("use `kind`, `env` or `version`"));
+                return Err(meta.error("use `kind`, `env`, `version`, `oldest` or `removed`"));
             }
-            _ => return Err(meta.error("use `kind`, `env`, `version` or `stateless`")),
+            _ => {
+                let advice = "use `kind`, `env`, `stateless`, `version`, `oldest` or `removed`";
+                return Err(meta.error(advice));
+            }
         }
         Ok(())
     });
@@ -177,6 +175,10 @@ fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
         let advice =
             format!("name the kind of the {flavor}, as in `#[ordu::{flavor}(kind = \"cart\")]`");
         return Err(Error::new(Span::call_site(), advice));
+    }
+    options.versions.check()?;
+    if let Some(option) = options.versions.option_of_state().filter(|_| options.is_stateless) {
+        return refuse(option, "there is no state to read; remove `stateless` or this option");
     }
     Ok(options)
 }
@@ -372,8 +374,8 @@ pub(crate) fn remove_own_attributes(block: &mut ItemImpl) {
     }
 }
 
-/// Makes a signature valid outside its `impl` block.
-struct ReplaceSelf<'a>(&'a Type);
+/// Makes a signature or a field valid outside the item of its type.
+pub(crate) struct ReplaceSelf<'a>(pub(crate) &'a Type);
 
 impl VisitMut for ReplaceSelf<'_> {
     fn visit_type_mut(&mut self, ty: &mut Type) {

@@ -21,3 +21,8 @@ fn entity_refuses_the_options_and_hooks_of_a_process() {
 fn contexts_handles_and_calls_offer_only_what_works() {
     trybuild::TestCases::new().compile_fail("tests/ui/mixed_up.rs");
 }
+
+#[test]
+fn versions_that_could_strand_a_value_do_not_compile() {
+    trybuild::TestCases::new().compile_fail("tests/ui/wrong_versions.rs");
+}

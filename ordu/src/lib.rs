@@ -219,6 +219,10 @@ pub mod manual {
     #[doc(hidden)]
     pub use serde;
 
+    pub use crate::encoding::versions::value::Versioned;
+    #[doc(hidden)]
+    pub use crate::encoding::versions::value::{Unversioned, VersionOf};
+    pub use crate::encoding::versions::{Stored, Versions};
     pub use crate::encoding::{Data, EncodingError};
     pub use crate::process::entity::feed::LogMethod;
     pub use crate::process::method::{Handler, Method};
@@ -235,6 +239,43 @@ pub use ordu_core::{
     Replicas, RequestError, Restart, StartChildError, StartReason, StopReason, Time, WaitError,
     WallTime, WriteError,
 };
+/// Implements `Serialize` and `Deserialize` for a type that has versions or removed fields. It is
+/// for each value that is no whole state: in a map, in a log, within a state, or in a message.
+///
+/// ```
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct InEuros {
+///     euros: u64,
+/// }
+///
+/// #[derive(ordu::Versioned)]
+/// #[ordu(version = 2, removed = ["coupon"])]
+/// struct Line {
+///     cents: u64,
+/// }
+///
+/// impl ordu::Upgrade for Line {
+///     type Previous = InEuros;
+///
+///     fn upgrade(previous: InEuros) -> Self {
+///         Self { cents: previous.euros * 100 }
+///     }
+///
+///     fn downgrade(&self) -> Option<InEuros> {
+///         Some(InEuros { euros: self.cents / 100 })
+///     }
+/// }
+/// ```
+///
+/// The [options](macro@entity#versions) `version`, `oldest` and `removed` are those of a state. A
+/// value that was stored without this derive has version 1. Serde's attributes work as usual, but a
+/// later version cannot be flattened into another struct. Other formats, such as JSON, see the
+/// current version without a number.
+///
+/// A value is stored in one version: in the previous one if its [downgrade](Upgrade::downgrade)
+/// loses nothing, and otherwise in the current one. So each write runs both conversions until
+/// `downgrade` returns `None`. Each read copies the bytes of the value once.
+pub use ordu_macros::Versioned;
 /// Makes a type an [`Entity`]. Each method in the `impl` block becomes a message. The type needs
 /// `Default`, `Serialize` and `Deserialize`.
 ///
@@ -281,7 +322,7 @@ pub use ordu_core::{
 /// |---|---|
 /// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the store. Required. |
 /// | `env = Shop` | The type of the [environment](Turn::env). Default: `()`. |
-/// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |
+/// | `version`, `oldest`, `removed` | The [earlier forms](#versions) of the state. |
 ///
 /// These functions are hooks, and no messages. All are optional.
 ///
@@ -293,6 +334,22 @@ pub use ordu_core::{
 ///
 /// The first two can be `async` and take the turn. The first can return a `Result` with a
 /// [`StartError`].
+///
+/// # Versions
+///
+/// | option | meaning |
+/// |---|---|
+/// | `version = 3` | The type has had two breaking changes. Each has an [`Upgrade`]. Default: 1. |
+/// | `oldest = 2` | The code refuses earlier versions, and needs no types for them. Default: 1. |
+/// | `removed = ["token"]` | The next write drops these fields, if the type lacks them. |
+///
+/// A missing conversion is an error of the compiler. Raise `oldest` only after
+/// [`Admin::count_versions`](admin::Admin::count_versions) has found no earlier version.
+///
+/// A removed field has a path of stored names, such as `"lines.note"`. A list or an `Option` adds
+/// no name to the path. `*` stands for each key of a map, and for each variant of an enum. The
+/// paths apply to all versions. They do not reach the values of a [`Versioned`](macro@Versioned)
+/// type in an earlier version, nor those in the rows of a map or a log.
 pub use ordu_macros::entity;
 /// Makes a type a [`Process`]. Each method in the `impl` block becomes a message.
 ///
@@ -341,7 +398,7 @@ pub use ordu_macros::entity;
 /// | `kind = "cart"` | The [name of the type](manual::Actor::KIND) in the cluster. Required. |
 /// | `env = Shop` | The type of the [environment](Context::env). Default: `()`. |
 /// | `stateless` | The value is no [state](manual::Actor::STATE), and needs no serde. |
-/// | `version = 2` | The state has had a breaking change, and implements [`Upgrade`]. |
+/// | `version`, `oldest`, `removed` | The [earlier forms](macro@entity#versions) of the state. |
 ///
 /// These functions are hooks, and no messages. All are optional.
 ///
@@ -372,6 +429,7 @@ pub use crate::call::follow::{FollowError, Follower};
 pub use crate::call::recipient::Recipient;
 #[doc(inline)]
 pub use crate::collections::{Log, Map, Position};
+pub use crate::encoding::versions::Upgrade;
 pub use crate::node::Node;
 pub use crate::node::operation::Operation;
 pub use crate::process::context::{Clock, Context, Timer};
@@ -381,7 +439,6 @@ pub use crate::process::entity::handle::EntityHandle;
 pub use crate::process::entity::turn::Turn;
 pub use crate::process::handle::Handle;
 pub use crate::process::method::Later;
-pub use crate::process::state::Upgrade;
 pub use crate::process::supervisor::{StartChild, Supervisor};
 pub use crate::process::{Process, StartError};
 

@@ -104,4 +104,14 @@ pub enum DiscardCause {
         /// The record, or the type and the field.
         reason: String,
     },
+    /// Another release has stored a field that this one does not know. The turn has changed the
+    /// values so that the field may be lost, or may belong to another value.
+    #[error(
+        "it may drop or misplace the unknown field `{field}`; run a release that knows the field, \
+         change one value in each turn, or declare the field as `removed`"
+    )]
+    UnknownField {
+        /// The name of the field.
+        field: String,
+    },
 }

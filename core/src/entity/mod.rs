@@ -58,6 +58,7 @@ mod kind;
 mod mailboxes;
 mod outboxes;
 mod owned_shard;
+mod packed_state;
 mod protocol;
 mod record;
 mod release;
@@ -79,6 +80,7 @@ pub use crate::entity::interface::{
     Arrival, Change, Config, EntityId, Finished, Input, KindConfig, Outcome, Output, Reply,
     ShardId, Shell, Turn, TurnId, Work,
 };
+pub use crate::entity::packed_state::{PACKED_BYTES_MAX, PackedState};
 pub use crate::entity::protocol::{Action, CallId, REPLY_BYTES_MAX, Request, Response};
 pub use crate::entity::record::{ENTITY_BYTES_MAX, EntityRecord};
 pub use crate::entity::rows::{

@@ -10,6 +10,7 @@ use crate::codec::{decode_state, encode};
 use crate::entity::cleanup::Cleanup;
 use crate::entity::dedup::DedupTable;
 use crate::entity::interface::Change;
+use crate::entity::packed_state::counted_bytes;
 use crate::entity::rows::{Generation, RowChanges};
 use crate::entity::store::Row;
 use crate::entity::timers::Timers;
@@ -18,7 +19,8 @@ use crate::types::{Blob, WallTime};
 /// The first byte of each row that the machine encodes.
 const FORMAT: u8 = 1;
 
-/// The limit for the state and the timers of an entity together.
+/// The limit for the state and the timers of an entity together. A second encoding of the state for
+/// its previous version does not count.
 pub const ENTITY_BYTES_MAX: usize = 2 << 20;
 
 /// The content of a record: the state of an entity, its timers, and its recent calls.
@@ -112,7 +114,7 @@ impl EntityRecord {
 
     /// Returns what counts against [`ENTITY_BYTES_MAX`].
     pub(super) fn size(&self) -> usize {
-        self.state.as_ref().map_or(0, |state| state.len()) + self.timers.bytes()
+        self.state.as_ref().map_or(0, |state| counted_bytes(state)) + self.timers.bytes()
     }
 
     /// Returns when [the next chore](Self::next_chore) is due.
@@ -170,7 +172,7 @@ impl EntityRecord {
             Change::State(_) | Change::None if timers == self.timers => return Ok(false),
             Change::State(_) | Change::None => old_state.clone(),
         };
-        let bytes = new_state.len() + timers.bytes();
+        let bytes = counted_bytes(&new_state) + timers.bytes();
         if ENTITY_BYTES_MAX < bytes {
             return Err(DiscardCause::StateTooLarge { bytes, limit: ENTITY_BYTES_MAX });
         }

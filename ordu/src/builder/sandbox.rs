@@ -304,8 +304,9 @@ impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
         };
         let unencodable = |reason| DiscardCause::Unencodable { reason };
         let codec = P::STATE.expect("an entity has a state");
-        let visit =
-            || codec.encode(value).map(drop).map_err(|error| unencodable(error.to_string()));
+        let visit = || {
+            codec.encode_current(value).map(drop).map_err(|error| unencodable(error.to_string()))
+        };
         let pack = || {
             let state =
                 self.cx.pack(value, false).map_err(|error| unencodable(error.to_string()))?;

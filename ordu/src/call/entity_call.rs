@@ -12,6 +12,7 @@ use ordu_core::{Blob, CallError, Name, NameError, RequestError};
 use crate::call::entity::{self, Query};
 use crate::call::options::CallOptions;
 use crate::call::simulate;
+use crate::collections::value::note_sent;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
 use crate::instance::gate::Effect;
@@ -105,7 +106,9 @@ impl<E, R> EntityCall<E, R> {
             return Err("a timer calls its own entity; use `cx.handle()`".into());
         }
         let message = self.untyped.message.encode().map_err(|error| error.to_string())?;
-        Ok(Blob::from(&*message))
+        let message = Blob::from(&*message);
+        note_sent(&message);
+        Ok(message)
     }
 
     /// Returns the future that makes the call for a committed turn.
@@ -132,6 +135,9 @@ impl UntypedEntityCall {
     fn into_output(self) -> Result<Effect, RequestError> {
         let key = self.key.clone()?;
         let query = self.query()?;
+        if let Query::Entity(Action::Call { message, .. }) = &query {
+            note_sent(message);
+        }
         // A simulation has one outcome for each call of a turn, also when it repeats the turn.
         let watch = self.watch(true);
         drop(watch.substitute());

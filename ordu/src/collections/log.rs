@@ -158,6 +158,9 @@ impl<T> Log<T> {
     }
 
     fn drop_through(&mut self, number: u64) {
+        if let Some(rows) = TurnRows::current().filter(|_| self.truncated < number) {
+            rows.footprints().add_unseen_removal();
+        }
         if number - self.truncated <= REMOVALS_MAX {
             for removed in self.truncated..number {
                 self.table.set(key(removed + 1), None);
@@ -176,7 +179,7 @@ impl<T> Log<T> {
 impl<T: Data> Log<T> {
     /// Adds an entry at the end, and returns its position. Reads nothing.
     pub fn append(&mut self, entry: T) -> Position {
-        match value::encode(&entry) {
+        match value::encode(&entry).map(value::Encoded::add) {
             Ok(bytes) => {
                 self.last += 1;
                 self.table.set(key(self.last), Some(bytes));
@@ -289,9 +292,11 @@ impl<T: Data> FromIterator<T> for Log<T> {
     }
 }
 
-impl<T> Serialize for Log<T> {
+impl<T: Data> Serialize for Log<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let id = self.table.id_to_encode().map_err(ser::Error::custom)?;
+        let entries = || keys(self.truncated, self.last);
+        let id = self.table.id_to_encode(&entries, value::codec::<T>());
+        let id = id.map_err(ser::Error::custom)?;
         LogHeader { id, ..self.header() }.serialize(serializer)
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::collections::table::{CollectionId, Table, end_of_keys};
 use crate::collections::turn_rows::{fail, or_discard};
-use crate::collections::value;
+use crate::collections::value::{self, Encoded};
 use crate::encoding::Data;
 
 /// The entries in the first read of a range. Each further read doubles that, up to the limit.
@@ -126,14 +126,14 @@ impl<K: Data, V: Data> Map<K, V> {
         or_discard(async move { Ok(self.table.get(&key?).await?.is_some()) })
     }
 
-    /// Sets the value of `key`, and returns the one before.
+    /// Sets the value of `key`, and returns the one before. The new value keeps the fields of the
+    /// old one that only another release knows.
     pub async fn insert(&mut self, key: K, value: V) -> Option<V> {
         or_discard(async move {
             let key = value::encode_new_key(&key)?;
             let new = value::encode(&value)?;
             let old = self.table.get(&key).await?;
-            self.replace(key, old.as_ref(), Some(new));
-            decode(old)
+            self.replace(key, old.as_ref(), Some(new))
         })
         .await
     }
@@ -151,8 +151,7 @@ impl<K: Data, V: Data> Map<K, V> {
         or_discard(async move {
             let key = key?;
             let old = self.table.get(&key).await?;
-            self.replace(key, old.as_ref(), None);
-            decode(old)
+            self.replace(key, old.as_ref(), None)
         })
     }
 
@@ -163,7 +162,7 @@ impl<K: Data, V: Data> Map<K, V> {
             let entries = entries?;
             let olds = try_join_all(entries.keys().map(|key| self.table.get(key))).await?;
             for ((key, new), old) in entries.into_iter().zip(olds) {
-                self.replace(key, old.as_ref(), Some(new));
+                self.replace(key, old.as_ref(), Some(new))?;
             }
             Ok(())
         })
@@ -182,7 +181,23 @@ impl<K: Data, V: Data> Map<K, V> {
         self.range(..)
     }
 
-    fn replace(&mut self, key: Blob, old: Option<&Blob>, new: Option<Blob>) {
+    /// Returns the value that `old` encodes.
+    fn replace(
+        &mut self,
+        key: Blob,
+        old: Option<&Blob>,
+        new: Option<Encoded>,
+    ) -> Result<Option<V>, DiscardCause> {
+        let Some(old) = old else {
+            self.set(key, None, new.map(Encoded::add));
+            return Ok(None);
+        };
+        let (value, new) = value::replace(old, new)?;
+        self.set(key, Some(old), new);
+        Ok(Some(value))
+    }
+
+    fn set(&mut self, key: Blob, old: Option<&Blob>, new: Option<Blob>) {
         if old != new.as_ref() {
             self.len = self.len + u64::from(new.is_some()) - u64::from(old.is_some());
             self.table.set(key, new);
@@ -197,7 +212,7 @@ fn decode<V: Data>(bytes: Option<Blob>) -> Result<Option<V>, DiscardCause> {
 /// Of two entries with one key, the later one stays.
 fn encode_all<K: Data, V: Data>(
     entries: impl IntoIterator<Item = (K, V)>,
-) -> Result<BTreeMap<Blob, Blob>, DiscardCause> {
+) -> Result<BTreeMap<Blob, Encoded>, DiscardCause> {
     let mut encoded = BTreeMap::new();
     for (key, value) in entries {
         encoded.insert(value::encode_new_key(&key)?, value::encode(&value)?);
@@ -292,15 +307,17 @@ impl<K: Data, V: Data> FromIterator<(K, V)> for Map<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::new();
         for (key, new) in encode_all(entries).map_err(fail).unwrap_or_default() {
-            map.replace(key, None, Some(new));
+            map.set(key, None, Some(new.add()));
         }
         map
     }
 }
 
-impl<K, V> Serialize for Map<K, V> {
+impl<K, V: Data> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let id = self.table.id_to_encode().map_err(ser::Error::custom)?;
+        let entries = || RowRange { start: Blob::default(), end: end_of_keys() };
+        let id = self.table.id_to_encode(&entries, value::codec::<V>());
+        let id = id.map_err(ser::Error::custom)?;
         MapHeader { id, len: self.len }.serialize(serializer)
     }
 }

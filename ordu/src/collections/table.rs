@@ -11,6 +11,7 @@ use ordu_core::entity::{Collection, ENTRY_KEY_BYTES_MAX, RowChanges, Rows};
 use ordu_core::{Blob, DiscardCause, Set};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::collections::listing::{EntryCodec, Listing};
 use crate::collections::turn_rows::{Purpose, TurnRows};
 use crate::util::locks::lock;
 
@@ -83,7 +84,7 @@ impl Table {
         match TurnRows::current().map(|rows| rows.purpose()) {
             None | Some(Purpose::State) => Ok(table),
             Some(Purpose::Copy) => table.into_memory().map_err(E::custom),
-            Some(Purpose::Code | Purpose::Collect | Purpose::Export) => {
+            Some(Purpose::Code | Purpose::Collect | Purpose::List | Purpose::Export) => {
                 Err(E::custom("only the state of an entity can hold a map or a log"))
             }
         }
@@ -113,8 +114,12 @@ impl Table {
     }
 
     /// Returns the id for the encoding of the collection. At the end of a turn, it also hands its
-    /// changes over.
-    pub(super) fn id_to_encode(&self) -> Result<CollectionId, String> {
+    /// changes over. `keys` returns a range with all its entries, and with no garbage.
+    pub(super) fn id_to_encode(
+        &self,
+        keys: &dyn Fn() -> RowRange,
+        codec: EntryCodec,
+    ) -> Result<CollectionId, String> {
         let mut state = lock(&self.0);
         let has_changes = !state.writes.is_empty() || !state.garbage.is_empty();
         let Some(rows) = TurnRows::current() else {
@@ -126,6 +131,11 @@ impl Table {
             Purpose::State => rows.meet(has_changes),
             Purpose::Collect if !has_changes && state.id == CollectionId::NONE => (),
             Purpose::Collect => state.hand_over(&rows)?,
+            Purpose::List if !state.has_rows => (),
+            Purpose::List => {
+                let collection = rows.collection(state.id).map_err(|cause| cause.to_string())?;
+                rows.add_listing(Listing { rows: rows_of(&collection, &keys()), codec });
+            }
             Purpose::Export => {
                 return Err("a map or a log cannot leave its state; pass its entries".into());
             }

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::Poll;
 
 use ordu_core::entity::store::Selection;
@@ -16,6 +16,8 @@ use ordu_core::entity::{Collection, Generation, RowChanges, Rows};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, DiscardCause, Map, Random, Set};
 
+use crate::collections::footprints::RowFootprints;
+use crate::collections::listing::Listing;
 use crate::collections::table::{CollectionId, ids_in};
 use crate::node::Node;
 use crate::util::locks::lock;
@@ -46,6 +48,7 @@ pub(crate) struct TurnRows {
     /// Why the turn must be discarded.
     failure: OnceLock<DiscardCause>,
     progress: Mutex<Progress>,
+    footprints: Mutex<RowFootprints>,
 }
 
 struct Progress {
@@ -59,6 +62,7 @@ struct Progress {
     cache: Map<Blob, Option<Blob>>,
     cache_bytes: usize,
     feed: Option<Feed>,
+    listings: Vec<Listing>,
 }
 
 /// Why a value is being encoded or decoded.
@@ -69,6 +73,8 @@ pub(crate) enum Purpose {
     State,
     /// The turn ends, and takes the writes of each collection.
     Collect,
+    /// Each collection tells where its stored entries lie.
+    List,
     /// The value leaves the state, as a reply or as an entry of a collection.
     Export,
     /// A simulation decodes a state, with all entries of its collections.
@@ -106,6 +112,7 @@ impl TurnRows {
             cache: Map::new(),
             cache_bytes: 0,
             feed: None,
+            listings: Vec::new(),
         };
         Arc::new(Self {
             source,
@@ -114,6 +121,7 @@ impl TurnRows {
             stored: OnceLock::new(),
             failure: OnceLock::new(),
             progress: Mutex::new(progress),
+            footprints: Mutex::default(),
         })
     }
 
@@ -189,6 +197,32 @@ impl TurnRows {
         Ok((state, changes))
     }
 
+    /// Returns the stored entries of the collections that `encode` visits.
+    pub(crate) fn list(
+        &self,
+        encode: impl FnOnce() -> Result<(), DiscardCause>,
+    ) -> Result<Vec<Listing>, DiscardCause> {
+        self.with(Purpose::List, encode)?;
+        Ok(mem::take(&mut lock(&self.progress).listings))
+    }
+
+    pub(super) fn add_listing(&self, listing: Listing) {
+        lock(&self.progress).listings.push(listing);
+    }
+
+    /// Replaces the bytes of a stored entry. The code of the user must not run in this turn.
+    pub(crate) fn overwrite(&self, row: Blob, value: Blob) {
+        lock(&self.progress).changes.writes.push((row, Some(value)));
+    }
+
+    pub(crate) fn footprints(&self) -> MutexGuard<'_, RowFootprints> {
+        lock(&self.footprints)
+    }
+
+    pub(crate) fn stored_state(&self) -> Option<&Blob> {
+        self.stored_state.as_ref()
+    }
+
     pub(crate) fn take_feed(&self) -> Option<Feed> {
         lock(&self.progress).feed.take()
     }
@@ -197,7 +231,7 @@ impl TurnRows {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    pub(super) fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         self.source.node()
     }
 
@@ -238,7 +272,7 @@ impl TurnRows {
         progress.collected.insert(id)
     }
 
-    pub(super) async fn read(&self, rows: Selection) -> Rows {
+    pub(crate) async fn read(&self, rows: Selection) -> Rows {
         Arc::clone(&self.source).read(rows).await
     }
 

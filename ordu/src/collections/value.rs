@@ -4,41 +4,136 @@ use ordu_core::entity::{ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX};
 use ordu_core::{Blob, DiscardCause};
 use serde::Serialize;
 
+use crate::collections::listing::EntryCodec;
 use crate::collections::turn_rows::{Purpose, TurnRows};
+use crate::encoding::message::Message;
+use crate::encoding::parts::digest;
+use crate::encoding::unknown::Unknown;
+use crate::encoding::unknown::footprint::Footprint;
+use crate::encoding::versions::scope::Form;
 use crate::encoding::{self, Data, EncodingError};
 use crate::node::Node;
-use crate::node::decoder::decode_on;
+use crate::node::decoder::{decode_on, on_node};
+
+/// A value that a turn wants to write.
+pub(super) struct Encoded {
+    /// What the row gets, unless it has unknown fields.
+    compatible: Blob,
+    /// The encoding to which the places of unknown fields refer.
+    current: Vec<u8>,
+}
+
+impl Encoded {
+    /// Returns the bytes for a row that has had no value.
+    pub(super) fn add(self) -> Blob {
+        note_write(Footprint::of_added(&self.current));
+        self.compatible
+    }
+}
 
 /// Fails unless a later turn can read the result.
-pub(super) fn encode<T: Data>(value: &T) -> Result<Blob, DiscardCause> {
-    let checked = |node: Option<&Node>| {
-        let bytes = encoding::encode(value)?;
-        decode_with::<T>(node, &bytes).map(|_| bytes)
-    };
-    let bytes = match TurnRows::current() {
-        Some(rows) => rows.with(Purpose::Export, || checked(Some(rows.node()))),
-        None => checked(None),
-    };
-    let bytes = bytes.map_err(|error| DiscardCause::Unencodable { reason: error.to_string() })?;
-    if ENTRY_BYTES_MAX < bytes.len() {
-        return Err(DiscardCause::EntryTooLarge { bytes: bytes.len(), limit: ENTRY_BYTES_MAX });
+pub(super) fn encode<T: Data>(value: &T) -> Result<Encoded, DiscardCause> {
+    let encoded = as_entry(|| {
+        let compatible = encoding::encode(value)?;
+        encoding::decode::<T>(&compatible)?;
+        let current = encoding::encode_as(Form::Current, value)?;
+        Ok::<_, EncodingError>(Encoded { compatible: compatible.into(), current })
+    });
+    let encoded =
+        encoded.map_err(|error| DiscardCause::Unencodable { reason: error.to_string() })?;
+    let bytes = encoded.compatible.len();
+    if ENTRY_BYTES_MAX < bytes {
+        return Err(DiscardCause::EntryTooLarge { bytes, limit: ENTRY_BYTES_MAX });
     }
-    Ok(bytes.into())
+    Ok(encoded)
 }
 
 /// Decodes a value for the turn that runs.
 pub(super) fn decode<T: Data>(bytes: &[u8]) -> Result<T, DiscardCause> {
-    let rows = TurnRows::current();
-    decode_with(rows.as_deref().map(TurnRows::node), bytes).map_err(|error| undecodable(&error))
+    let Some(rows) = TurnRows::current().filter(|rows| !rows.footprints().only_reads()) else {
+        return read(bytes);
+    };
+    // The turn can write a copy of the value.
+    let (value, unknown) = read_with_unknown(bytes)?;
+    if unknown.name().is_some() {
+        rows.footprints().add_read(&unknown);
+    }
+    Ok(value)
+}
+
+/// Returns the `old` value of a row, and the bytes for its `new` value. These keep the unknown
+/// fields.
+pub(super) fn replace<T: Data>(
+    old: &[u8],
+    new: Option<Encoded>,
+) -> Result<(T, Option<Blob>), DiscardCause> {
+    let (value, unknown) = read_with_unknown(old)?;
+    Ok((value, replace_bytes(old, unknown, new)))
+}
+
+fn replace_bytes(old: &[u8], mut unknown: Unknown, new: Option<Encoded>) -> Option<Blob> {
+    note_write(match (&new, unknown.name()) {
+        (None, None) => Footprint::of_removed(old, None),
+        (None, Some(_)) => unknown.removal(),
+        (Some(new), None) if *new.compatible == *old => Footprint::default(),
+        (Some(new), None) => Footprint::of_replaced(old, &new.current, None),
+        (Some(new), Some(_)) => unknown.follow_entry(&new.current),
+    });
+    new.map(|new| unknown.restore().map_or(new.compatible, Blob::from))
+}
+
+pub(super) fn codec<T: Data>() -> EntryCodec {
+    EntryCodec { read: |bytes| read::<T>(bytes).map(drop), rewrite: rewrite::<T> }
+}
+
+fn rewrite<T: Data>(stored: &Blob) -> Result<Blob, DiscardCause> {
+    let (value, unknown) = read_with_unknown::<T>(stored)?;
+    let new = match unknown.restore() {
+        Some(whole) => whole.into(),
+        None => encode(&value)?.compatible,
+    };
+    // A hash map has another order each time.
+    Ok(if digest(&new) == digest(stored) { stored.clone() } else { new })
+}
+
+fn read<T: Data>(bytes: &[u8]) -> Result<T, DiscardCause> {
+    as_entry(|| encoding::decode(bytes)).map_err(|error| undecodable(&error))
+}
+
+fn read_with_unknown<T: Data>(bytes: &[u8]) -> Result<(T, Unknown), DiscardCause> {
+    let value: T = read(bytes)?;
+    let unknown = as_entry(|| {
+        let known = encoding::encode_as(Form::Current, &value)?;
+        let decodes = |bytes: &[u8]| encoding::decode::<T>(bytes).is_ok();
+        Unknown::find(bytes, known, &decodes).map_err(EncodingError::of::<T>)
+    });
+    Ok((value, unknown.map_err(|error| undecodable(&error))?))
+}
+
+/// Lets `code` encode or decode an entry. Its handles get the node of the turn.
+fn as_entry<T>(code: impl FnOnce() -> T) -> T {
+    match TurnRows::current() {
+        Some(rows) => rows.with(Purpose::Export, || on_node(rows.node(), code)),
+        None => code(),
+    }
+}
+
+/// A `message` of a send or a timer can carry a value out of the state.
+pub(crate) fn note_sent(message: &Blob) {
+    if let Some((_, offset)) = Message::Encoded(message.clone().into()).header() {
+        note_write(Footprint::of_sent(&message[offset..]));
+    }
+}
+
+fn note_write(footprint: Footprint) {
+    if let Some(rows) = TurnRows::current() {
+        rows.footprints().add_write(footprint);
+    }
 }
 
 /// Decodes a value for the follower of a log.
 pub(crate) fn decode_followed<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, EncodingError> {
-    decode_with(Some(node), bytes)
-}
-
-fn decode_with<T: Data>(node: Option<&Node>, bytes: &[u8]) -> Result<T, EncodingError> {
-    node.map_or_else(|| encoding::decode(bytes), |node| decode_on(node, bytes))
+    decode_on(node, bytes)
 }
 
 /// Returns bytes that have the order of the keys.

@@ -11,6 +11,7 @@ pub(crate) mod message;
 pub(crate) mod parts;
 mod reader;
 pub(crate) mod unknown;
+pub(crate) mod versions;
 mod writer;
 
 use std::any::type_name;
@@ -19,6 +20,8 @@ use std::fmt;
 use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::encoding::versions::scope::{Form, Scope};
 
 /// Limits the text of an error, which can quote the value.
 const REASON_CHARS_MAX: usize = 200;
@@ -51,14 +54,30 @@ impl EncodingError {
 }
 
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, EncodingError> {
+    encode_as(Form::Compatible, value)
+}
+
+pub(crate) fn encode_as<T: Serialize + ?Sized>(
+    form: Form,
+    value: &T,
+) -> Result<Vec<u8>, EncodingError> {
     let mut bytes = Vec::new();
-    encode_onto(value, &mut bytes).map(|()| bytes)
+    write(form, value, &mut bytes).map(|()| bytes)
 }
 
 pub(crate) fn encode_onto<T: Serialize + ?Sized>(
     value: &T,
     bytes: &mut Vec<u8>,
 ) -> Result<(), EncodingError> {
+    write(Form::Compatible, value, bytes)
+}
+
+fn write<T: Serialize + ?Sized>(
+    form: Form,
+    value: &T,
+    bytes: &mut Vec<u8>,
+) -> Result<(), EncodingError> {
+    let _scope = Scope::enter(form);
     let mut serializer = Serializer::new(bytes).with_struct_map().with_human_readable();
     writer::Exact::at(0, value).serialize(&mut serializer).map_err(EncodingError::of::<T>)
 }
@@ -67,6 +86,7 @@ pub(crate) fn encode_onto<T: Serialize + ?Sized>(
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     // The library limits the depth of lists and maps, but not of enums.
     parts::check(bytes).map_err(EncodingError::of::<T>)?;
+    let _scope = Scope::enter(Form::Compatible);
     let mut library = Deserializer::from_read_ref(bytes).with_human_readable();
     if !parts::has_some(bytes)
         && let Ok(value) = T::deserialize(&mut library)
@@ -75,7 +95,22 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingErr
     }
     // To track the field costs an allocation for each name, so only a second attempt does it.
     serde_path_to_error::deserialize(reader::ValueReader::new(bytes))
-        .map_err(EncodingError::of::<T>)
+        .map_err(|error| EncodingError::of::<T>(explain(&error, bytes)))
+}
+
+/// Decodes a part of the bytes within a call of [`decode`]. A second attempt on each level would
+/// take exponential time.
+fn decode_once<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    T::deserialize(reader::ValueReader::new(bytes)).map_err(|error| explain(&error, bytes))
+}
+
+/// Serde has a misleading name for the version of a value, if the type expects none.
+fn explain(error: &dyn fmt::Display, bytes: &[u8]) -> String {
+    let text = error.to_string();
+    if !parts::has_extension(bytes, parts::VERSION) {
+        return text;
+    }
+    text.replace("invalid type: newtype struct", "a later release has written a version")
 }
 
 /// Like [`decode`], but without the second attempt, which is slow to compile. It is for Ordu's own

@@ -11,6 +11,15 @@ pub(super) const NIL: &[u8] = &[0xc0];
 /// The header of an extension that stands for a nil within `Some`. Its one byte counts the `Some`.
 pub(super) const SOME: &[u8] = &[0xd4, b'S'];
 
+/// The header of an extension with the version of a value, in four bytes.
+pub(super) const VERSION: &[u8] = &[0xd6, b'V'];
+
+/// A value that no ordinary type accepts. Only a field that the type ignores can have it.
+pub(super) const PROBE: &[u8] = &[0xd4, 0x7f, 0];
+
+/// Like [`PROBE`], but a removed field can have it too.
+pub(super) const MILD_PROBE: &[u8] = &[0xd4, 0x7f, 1];
+
 pub(super) const TOO_DEEP: &str = "the value has more than 128 levels";
 
 const TRUNCATED: &str = "the bytes end within a value";
@@ -83,11 +92,16 @@ pub(super) fn check(mut bytes: &[u8]) -> Result<(), &'static str> {
     if bytes.is_empty() { Ok(()) } else { Err("more bytes follow the value") }
 }
 
-pub(super) fn has_some(mut bytes: &[u8]) -> bool {
-    if !bytes.contains(&SOME[0]) {
+pub(super) fn has_some(bytes: &[u8]) -> bool {
+    has_extension(bytes, SOME)
+}
+
+/// Returns whether a value within `bytes` begins with `header`.
+pub(super) fn has_extension(mut bytes: &[u8], header: &[u8]) -> bool {
+    if !bytes.contains(&header[0]) {
         return false;
     }
-    while !bytes.starts_with(SOME) {
+    while !bytes.starts_with(header) {
         match take_header(&mut bytes) {
             Some(Content::Bytes(length)) => bytes = bytes.get(length..).unwrap_or_default(),
             Some(Content::Elements(_) | Content::Entries(_)) => (),
@@ -95,6 +109,16 @@ pub(super) fn has_some(mut bytes: &[u8]) -> bool {
         }
     }
     true
+}
+
+/// Returns the text of a key, if it is one.
+pub(super) fn name_of(key: &[u8]) -> Option<&str> {
+    rmp::decode::read_str_from_slice(key).ok().map(|(name, _)| name)
+}
+
+/// Returns the number in a key, if it is the version of a value.
+pub(super) fn version_of(key: &[u8]) -> Option<u32> {
+    key.strip_prefix(VERSION)?.try_into().ok().map(u32::from_be_bytes)
 }
 
 /// Bytes that are no valid value count as a scalar.

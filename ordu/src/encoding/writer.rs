@@ -33,11 +33,31 @@ impl<T: Serialize + ?Sized> Serialize for Exact<&T> {
     }
 }
 
-struct OneByte(u8);
+/// An extension of MessagePack.
+pub(super) struct Extension<'a> {
+    sort: i8,
+    content: Bytes<'a>,
+}
 
-impl Serialize for OneByte {
+impl<'a> Extension<'a> {
+    /// `header` has a marker that fits the length of `content`, and the type.
+    pub(super) fn new(header: &[u8], content: &'a [u8]) -> Self {
+        Self { sort: header[1].cast_signed(), content: Bytes(content) }
+    }
+}
+
+impl Serialize for Extension<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&[self.0])
+        let pair = (self.sort, &self.content);
+        serializer.serialize_newtype_struct(rmp_serde::MSGPACK_EXT_STRUCT_NAME, &pair)
+    }
+}
+
+struct Bytes<'a>(&'a [u8]);
+
+impl Serialize for Bytes<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
     }
 }
 
@@ -95,8 +115,7 @@ impl<S: Serializer> Serializer for Exact<S> {
         if self.somes == 0 {
             return self.inner.serialize_none();
         }
-        let extension = (SOME[1].cast_signed(), OneByte(self.somes));
-        self.inner.serialize_newtype_struct(rmp_serde::MSGPACK_EXT_STRUCT_NAME, &extension)
+        Extension::new(SOME, &[self.somes]).serialize(self.inner)
     }
 
     fn serialize_unit(self) -> Result<S::Ok, S::Error> {

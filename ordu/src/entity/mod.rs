@@ -10,6 +10,7 @@ mod peers;
 pub(crate) mod placement;
 mod shard;
 mod store_calls;
+pub(crate) mod sweep;
 mod turn;
 
 use std::sync::Arc;

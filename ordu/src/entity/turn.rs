@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::collections::turn_rows::{Feed, Purpose, TurnRows};
 use crate::encoding::EncodingError;
 use crate::encoding::message::{AnyData, Message};
+use crate::entity::sweep::{Sweep, Tally};
 use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::delivery::ReplyCell;
 use crate::instance::gate::{Effect, Gate};
@@ -21,6 +22,7 @@ use crate::instance::inspection::{NoState, shown_state};
 use crate::instance::kind::Kind;
 use crate::node::local::LocalProcess;
 use crate::process::entity::Entity;
+use crate::process::entity::commit;
 use crate::process::entity::turn::{Turn, TurnEnd};
 use crate::process::state::StateOwner;
 use crate::telemetry::observer::{self, Activity, Fact, Watch};
@@ -63,6 +65,8 @@ pub struct EntityView {
 struct Awake<E> {
     value: Contained<E>,
     cx: Turn<E>,
+    /// Whether a method has run. An entity that only a [`Sweep`] has woken sleeps again.
+    is_used: bool,
 }
 
 /// One turn, without the type of its entity.
@@ -120,7 +124,7 @@ impl<E: Entity> Awake<E> {
                 DiscardCause::Undecodable { reason: shortened(&error.to_string()) }
             })?,
         };
-        Ok(Box::new(Self { value: Contained::new(value), cx }))
+        Ok(Box::new(Self { value: Contained::new(value), cx, is_used: false }))
     }
 
     async fn run_hook(&mut self, run: &mut TurnRun<'_>) -> TurnResult {
@@ -128,7 +132,7 @@ impl<E: Entity> Awake<E> {
         let before = run.rows.with(Purpose::State, || self.encode())?;
         let is_start = run.turn.work == Work::Start;
         let caller = self.begin(run, 0);
-        let Self { value, cx } = self;
+        let Self { value, cx, .. } = self;
         let hook = Box::pin(async move {
             if is_start {
                 return value.start(cx).await;
@@ -152,13 +156,18 @@ impl<E: Entity> Awake<E> {
         message: Blob,
         missed: u64,
     ) -> TurnResult {
-        let caller = self.begin(run, missed);
         let message = Message::Encoded(message.into());
+        if let Some(sweep) = Sweep::from_message(&message) {
+            return Box::pin(self.sweep(run, sweep)).await;
+        }
+        self.is_used = true;
+        let caller = self.begin(run, missed);
         let (method, offset) = match run.kind.accept(&message) {
             Ok(found) => found,
             Err(failure) => return Ok(Outcome::Refused(failure)),
         };
         let handler = &E::METHODS[method];
+        run.rows.footprints().set_only_reads(handler.only_reads);
         let arguments = message.into_arguments(offset);
         let reply = match (handler.begin)(arguments, &mut self.value, &mut self.cx) {
             Ok(method) => Ok(run_as(caller, run.watch.around(method).as_mut()).await),
@@ -188,6 +197,27 @@ impl<E: Entity> Awake<E> {
             }
         };
         self.finish(run, !handler.only_reads, reply)
+    }
+
+    async fn sweep(&mut self, run: &mut TurnRun<'_>, sweep: Sweep) -> TurnResult {
+        self.cx.begin(run.turn.timers.clone(), 0);
+        let mut tally = Tally::default();
+        let mut has_changed = false;
+        if let Some(mut state) = run.turn.state.clone().filter(|_| sweep.from.is_none()) {
+            if sweep.rewrites {
+                let rewritten =
+                    run.rows.with(Purpose::State, || commit::pack(&mut self.cx, &self.value))?;
+                has_changed = rewritten != state;
+                state = rewritten;
+            }
+            tally.add_state(&state, &|| commit::read::<E>(&state, &run.rows).map(drop))?;
+        }
+        let listings = run.rows.list(|| commit::visit(&*self.value))?;
+        has_changed |= sweep.visit_page(&run.rows, listings, &mut tally).await?;
+        if !self.is_used && tally.next.is_none() {
+            self.cx.go_to_sleep();
+        }
+        self.finish(run, has_changed, Reply::Now(encode_reply(&tally)?))
     }
 
     fn inspect(&mut self, run: &mut TurnRun<'_>, bytes: usize, is_awake: bool) -> TurnResult {
@@ -226,7 +256,10 @@ impl<E: Entity> Awake<E> {
             Some(TurnEnd::Fail(reason)) => {
                 return Err(DiscardCause::Failed { reason: shortened(reason) });
             }
-            Some(TurnEnd::Delete) => Change::Delete,
+            Some(TurnEnd::Delete) => {
+                commit::check_deletion(&mut self.cx, &run.rows)?;
+                Change::Delete
+            }
             Some(TurnEnd::Sleep) | None if !may_have_changed => {
                 // A simulation compares states as this release encodes them.
                 if run.shard.node().observer().is_some() {
@@ -236,14 +269,8 @@ impl<E: Entity> Awake<E> {
                 Change::None
             }
             Some(TurnEnd::Sleep) | None => {
-                let Self { value, cx } = self;
-                let visit = || encode_state(&**value).map(drop);
-                let pack = || {
-                    let state = cx.pack(value, true).map_err(unencodable)?;
-                    Ok(state.expect("an entity has a state"))
-                };
                 let state;
-                (state, rows) = run.rows.finish(visit, pack)?;
+                (state, rows) = commit::finish(&mut self.cx, &self.value, &run.rows)?;
                 run.turn.state = Some(state.clone());
                 Change::State(state)
             }
@@ -259,7 +286,7 @@ impl<E: Entity> Awake<E> {
     }
 
     fn encode(&self) -> Result<Vec<u8>, DiscardCause> {
-        encode_state(&*self.value)
+        E::STATE.expect("an entity has a state").encode(&self.value).map_err(unencodable)
     }
 }
 
@@ -316,10 +343,6 @@ impl<'a> TurnRun<'a> {
             seed: self.turn.seed,
         })
     }
-}
-
-fn encode_state<E: Entity>(value: &E) -> Result<Vec<u8>, DiscardCause> {
-    E::STATE.expect("an entity has a state").encode(value).map_err(unencodable)
 }
 
 pub(super) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, DiscardCause> {

@@ -19,6 +19,11 @@ pub(crate) fn decoding_node() -> Option<Node> {
 
 /// Binds the handles in the value to `node`.
 pub(crate) fn decode_on<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, EncodingError> {
+    on_node(node, || decode(bytes))
+}
+
+/// Binds the handles that `work` decodes to `node`.
+pub(crate) fn on_node<T>(node: &Node, work: impl FnOnce() -> T) -> T {
     struct Restore(Option<Node>);
 
     impl Drop for Restore {
@@ -28,7 +33,7 @@ pub(crate) fn decode_on<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, Encodin
     }
 
     let _restore = Restore(DECODING.replace(Some(node.clone())));
-    decode(bytes)
+    work()
 }
 
 #[inline]

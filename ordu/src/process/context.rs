@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Aborted, abortable};
+use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{
@@ -15,6 +16,7 @@ use ordu_core::{
 use crate::call::Call;
 use crate::call::route::Route;
 use crate::encoding::unknown::Unknown;
+use crate::encoding::unknown::footprint::Footprint;
 use crate::encoding::{Data, EncodingError};
 use crate::instance::current::current_call;
 use crate::node::Node;
@@ -78,17 +80,25 @@ impl<P: Process> Context<P> {
 
     /// Lets the unknown fields follow the parts of `state` that a method has moved or removed.
     pub(super) fn track_unknown(&mut self, state: &P) {
-        if let Some(codec) = P::STATE.filter(|_| self.unknown.is_nested())
-            && let Ok(known) = codec.encode(state)
-        {
-            self.follow(&known);
+        if self.unknown.is_nested() {
+            // The next handover reports a state that cannot be encoded.
+            self.follow(state).ok();
         }
     }
 }
 
 impl<P: Process> StateOwner<P> for Context<P> {
+    const PACKED_BYTES_MAX: usize = STATE_BYTES_MAX;
+
     fn unknown(&mut self) -> &mut Unknown {
         &mut self.unknown
+    }
+
+    /// A process cannot undo a message, so it only reports.
+    fn note_change(&mut self, footprint: Footprint) {
+        if let Some(doubt) = footprint.doubt() {
+            self.report_doubt(&format!("{} {doubt}", self.describe()));
+        }
     }
 
     fn describe(&self) -> String {

@@ -37,6 +37,7 @@ pub trait Actor: Sized + Send + 'static {
     const KIND: &'static str;
 
     /// Rises by one when the state changes in a way that needs an [`Upgrade`](crate::Upgrade).
+    /// [`State::with_versions`] declares the conversions.
     const VERSION: u32 = 1;
 
     /// How the value is encoded; `None` if each start of a process creates a new value. An entity

@@ -247,7 +247,7 @@ pub enum Problem {
         reason: String,
     },
     /// Within the last minute, the node could not tell to which value of a state an unknown field
-    /// belongs.
+    /// belongs. An entity has discarded that turn.
     #[error("{reason} ({count} in all); run the release that knows the field")]
     UnknownFields {
         /// The number of such changes of a state since the problem began.

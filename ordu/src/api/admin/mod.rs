@@ -2,6 +2,7 @@
 
 mod drain;
 pub(crate) mod tools;
+mod versions;
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,7 @@ pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, Voter
 use ordu_transport_tcp::Credentials;
 
 pub use crate::api::admin::drain::DrainError;
+pub use crate::api::admin::versions::VersionReport;
 pub use crate::api::credentials::SetCredentialsError;
 use crate::api::credentials::replace_credentials;
 use crate::engine::mail::Mail;

@@ -1,157 +1,171 @@
-//! Takes the unknown fields from one encoding of a state to the next.
+//! Takes the unknown fields from one encoding of a value to the next.
 
 use std::iter::zip;
 
 use ordu_core::{Map, Set};
 
-use crate::encoding::parts::{NIL, Parts, split};
-use crate::encoding::unknown::{Extras, name_of};
+use crate::encoding::parts::{Parts, name_of, split};
+use crate::encoding::unknown::Extras;
+use crate::encoding::unknown::footprint::{Doubt, Field, Footprint};
 
 static NONE: Extras = Extras { fields: Map::new(), entries: Map::new(), elements: Map::new() };
 
-/// What a message has done to a state. The texts are names of unknown fields.
+/// A value after a change.
 #[derive(Default)]
-struct StateChange<'a> {
-    dropped: Option<&'a str>,
-    /// Whether the message has written something that can be a removed value in another place.
-    has_written: bool,
-    /// A field of an element with an uncertain origin.
-    ambiguous: Option<&'a str>,
-    /// The changed structs that have unknown fields, before and after.
-    overwritten: Vec<(&'a [u8], &'a [u8], &'a str)>,
-    /// The earlier bytes of all removed and changed structs.
-    erased: Set<&'a [u8]>,
-    /// The bytes of all new and changed structs.
-    written: Set<&'a [u8]>,
+pub(super) struct Followed {
+    pub(super) extras: Extras,
+    pub(super) footprint: Footprint,
 }
 
-/// Returns the unknown fields for `after`, and what the node must report.
-pub(super) fn follow(extras: &Extras, before: &[u8], after: &[u8]) -> (Extras, Option<String>) {
-    let mut change = StateChange::default();
-    let extras = change.value(0, extras, before, after);
-    let moved = change.overwritten.iter().find(|(before, after, _)| {
-        change.written.contains(before) || change.erased.contains(after)
-    });
-    let report = match change.dropped.filter(|_| change.has_written) {
-        Some(name) => Some(format!("dropped the unknown field `{name}`")),
-        None => {
-            let name = change.ambiguous.or(moved.map(|(.., name)| *name));
-            name.map(|name| format!("may have misplaced the unknown field `{name}`"))
-        }
+/// Like [`follow_value`], but the outermost struct cannot have changed places with another.
+pub(super) fn follow_state(old: &Extras, before: &[u8], after: &[u8]) -> Followed {
+    let (Parts::Map(earlier), Parts::Map(entries)) = (split(before), split(after)) else {
+        return follow_value(old, before, after);
     };
-    (extras, report)
+    let mut followed = follow_map(old, earlier, entries);
+    followed.footprint.check_levels(before, after, followed.extras.field());
+    followed
 }
 
-impl<'a> StateChange<'a> {
-    fn value(
-        &mut self,
-        depth: usize,
-        old: &'a Extras,
-        before: &'a [u8],
-        after: &'a [u8],
-    ) -> Extras {
-        if before == after {
-            return old.clone();
-        }
-        match (split(before), split(after)) {
-            (Parts::List(before), Parts::List(after)) => self.list(depth, old, &before, &after),
-            (Parts::Map(earlier), Parts::Map(entries)) => {
-                self.overwritten.extend(old.name().map(|name| (before, after, name)));
-                self.erased.insert(before);
-                self.written.insert(after);
-                let mut earlier = Map::from_iter(earlier);
-                let mut new = Extras { fields: old.fields.clone(), ..Extras::default() };
-                for (key, value) in entries {
-                    if let Some(before) = earlier.remove(key) {
-                        let inner = old.entries.get(key).unwrap_or(&NONE);
-                        new.entries.extend(self.value(depth + 1, inner, before, value).at(key));
-                    } else {
-                        self.add(value);
-                        self.dropped = self.dropped.or(new.fields.remove(key).and(name_of(key)));
-                    }
-                }
-                for (key, value) in earlier {
-                    self.remove(value, old.entries.get(key).unwrap_or(&NONE));
-                }
-                new
-            }
-            (_, _) => {
-                self.remove(before, old);
-                // No value can have moved into a counter at the top of the state.
-                if after != NIL && !(depth == 1 && is_scalar(before) && is_scalar(after)) {
-                    self.add(after);
-                }
-                Extras::default()
-            }
-        }
-    }
-
-    fn list(
-        &mut self,
-        depth: usize,
-        old: &'a Extras,
-        before: &[&'a [u8]],
-        after: &[&'a [u8]],
-    ) -> Extras {
-        let of = |index| old.elements.get(&index).unwrap_or(&NONE);
-        let mut equal = Map::<&[u8], [Vec<usize>; 2]>::new();
-        for (side, list) in [before, after].into_iter().enumerate() {
-            for (index, bytes) in list.iter().enumerate().filter(|(_, bytes)| !is_scalar(bytes)) {
-                equal.get_or_default(bytes)[side].push(index);
-            }
-        }
-        let mut by_value = vec![None; after.len()];
-        for [from, to] in equal.values() {
-            if to.len() <= from.len() && from.iter().all(|index| of(*index) == of(from[0])) {
-                zip(from, to).for_each(|(from, to)| by_value[*to] = Some(*from));
-            } else {
-                self.ambiguous = self.ambiguous.or(from.iter().find_map(|index| of(*index).name()));
-            }
-        }
-        let origins = one_edit(before, after).unwrap_or_else(|| {
-            let Some(by_key) = by_key(before, after).filter(|by_key| *by_key != by_value) else {
-                return by_value;
-            };
-            // The values of a field can differ by chance.
-            self.ambiguous = self.ambiguous.or(old.name());
-            by_key
-        });
-        let kept = Set::from_iter(origins.iter().flatten());
-        for index in (0..before.len()).filter(|index| !kept.contains(&index)) {
-            self.remove(before[index], of(index));
-        }
-        let mut new = Extras::default();
-        for (index, origin) in origins.into_iter().enumerate() {
-            let Some(origin) = origin else {
-                self.add(after[index]);
-                continue;
-            };
-            let inner = self.value(depth + 1, of(origin), before[origin], after[index]);
-            new.elements.extend(inner.at(index));
-        }
-        new
-    }
-
-    fn remove(&mut self, value: &'a [u8], extras: &'a Extras) {
-        self.dropped = self.dropped.or(extras.name());
-        collect_structs(value, &mut self.erased);
-    }
-
-    fn add(&mut self, value: &'a [u8]) {
-        self.has_written = true;
-        collect_structs(value, &mut self.written);
-    }
-}
-
-fn collect_structs<'a>(value: &'a [u8], all: &mut Set<&'a [u8]>) {
+/// Notes each struct in `value` that has unknown fields.
+pub(super) fn add_originals(extras: &Extras, value: &[u8], footprint: &mut Footprint) {
+    let Some(field) = extras.field() else { return };
     match split(value) {
         Parts::Scalar => (),
-        Parts::List(elements) => elements.into_iter().for_each(|one| collect_structs(one, all)),
+        Parts::List(elements) => {
+            for (index, inner) in &extras.elements {
+                add_originals(inner, elements[*index], footprint);
+            }
+        }
         Parts::Map(entries) => {
-            all.insert(value);
-            entries.into_iter().for_each(|(_, value)| collect_structs(value, all));
+            footprint.add_original(value, field);
+            for (key, value) in entries {
+                add_originals(extras.entry(key), value, footprint);
+            }
         }
     }
+}
+
+impl Extras {
+    pub(super) fn field(&self) -> Option<Field> {
+        self.name().map(Field::from)
+    }
+
+    fn entry(&self, key: &[u8]) -> &Self {
+        self.entries.get(key).unwrap_or(&NONE)
+    }
+
+    fn element(&self, index: usize) -> &Self {
+        self.elements.get(&index).unwrap_or(&NONE)
+    }
+}
+
+/// Returns the unknown fields for `after`. The places in `old` refer to `before`.
+pub(super) fn follow_value(old: &Extras, before: &[u8], after: &[u8]) -> Followed {
+    if before == after {
+        return Followed { extras: old.clone(), footprint: Footprint::default() };
+    }
+    match (split(before), split(after)) {
+        (Parts::List(earlier), Parts::List(elements)) => follow_list(old, &earlier, &elements),
+        (Parts::Map(earlier), Parts::Map(entries)) => {
+            let mut followed = follow_map(old, earlier, entries);
+            followed.footprint.enclose(before, after, followed.extras.field());
+            followed
+        }
+        (_, _) => {
+            let footprint = Footprint::of_replaced(before, after, old.field());
+            Followed { extras: Extras::default(), footprint }
+        }
+    }
+}
+
+fn follow_map(old: &Extras, before: Vec<(&[u8], &[u8])>, after: Vec<(&[u8], &[u8])>) -> Followed {
+    let mut earlier = Map::from_iter(before);
+    let mut extras = Extras { fields: old.fields.clone(), ..Extras::default() };
+    let mut footprint = Footprint::default();
+    for (key, value) in after {
+        if let Some(before) = earlier.remove(key) {
+            let inner = follow_value(old.entry(key), before, value);
+            extras.entries.extend(inner.extras.at(key));
+            footprint.join(inner.footprint);
+            continue;
+        }
+        footprint.join(Footprint::of_added(value));
+        // Another variant of a tagged enum can know the name.
+        if let Some(name) = extras.fields.remove(key).and(name_of(key)) {
+            footprint.join(Footprint::of_doubt(Doubt::Dropped(name.into())));
+        }
+    }
+    for (key, value) in earlier {
+        footprint.join(Footprint::of_removed(value, old.entry(key).field()));
+    }
+    Followed { extras, footprint }
+}
+
+fn follow_list(old: &Extras, before: &[&[u8]], after: &[&[u8]]) -> Followed {
+    let (by_value, mut footprint) = match_equal_elements(old, before, after);
+    let origins = one_edit(before, after).unwrap_or(by_value);
+    let kept = Set::from_iter(origins.iter().flatten());
+    for index in (0..before.len()).filter(|index| !kept.contains(&index)) {
+        footprint.join(Footprint::of_removed(before[index], old.element(index).field()));
+    }
+    let mut extras = Extras::default();
+    for (index, origin) in origins.into_iter().enumerate() {
+        let Some(origin) = origin else {
+            footprint.join(Footprint::of_added(after[index]));
+            continue;
+        };
+        let inner = follow_value(old.element(origin), before[origin], after[index]);
+        // An index is no identity: a new element can have taken the place of a removed one.
+        if let Some(field) = inner.extras.field()
+            && 1 < differences(before[origin], after[index])
+        {
+            footprint.join(Footprint::of_doubt(Doubt::Misplaced(field)));
+        }
+        extras.elements.extend(inner.extras.at(index));
+        footprint.join(inner.footprint);
+    }
+    Followed { extras, footprint }
+}
+
+/// The indexes of equal elements.
+#[derive(Default)]
+struct Twins {
+    before: Vec<usize>,
+    after: Vec<usize>,
+}
+
+/// Returns the index in `before` of each unchanged element of `after`. The footprint has a doubt if
+/// equal elements cannot be told apart.
+fn match_equal_elements(
+    old: &Extras,
+    before: &[&[u8]],
+    after: &[&[u8]],
+) -> (Vec<Option<usize>>, Footprint) {
+    let mut groups = Map::<&[u8], Twins>::new();
+    for (index, element) in before.iter().enumerate() {
+        groups.get_or_default(element).before.push(index);
+    }
+    for (index, element) in after.iter().enumerate() {
+        groups.get_or_default(element).after.push(index);
+    }
+    let mut origins = vec![None; after.len()];
+    let mut footprint = Footprint::default();
+    for Twins { before, after } in groups.values() {
+        let are_alike = before.iter().all(|index| old.element(*index) == old.element(before[0]));
+        let field = before.iter().find_map(|index| old.element(*index).field());
+        match field {
+            Some(field) if before.len() < after.len() || !are_alike && !after.is_empty() => {
+                footprint.join(Footprint::of_doubt(Doubt::Misplaced(field)));
+            }
+            Some(_) | None => {
+                for (origin, index) in zip(before, after) {
+                    origins[*index] = Some(*origin);
+                }
+            }
+        }
+    }
+    (origins, footprint)
 }
 
 /// Returns the index in `before` of each element of `after`, if one element has changed, or if
@@ -173,30 +187,23 @@ fn one_edit(before: &[&[u8]], after: &[&[u8]]) -> Option<Vec<Option<usize>>> {
     (is_clear && before[from..] == after[to..]).then(|| (0..after.len()).map(origin).collect())
 }
 
-/// Returns the index in `before` of each element of `after` by a key: a field with another value in
-/// each element. Of several keys, the one that finds most elements applies, and then the first.
-fn by_key<'a>(before: &[&'a [u8]], after: &[&'a [u8]]) -> Option<Vec<Option<usize>>> {
-    let fields = |value| if let Parts::Map(fields) = split(value) { fields } else { Vec::new() };
-    let columns = |list: &[&'a [u8]]| {
-        let mut columns = Map::<_, Map<_, _>>::new();
-        for (index, element) in list.iter().enumerate() {
-            for (name, value) in fields(element) {
-                columns.get_or_default(name).insert(value, index);
-            }
+/// Returns the number of places in which two values differ.
+fn differences(before: &[u8], after: &[u8]) -> usize {
+    if before == after {
+        return 0;
+    }
+    match (split(before), split(after)) {
+        (Parts::List(before), Parts::List(after)) if before.len() == after.len() => {
+            zip(before, after).map(|(before, after)| differences(before, after)).sum()
         }
-        columns.retain(|_, values| values.len() == list.len());
-        columns
-    };
-    let old = columns(before);
-    let new = columns(after);
-    let by_each = fields(before.first()?).into_iter().filter_map(|(name, _)| {
-        let old = old.get(name)?;
-        let new = new.get(name)?;
-        let mut origins = vec![None; after.len()];
-        new.iter().for_each(|(value, index)| origins[*index] = old.get(value).copied());
-        Some(origins)
-    });
-    by_each.min_by_key(|origins| origins.iter().filter(|origin| origin.is_none()).count())
+        (Parts::Map(before), Parts::Map(after)) => {
+            let mut earlier = Map::from_iter(before);
+            let in_entry =
+                |(key, value)| earlier.remove(key).map_or(1, |before| differences(before, value));
+            after.into_iter().map(in_entry).sum::<usize>() + earlier.len()
+        }
+        (_, _) => 1,
+    }
 }
 
 fn is_scalar(value: &[u8]) -> bool {

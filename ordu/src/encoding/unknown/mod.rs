@@ -3,17 +3,21 @@
 //! Serde drops such fields. So the node encodes a decoded state again, and compares the result with
 //! the stored bytes (`search`). What is missing goes back into each later encoding. A value has no
 //! identity in its bytes, so each encoding is compared with the one before it (`change`).
+//! That comparison also tells whether its result is certain (`footprint`).
 
 mod change;
+pub(crate) mod footprint;
 mod search;
 
 use std::mem;
 
 use ordu_core::Map;
 
-use crate::encoding::parts::{Parts, split};
+use crate::encoding::parts::{Parts, name_of, split};
+use crate::encoding::unknown::change::Followed;
+use crate::encoding::unknown::footprint::Footprint;
 
-/// The unknown fields of a state.
+/// The unknown fields of a state, or of an entry of a collection.
 #[derive(Debug, Default)]
 pub(crate) struct Unknown {
     extras: Extras,
@@ -32,7 +36,8 @@ struct Extras {
 
 impl Unknown {
     /// Returns the fields of `stored` that the code has dropped. `known` is the state after a
-    /// decoding and an encoding. `decodes` tells whether the code accepts some bytes.
+    /// decoding and an encoding in the current form. `decodes` tells whether the code accepts some
+    /// bytes.
     ///
     /// # Errors
     ///
@@ -66,25 +71,60 @@ impl Unknown {
             || self.extras == other.extras && (!self.is_nested() || self.known == other.known)
     }
 
-    /// Lets the fields follow the state to its new encoding `known`. Returns what the node must
-    /// report, unless all remaining values are certain to have their fields.
+    /// Lets the fields follow a state to its new encoding `known`. The footprint is empty if there
+    /// are no fields.
     #[must_use]
-    pub(crate) fn follow(&mut self, known: &[u8]) -> Option<String> {
+    pub(crate) fn follow(&mut self, known: &[u8]) -> Footprint {
+        self.follow_by(change::follow_state, known)
+    }
+
+    /// Like [`follow`](Self::follow), for an entry of a collection. Unlike a state, an entry can
+    /// change places with another value.
+    #[must_use]
+    pub(crate) fn follow_entry(&mut self, known: &[u8]) -> Footprint {
+        self.follow_by(change::follow_value, known)
+    }
+
+    fn follow_by(
+        &mut self,
+        follow: fn(&Extras, &[u8], &[u8]) -> Followed,
+        known: &[u8],
+    ) -> Footprint {
+        let mut footprint = self.copying();
         if self.extras.is_empty() || self.known == known {
-            return None;
+            return footprint;
         }
         let before = mem::take(self);
-        let (extras, report) = change::follow(&before.extras, &before.known, known);
-        if !extras.is_empty() {
-            *self = Self { extras, known: known.to_vec() };
+        let followed = follow(&before.extras, &before.known, known);
+        if !followed.extras.is_empty() {
+            *self = Self { extras: followed.extras, known: known.to_vec() };
         }
-        report
+        footprint.join(followed.footprint);
+        footprint
+    }
+
+    /// Returns a footprint that doubts each copy of a struct with unknown fields.
+    pub(crate) fn copying(&self) -> Footprint {
+        let mut footprint = Footprint::default();
+        change::add_originals(&self.extras, &self.known, &mut footprint);
+        footprint
+    }
+
+    /// Returns the footprint of a removal of the whole value, which must have unknown fields.
+    pub(crate) fn removal(&self) -> Footprint {
+        assert!(!self.extras.is_empty(), "only a value with unknown fields keeps its encoding");
+        Footprint::of_removed(&self.known, self.extras.field())
     }
 
     /// Returns the last encoding of the state with the fields, if there are any.
     pub(crate) fn restore(&self) -> Option<Vec<u8>> {
         (!self.extras.is_empty()).then(|| self.extras.added_to(&self.known))
     }
+}
+
+/// Returns the footprint of a change of a state without unknown fields.
+pub(crate) fn plain_change(before: &[u8], after: &[u8]) -> Footprint {
+    change::follow_state(&Extras::default(), before, after).footprint
 }
 
 impl Extras {
@@ -131,9 +171,7 @@ fn write(extras: Option<&Extras>, known: &[u8], whole: &mut Vec<u8>) {
     }
 }
 
-fn name_of(key: &[u8]) -> Option<&str> {
-    rmp::decode::read_str_from_slice(key).ok().map(|(name, _)| name)
-}
-
+#[cfg(test)]
+mod property_tests;
 #[cfg(test)]
 mod tests;

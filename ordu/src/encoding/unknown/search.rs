@@ -2,13 +2,10 @@
 
 use ordu_core::{Map, Set};
 
-use crate::encoding::parts::{Parts, digest, hash, split};
-use crate::encoding::unknown::{Extras, name_of};
+use crate::encoding::parts::{MILD_PROBE, PROBE, Parts, digest, hash, name_of, split, version_of};
+use crate::encoding::unknown::Extras;
 
-/// A value that no ordinary type accepts: an extension of MessagePack.
-const PROBE: &[u8] = &[0xd4, 0x7f, 0];
-
-/// Limits how often a state is decoded to tell unknown fields from known ones.
+/// Limits the fields that are probed. Each costs up to two decodings of the state.
 const PROBES_MAX: usize = 256;
 
 /// The depth and the name of a field.
@@ -19,7 +16,16 @@ struct Search<'a> {
     decodes: &'a dyn Fn(&[u8]) -> bool,
     unknown: Set<Field<'a>>,
     /// Each with the [`shape`] of its struct, because another type may not know the same name.
-    known: Set<(Field<'a>, u64)>,
+    others: Map<(Field<'a>, u64), Standing>,
+}
+
+/// What the code makes of a stored field that it does not write back.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Standing {
+    /// The field has an alias, or is not written.
+    Known,
+    Removed,
+    Unknown,
 }
 
 pub(super) fn find(
@@ -27,7 +33,7 @@ pub(super) fn find(
     known: &[u8],
     decodes: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Extras, String> {
-    let mut search = Search { stored, decodes, unknown: Set::new(), known: Set::new() };
+    let mut search = Search { stored, decodes, unknown: Set::new(), others: Map::new() };
     search.missing(0, stored, known, false)
 }
 
@@ -45,6 +51,7 @@ impl<'a> Search<'a> {
             return Ok(extras);
         }
         match (split(stored), split(known)) {
+            (old, new) if is_converted(&old, &new) => (),
             (Parts::Map(old), Parts::Map(new)) => {
                 let shape = shape(&old);
                 let mut new = Map::from_iter(new);
@@ -53,12 +60,16 @@ impl<'a> Search<'a> {
                     if let Some(known) = new.remove(key) {
                         let inner = self.missing(depth + 1, value, known, agrees)?;
                         extras.entries.extend(inner.at(key));
-                    } else if let Some(name) = name_of(key)
-                        && self.is_unknown((depth, name), shape, value)?
-                    {
-                        extras.fields.insert(key.to_vec(), value.to_vec());
-                    } else {
-                        rest.extend([key, value]);
+                        continue;
+                    }
+                    let standing = match name_of(key) {
+                        Some(name) => self.standing((depth, name), shape, value)?,
+                        None => Standing::Known,
+                    };
+                    match standing {
+                        Standing::Known => rest.extend([key, value]),
+                        Standing::Removed => (),
+                        Standing::Unknown => _ = extras.fields.insert(key.to_vec(), value.to_vec()),
                     }
                 }
                 let new = Vec::from_iter(new.into_iter().flat_map(<[_; 2]>::from));
@@ -75,22 +86,28 @@ impl<'a> Search<'a> {
         Ok(extras)
     }
 
-    /// A known field is missing too if it has an alias, or is not written. The code ignores a field
-    /// only if the field can have any value. `value` is a part of the stored state.
-    fn is_unknown(&mut self, field: Field<'a>, shape: u64, value: &[u8]) -> Result<bool, String> {
-        if !self.unknown.contains(&field) && !self.known.contains(&(field, shape)) {
-            if PROBES_MAX <= self.unknown.len() + self.known.len() {
-                return Err(format!("it drops more than {PROBES_MAX} different fields or keys"));
-            }
-            let (head, rest) =
-                self.stored.split_at(value.as_ptr().addr() - self.stored.as_ptr().addr());
-            if (self.decodes)(&[head, PROBE, &rest[value.len()..]].concat()) {
-                self.unknown.insert(field);
-            } else {
-                self.known.insert((field, shape));
-            }
+    /// The code ignores a field only if the field can have any value. `value` is a part of the
+    /// stored state.
+    fn standing(&mut self, field: Field<'a>, shape: u64, value: &[u8]) -> Result<Standing, String> {
+        if let Some(standing) = self.others.get(&(field, shape)) {
+            return Ok(*standing);
         }
-        Ok(!self.known.contains(&(field, shape)))
+        if self.unknown.contains(&field) {
+            return Ok(Standing::Unknown);
+        }
+        if PROBES_MAX <= self.unknown.len() + self.others.len() {
+            return Err(format!("it drops more than {PROBES_MAX} different fields or keys"));
+        }
+        let offset = value.as_ptr().addr() - self.stored.as_ptr().addr();
+        let (head, rest) = self.stored.split_at(offset);
+        let accepts = |probe| (self.decodes)(&[head, probe, &rest[value.len()..]].concat());
+        if accepts(PROBE) {
+            self.unknown.insert(field);
+            return Ok(Standing::Unknown);
+        }
+        let standing = if accepts(MILD_PROBE) { Standing::Removed } else { Standing::Known };
+        self.others.insert((field, shape), standing);
+        Ok(standing)
     }
 
     /// Checks parts without a fixed place, such as the elements of a hash set.
@@ -105,7 +122,7 @@ impl<'a> Search<'a> {
         stored.iter().for_each(|(field, ..)| *lacking.get_or_default(*field) += 1);
         fields(depth, known).iter().for_each(|(field, ..)| *lacking.get_or_default(*field) -= 1);
         for (field, shape, value) in stored {
-            if 0 < lacking[&field] && self.is_unknown(field, shape, value)? {
+            if 0 < lacking[&field] && self.standing(field, shape, value)? == Standing::Unknown {
                 return Err(format!("it has no place for the unknown field `{}`", field.1));
             }
         }
@@ -143,6 +160,7 @@ fn agree(stored: &[u8], known: &[u8]) -> bool {
         return true;
     }
     match (split(stored), split(known)) {
+        (stored, known) if is_converted(&stored, &known) => true,
         (Parts::Map(stored), Parts::Map(known)) => {
             let known = Map::from_iter(known);
             stored.iter().all(|(key, value)| {
@@ -155,6 +173,16 @@ fn agree(stored: &[u8], known: &[u8]) -> bool {
         }
         (_, _) => false,
     }
+}
+
+/// Returns whether `stored` is an earlier version of `known`. Its conversion has refused unknown
+/// fields.
+fn is_converted(stored: &Parts<'_>, known: &Parts<'_>) -> bool {
+    let version = |value: &Parts<'_>| match value {
+        Parts::Map(entries) => entries.iter().find_map(|(key, _)| version_of(key)),
+        Parts::Scalar | Parts::List(_) => None,
+    };
+    version(stored) < version(known)
 }
 
 fn is_reordered(stored: &[u8], known: &[u8]) -> bool {

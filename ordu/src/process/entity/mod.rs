@@ -1,5 +1,6 @@
 //! The trait [`Entity`], which the attribute `#[ordu::entity]` implements.
 
+pub(crate) mod commit;
 pub(crate) mod config;
 pub(crate) mod feed;
 pub(crate) mod handle;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use ordu_core::entity::Timers;
+use ordu_core::entity::{PACKED_BYTES_MAX, Timers};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, Name, NameError, Time, WallTime};
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::call::entity_call::EntityCall;
 use crate::encoding::unknown::Unknown;
+use crate::encoding::unknown::footprint::Footprint;
 use crate::instance::current::{current_call, current_gate};
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -38,6 +39,8 @@ pub struct Turn<E> {
     kind: Arc<Kind>,
     /// The fields of the stored state that `E` lacks.
     unknown: Unknown,
+    /// What this turn has done to the values with unknown fields.
+    footprint: Option<Footprint>,
     key: Name,
     timers: Timers,
     missed_periods: u64,
@@ -62,6 +65,7 @@ impl<E: Entity> Turn<E> {
             node,
             kind,
             unknown: Unknown::default(),
+            footprint: None,
             key,
             timers: Timers::default(),
             missed_periods: 0,
@@ -222,6 +226,7 @@ impl<E: Entity> Turn<E> {
     /// Prepares the context for the next turn.
     pub(crate) fn begin(&mut self, timers: Timers, missed_periods: u64) {
         self.timers = timers;
+        self.footprint = None;
         self.missed_periods = missed_periods;
     }
 
@@ -233,6 +238,11 @@ impl<E: Entity> Turn<E> {
     pub(crate) fn take_end(&mut self) -> Option<TurnEnd> {
         self.missed_periods = 0;
         lock(&self.end).take()
+    }
+
+    /// Returns `None` unless the state has had unknown fields in this turn.
+    pub(super) fn take_footprint(&mut self) -> Option<Footprint> {
+        self.footprint.take()
     }
 
     pub(crate) fn relocate(&mut self, node: Node) {
@@ -258,8 +268,14 @@ impl<E: Entity> Turn<E> {
 }
 
 impl<E: Entity> StateOwner<E> for Turn<E> {
+    const PACKED_BYTES_MAX: usize = PACKED_BYTES_MAX;
+
     fn unknown(&mut self) -> &mut Unknown {
         &mut self.unknown
+    }
+
+    fn note_change(&mut self, footprint: Footprint) {
+        self.footprint.get_or_insert_default().join(footprint);
     }
 
     fn describe(&self) -> String {

@@ -1,0 +1,186 @@
+//! Counts and rewrites the versions of all entities of a kind.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use ordu_core::entity::Action;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{CallError, Name};
+
+use crate::api::admin::Admin;
+use crate::call::entity::{self, KeysQuery, Query};
+use crate::encoding::Data;
+use crate::entity::sweep::{Sweep, Tally};
+use crate::node::Node;
+
+/// How many entities have a call at once.
+const CONCURRENCY: usize = 32;
+
+const KEYS_PER_PAGE: usize = 1_000;
+
+/// Each attempt at a call outlasts a failover.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const ATTEMPTS: usize = 3;
+
+const FAILURES_MAX: usize = 1_000;
+
+/// The versions in the entities of one kind, from [`Admin::count_versions`] and
+/// [`Admin::rewrite_entities`].
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct VersionReport {
+    /// The number of entities for each version of the state.
+    pub states: BTreeMap<u32, u64>,
+    /// For the name of each [`Versioned`](macro@crate::Versioned) type, the number of its values
+    /// in each version.
+    pub values: BTreeMap<String, BTreeMap<u32, u64>>,
+    /// The number of entities that have failed. They can have any version, so **the other numbers
+    /// are complete only if this is 0**.
+    pub failed: u64,
+    /// The keys and the errors of the first 1,000 of those entities.
+    pub failures: Vec<(Name, CallError)>,
+}
+
+impl VersionReport {
+    fn add(&mut self, tally: Tally) {
+        if let Some(version) = tally.state {
+            *self.states.entry(version).or_default() += 1;
+        }
+        for ((name, version), count) in tally.values {
+            *self.values.entry(name).or_default().entry(version).or_default() += count;
+        }
+    }
+
+    fn add_failure(&mut self, key: Name, error: CallError) {
+        self.failed += 1;
+        if self.failures.len() < FAILURES_MAX {
+            self.failures.push((key, error));
+        }
+    }
+}
+
+impl Admin {
+    /// Counts the stored entities of `kind` by their versions, while the cluster serves.
+    ///
+    /// The operation visits 32 entities at a time. Each runs a turn on its node, and one more for
+    /// each further 1,000 entries or 256 KiB in its maps and logs. Calls run between these turns.
+    /// A sleeping entity wakes, runs its hooks, and sleeps again.
+    ///
+    /// The operation follows moves and failovers. It has no timeout of its own, and ends when its
+    /// future is dropped. It can miss an entity or an entry that begins meanwhile. It does not read
+    /// the arguments that timers keep.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node has stopped, if no node runs the kind, or if the store has been
+    /// unavailable for three minutes. The report names each other failure with its entity.
+    pub async fn count_versions(&self, kind: &str) -> Result<VersionReport, CallError> {
+        Sweeper::new(self, kind, Sweep { rewrites: false, from: None }).run().await
+    }
+
+    /// Like [`count_versions`](Self::count_versions), but each entity first commits its state and
+    /// its entries in the versions of its node's release, and without their removed fields. So run
+    /// this when all nodes have that release.
+    ///
+    /// An entity that has that form already writes nothing, so the operation can be repeated. A
+    /// [`Versioned`](macro@crate::Versioned) value stays in the previous version while its
+    /// `downgrade` loses nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `count_versions`. The entities that it has reached stay rewritten.
+    pub async fn rewrite_entities(&self, kind: &str) -> Result<VersionReport, CallError> {
+        Sweeper::new(self, kind, Sweep { rewrites: true, from: None }).run().await
+    }
+}
+
+struct Sweeper {
+    node: Node,
+    kind: String,
+    sweep: Sweep,
+}
+
+impl Sweeper {
+    fn new(admin: &Admin, kind: &str, sweep: Sweep) -> Self {
+        Self { node: admin.node.clone(), kind: kind.to_owned(), sweep }
+    }
+
+    fn run(self) -> BoxFuture<Result<VersionReport, CallError>> {
+        Box::pin(async move {
+            let mut report = VersionReport::default();
+            let mut after = None;
+            loop {
+                let keys = self.keys(after).await?;
+                after = keys.last().cloned();
+                if after.is_none() {
+                    return Ok(report);
+                }
+                self.visit_all(keys, &mut report).await?;
+            }
+        })
+    }
+
+    async fn keys(&self, after: Option<Name>) -> Result<Vec<Name>, CallError> {
+        let any_key = Name::new(&self.kind).map_err(ordu_core::RequestError::from)?;
+        self.ask(&any_key, Query::Keys(KeysQuery { after, limit: KEYS_PER_PAGE })).await
+    }
+
+    async fn visit_all(
+        &self,
+        keys: Vec<Name>,
+        report: &mut VersionReport,
+    ) -> Result<(), CallError> {
+        let visit = |key: Name| async move {
+            let result = self.visit(&key).await;
+            (key, result)
+        };
+        let mut visits = stream::iter(keys).map(visit).buffer_unordered(CONCURRENCY);
+        while let Some((key, result)) = visits.next().await {
+            match result {
+                Ok(tally) => report.add(tally),
+                Err(error) if concerns_all_entities(&error) => return Err(error),
+                Err(error) => report.add_failure(key, error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn visit(&self, key: &Name) -> Result<Tally, CallError> {
+        let mut tally = Tally::default();
+        loop {
+            let sweep = Sweep { from: tally.next.take(), ..self.sweep };
+            let call =
+                Action::Call { message: sweep.to_message(&self.kind), idempotency_key: None };
+            tally.extend(self.ask(key, Query::Entity(call)).await?);
+            if tally.next.is_none() {
+                return Ok(tally);
+            }
+        }
+    }
+
+    /// Repeats `query` unless the entity itself has failed. A second sweep does no harm.
+    async fn ask<T: Data>(&self, key: &Name, query: Query) -> Result<T, CallError> {
+        let attempt = || {
+            entity::operation(&self.node, &self.kind, Ok(key.clone()), query.clone())
+                .timeout(CALL_TIMEOUT)
+        };
+        for _ in 1..ATTEMPTS {
+            let result = attempt().await;
+            if matches!(
+                result,
+                Ok(_) | Err(CallError::Discarded { .. } | CallError::Refused { .. })
+            ) {
+                return result;
+            }
+        }
+        attempt().await
+    }
+}
+
+fn concerns_all_entities(error: &CallError) -> bool {
+    matches!(
+        error,
+        CallError::StoreUnavailable { .. } | CallError::NoShard { .. } | CallError::Request(_)
+    )
+}

@@ -1,0 +1,168 @@
+//! Values that carry their version, wherever they lie.
+//!
+//! Version 1 is the plain encoding. A later version is a map with one entry: the key is an
+//! extension with the number, and the value is the plain encoding. No ordinary type accepts such a
+//! key, so code without the version refuses the value.
+
+use serde::de::{Deserialize, Deserializer, Error as _};
+use serde::ser::{Serialize, SerializeMap, Serializer};
+
+use crate::encoding::parts::{Parts, VERSION, digest, split, version_of};
+use crate::encoding::versions::capture::capture;
+use crate::encoding::versions::scope::{Form, Scope, form};
+use crate::encoding::versions::{Upgrade, Versions, census};
+use crate::encoding::writer::Extension;
+use crate::encoding::{EncodingError, decode_once, encode_as};
+
+/// A type with versions that is no state. The [derive](macro@crate::Versioned) implements this
+/// trait, and both traits of serde by the provided methods.
+///
+/// The type of an earlier version must not have a version of its own.
+pub trait Versioned: Sized + 'static {
+    /// The name of the type in a [report](crate::admin::VersionReport).
+    const NAME: &'static str;
+
+    /// The versions that the type reads.
+    const VERSIONS: Versions<Self>;
+
+    /// Writes the value without a version, as a derived `Serialize` does.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `serializer`.
+    fn serialize_plain<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
+
+    /// Reads the result of [`serialize_plain`](Self::serialize_plain).
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `deserializer`.
+    fn deserialize_plain<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
+
+    /// Writes the value in its current version. Other formats than Ordu's get no version.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `serializer`.
+    fn serialize_current<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if form().is_none() {
+            return self.serialize_plain(serializer);
+        }
+        serialize_as(Self::VERSIONS.current(), &Plain(self), serializer)
+    }
+
+    /// Like [`serialize_current`](Self::serialize_current), but writes the previous version if
+    /// that loses nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `serializer`.
+    fn serialize_compatible<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>
+    where
+        Self: Upgrade,
+    {
+        if form() == Some(Form::Compatible)
+            && let Some(previous) = downgrade_without_loss(self)
+        {
+            return serialize_as(Self::VERSIONS.current() - 1, &previous, serializer);
+        }
+        self.serialize_current(serializer)
+    }
+
+    /// Reads a value of any version.
+    ///
+    /// # Errors
+    ///
+    /// Fails if [`VERSIONS`](Self::VERSIONS) lacks that version, or if its type refuses the value.
+    fn deserialize_versioned<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if form().is_none() {
+            return Self::deserialize_plain(deserializer);
+        }
+        decode_versioned(&capture(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+/// Returns the version of a type in a constant, and 1 for a type that is not [`Versioned`].
+#[derive(Debug)]
+pub struct VersionOf<T>(T);
+
+impl<T: Versioned> VersionOf<T> {
+    /// Takes precedence over the constant of [`Unversioned`].
+    pub const NUMBER: u32 = T::VERSIONS.current();
+}
+
+/// The fallback of [`VersionOf`].
+pub trait Unversioned {
+    /// A value without a version has version 1.
+    const NUMBER: u32 = 1;
+}
+
+impl<T> Unversioned for VersionOf<T> {}
+
+/// A value without its version.
+struct Plain<T>(T);
+
+impl<T: Versioned> Serialize for Plain<&T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize_plain(serializer)
+    }
+}
+
+impl<'de, T: Versioned> Deserialize<'de> for Plain<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize_plain(deserializer).map(Self)
+    }
+}
+
+fn serialize_as<S: Serializer>(
+    version: u32,
+    value: &impl Serialize,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    if version == 1 {
+        return value.serialize(serializer);
+    }
+    let mut map = serializer.serialize_map(Some(1))?;
+    map.serialize_entry(&Extension::new(VERSION, &version.to_be_bytes()), value)?;
+    map.end()
+}
+
+/// The result is the only form that is stored, so the order within collections must survive too.
+fn downgrade_without_loss<T: Versioned + Upgrade>(value: &T) -> Option<T::Previous> {
+    let _scope = Scope::leave();
+    let encode = |value: &T| encode_as(Form::Current, &Plain(value)).ok();
+    let previous = value.downgrade()?;
+    let stored = encode_as(Form::Current, &previous).ok()?;
+    let original = encode(value)?;
+    let back = encode(&T::VERSIONS.upgrade(T::VERSIONS.current() - 1, &stored).ok()?)?;
+    if back == original {
+        return Some(previous);
+    }
+    // A decoded hash map has another order. Without the bytes between them, the conversions show
+    // whether they keep the order.
+    let keeps_order = encode(&T::upgrade(value.downgrade()?))? == original;
+    (keeps_order && digest(&back) == digest(&original)).then_some(previous)
+}
+
+fn decode_versioned<T: Versioned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    let (version, plain) = split_version(bytes);
+    let value = if version != T::VERSIONS.current() {
+        T::VERSIONS.upgrade(version, plain)?
+    } else if T::VERSIONS.refuses_probe(plain) {
+        return Err(EncodingError::of::<T>("a removed field has a probe"));
+    } else {
+        decode_once::<Plain<T>>(plain).map_err(EncodingError::of::<T>)?.0
+    };
+    census::count(T::NAME, version);
+    Ok(value)
+}
+
+fn split_version(bytes: &[u8]) -> (u32, &[u8]) {
+    if let Parts::Map(entries) = split(bytes)
+        && let [(key, plain)] = entries[..]
+        && let Some(version) = version_of(key)
+    {
+        return (version, plain);
+    }
+    (1, bytes)
+}

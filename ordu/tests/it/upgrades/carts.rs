@@ -1,0 +1,105 @@
+//! After a rollback, an entity keeps each new field with its own value, or discards the turn.
+
+use std::time::Duration;
+
+use ordu::{DiscardCause, Turn};
+use serde::{Deserialize, Serialize};
+
+use crate::upgrades::pages::{Deploys, cause};
+
+#[derive(Serialize, Deserialize)]
+struct OldLine {
+    sku: u64,
+    count: u64,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct NewLine {
+    sku: u64,
+    count: u64,
+    gift: Option<u64>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct OldCart {
+    lines: Vec<OldLine>,
+    saved: Vec<OldLine>,
+}
+
+#[ordu::entity(kind = "cart")]
+impl OldCart {
+    fn double(&mut self, lines: usize) {
+        self.lines.iter_mut().take(lines).for_each(|line| line.count *= 2);
+    }
+
+    fn save(&mut self) {
+        self.saved.push(self.lines.remove(0));
+    }
+
+    fn check_out(&mut self, cx: &mut Turn<Self>) {
+        let mut lines = std::mem::take(&mut self.lines);
+        lines.iter_mut().for_each(|line| line.count += 1);
+        cx.send(cx.entity::<Self>("order").put(lines));
+        cx.delete();
+    }
+
+    fn postpone(&mut self, cx: &mut Turn<Self>) {
+        let lines = std::mem::take(&mut self.lines);
+        cx.set_timer("later", Duration::from_secs(1), cx.handle().put(lines));
+    }
+
+    fn put(&mut self, lines: Vec<OldLine>) {
+        self.lines.extend(lines);
+    }
+
+    fn expire(&mut self, cx: &mut Turn<Self>) {
+        cx.send(cx.entity::<Self>("order").double(0));
+        cx.delete();
+    }
+
+    fn reverse(&mut self) {
+        self.lines.reverse();
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct NewCart {
+    lines: Vec<NewLine>,
+    saved: Vec<NewLine>,
+}
+
+#[ordu::entity(kind = "cart")]
+impl NewCart {
+    fn add(&mut self, sku: u64) {
+        self.lines.push(NewLine { sku, count: 1, gift: Some(sku) });
+    }
+
+    fn take(&mut self) -> Vec<NewLine> {
+        std::mem::take(&mut self.lines)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn turn_that_may_lose_a_new_field_is_discarded_and_reported() {
+    let mut deploys = Deploys::new();
+    let cart = deploys.next::<NewCart>().await.entity::<NewCart>("7");
+    cart.add(1).await.unwrap();
+    cart.add(2).await.unwrap();
+
+    let node = deploys.next::<OldCart>().await;
+    let cart = node.entity::<OldCart>("7");
+    cart.double(1).await.unwrap();
+    for call in [cart.double(2), cart.save(), cart.check_out(), cart.postpone()] {
+        assert_eq!(cause(call.await), DiscardCause::UnknownField { field: "gift".into() });
+    }
+    cart.reverse().await.unwrap();
+    let problems = node.health().await.problems;
+    let problem = problems.iter().find(|problem| problem.code() == "unknown-fields").unwrap();
+    assert!(problem.to_string().contains("entity 7 of kind \"cart\" has discarded"), "{problem}");
+
+    let cart = deploys.next::<NewCart>().await.entity::<NewCart>("7");
+    let line = |sku, count| NewLine { sku, count, gift: Some(sku) };
+    assert_eq!(cart.take().await.unwrap(), [line(2, 1), line(1, 2)]);
+    cart.add(3).await.unwrap();
+    deploys.next::<OldCart>().await.entity::<OldCart>("7").expire().await.unwrap();
+}
