@@ -1,7 +1,7 @@
-//! Backups: files with the records of a store, and without a log.
+//! Backups: directories with the rows of a store, and without a log.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -10,20 +10,19 @@ use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 use ordu::NodeId;
 use ordu::store::{StoreError, StoreErrorKind};
-use redb::{DatabaseError, ReadOnlyDatabase, WriteTransaction};
 
 use crate::client::Client;
-use crate::disk::{Disk, Place, VALUES, create_private, partial, publish, read, write};
-use crate::log::{ENTRIES, Log};
+use crate::disk::{Directory, Disk, LABEL, Label, Place, Worker, copy_closed, publish};
+use crate::log::{Log, Segments};
 use crate::machine::Machine;
 use crate::protocol::{Answer, Head, Identity, LogId, Membership, Operation, wrong_answer};
+use crate::rows::cursor;
 use crate::runtime::random;
-use crate::tables::cursor;
 
-/// A file with all records of a store at one moment.
+/// A directory with all rows of a store at one moment.
 ///
 /// It is a [`Store`](ordu::store::Store) itself, so [`ordu::admin::copy_store`] can read or fill
-/// it. The functions that take paths block while they copy a file. They never replace one.
+/// it. The functions that take paths block while they copy a directory. They never replace one.
 pub struct Backup {
     disk: Disk,
     machine: Machine,
@@ -40,50 +39,51 @@ pub struct Recovery {
     pub unheard: Vec<NodeId>,
 }
 
-/// The file of a replica that does not run.
+/// The directory of a replica that does not run.
 struct StoppedReplica {
-    file: PathBuf,
+    path: PathBuf,
     identity: Identity,
     /// The last entry in its log or its state.
     last: Option<LogId>,
 }
 
 impl Backup {
-    /// Opens a backup, and verifies its checksums.
+    /// Opens a backup. Each later read verifies the checksums of its rows.
     ///
     /// # Errors
     ///
-    /// Fails if the file is missing, damaged, in use, or that of a replica.
+    /// Fails if the directory is missing, damaged, in use, or that of a replica.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = path.as_ref();
-        Self::load(existing(path.to_owned())?).await?.unless_replica(path).await
+        let backup = Self::load(existing(path.to_owned())?).await?;
+        backup.refuse_replica(path).await.map(|()| backup)
     }
 
-    async fn unless_replica(self, path: &Path) -> Result<Self, StoreError> {
+    async fn refuse_replica(&self, path: &Path) -> Result<(), StoreError> {
         if self.identity().await?.is_some() {
-            let advice = "is the file of a replica, which can be behind; recover a backup from it";
+            let advice = "holds a replica, which can be behind; recover a backup from it";
             return Err(StoreError::new(format!("{} {advice}", path.display())));
         }
-        Ok(self)
+        Ok(())
     }
 
     /// Opens a backup, or creates an empty one as the target of a copy.
     ///
     /// # Errors
     ///
-    /// Fails like [`Backup::open`], or if the file cannot be created.
+    /// Fails like [`Backup::open`], or if the directory cannot be created.
     pub async fn create(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        Self::load(path.as_ref().to_owned()).await?.close().await;
-        Self::open(path).await
+        let path = path.as_ref();
+        if path.exists() { Self::open(path).await } else { Self::load(path.to_owned()).await }
     }
 
-    /// Closes the file, so that it can be opened again at once.
+    /// Closes the backup, so that it can be opened again at once.
     pub async fn close(self) {
         self.disk.close().await;
     }
 
     /// Puts the backup at `path` into the empty `directory` of one node. The new store forms with
-    /// these records, once its other nodes are present and empty.
+    /// these rows, once its other nodes are present and empty. It verifies all rows first.
     ///
     /// # Errors
     ///
@@ -94,16 +94,16 @@ impl Backup {
     ) -> Result<(), StoreError> {
         // Only the draft is opened, so the backup can be read-only.
         let path = existing(path.as_ref().into())?;
-        let target = Place::file_in(directory.as_ref());
-        let restore = async {
-            let draft = Self::draft(Some(&path), &target).await?.unless_replica(&path).await?;
+        let target = Place::store_in(directory.as_ref());
+        Self::build(Some(&path), &target, async |draft| {
+            draft.refuse_replica(&path).await?;
             if draft.machine.with_head(|head| head.manifest.is_none()) {
                 let reason = "the backup is empty; take one of a store that has entities";
                 return Err(StoreError::new(reason));
             }
-            draft.seal(&target).await
-        };
-        restore.await.inspect_err(|_| drop(fs::remove_file(partial(&target))))
+            Ok(())
+        })
+        .await
     }
 
     /// Writes a backup from the `directories` of stopped replicas, and leaves their data as it is.
@@ -116,24 +116,27 @@ impl Backup {
         directories: &[impl AsRef<Path>],
         path: impl AsRef<Path>,
     ) -> Result<Recovery, StoreError> {
-        let files = directories.iter().map(|directory| Place::file_in(directory.as_ref()));
-        let found = try_join_all(files.map(Self::examine)).await?;
+        let paths = directories.iter().map(|directory| Place::store_in(directory.as_ref()));
+        let found = try_join_all(paths.map(Self::examine)).await?;
         // As in an election, the latest log of a majority has all committed entries.
         let latest = found.iter().max_by_key(|stopped| stopped.last);
-        let StoppedReplica { file, identity: own, last } =
+        let StoppedReplica { path: source, identity: own, last } =
             latest.ok_or(StoreError::new("name at least one directory"))?;
         if found.iter().any(|stopped| stopped.identity.group_id != own.group_id) {
             return Err(StoreError::new("the directories belong to different stores"));
         }
-        let backup = Self::draft(Some(file), path.as_ref()).await?;
-        let before = backup.replay(*last).await?;
-        let after = backup.machine.with_head(|head| head.membership.clone());
-        if backup.machine.with_head(|head| head.wanted.is_empty()) {
-            return Err(StoreError::new("these replicas have no data yet; name other directories"));
-        }
+        let replay = async |draft: &Self| {
+            let before = draft.replay(*last).await?;
+            if draft.machine.with_head(|head| head.wanted.is_empty()) {
+                let reason = "these replicas have no data yet; name other directories";
+                return Err(StoreError::new(reason));
+            }
+            Ok([before, draft.machine.with_head(|head| head.membership.clone())])
+        };
+        let memberships = Self::build(Some(source), path.as_ref(), replay).await?;
         let heard: BTreeSet<_> = found.iter().map(|stopped| stopped.identity.replica).collect();
         let mut unheard = BTreeSet::new();
-        for voters in [before, after].iter().map(Membership::membership) {
+        for voters in memberships.iter().map(Membership::membership) {
             for set in voters.get_joint_config() {
                 if set.len() < 2 * set.intersection(&heard).count() {
                     continue;
@@ -142,14 +145,16 @@ impl Backup {
                 unheard.extend(nodes.flat_map(|node| NodeId::new(&*node.addr)));
             }
         }
-        backup.seal(path.as_ref()).await?;
         let position = last.map_or(0, |last| last.index);
         Ok(Recovery { position, unheard: unheard.into_iter().collect() })
     }
 
-    /// Streams the records from the leader. Returns their number.
+    /// Streams the rows from the leader. Returns their number.
     pub(crate) async fn download(client: &Client, path: &Path) -> Result<u64, StoreError> {
-        let backup = Self::draft(None, path).await?;
+        Self::build(None, path, async |draft| draft.fetch(client).await).await
+    }
+
+    async fn fetch(&self, client: &Client) -> Result<u64, StoreError> {
         let number = random(client.runtime());
         let Answer::Head(head) = client.call(Operation::BeginBackup(number)).await? else {
             return Err(wrong_answer());
@@ -164,10 +169,9 @@ impl Backup {
             let is_first = count == 0;
             after = cursor(&rows);
             count += rows.len() as u64;
-            backup.machine.stage(is_first, head.shard_count(), rows).await?;
+            self.machine.stage(is_first, head.shard_count(), rows).await?;
             if after.is_none() {
-                backup.machine.install(*head).await?;
-                return backup.seal(path).await.map(|()| count);
+                return self.machine.install(*head).await.map(|()| count);
             }
         }
     }
@@ -183,22 +187,22 @@ impl Backup {
     }
 
     async fn load(path: PathBuf) -> Result<Self, StoreError> {
-        let disk = Disk::open(Place::File(path), None).await?;
+        let disk = Disk::open(Place::Directory(path), None).await?;
         Ok(Self { machine: Machine::open(disk.clone()).await?, disk })
     }
 
     async fn identity(&self) -> Result<Option<Identity>, StoreError> {
-        self.disk.run(|database| read(database, "identity")).await
+        self.disk.run(Worker::Log, |directory| Ok(directory.label().identity)).await
     }
 
-    async fn examine(file: PathBuf) -> Result<StoppedReplica, StoreError> {
-        let replica = Self::load(existing(file.clone())?).await?;
-        let no_replica = || StoreError::new(format!("{} has no replica", file.display()));
+    async fn examine(path: PathBuf) -> Result<StoppedReplica, StoreError> {
+        let replica = Self::load(existing(path.clone())?).await?;
+        let no_replica = || StoreError::new(format!("{} has no replica", path.display()));
         let identity = replica.identity().await?.ok_or_else(no_replica)?;
-        let log = Log::open(replica.disk.clone()).await?.get_log_state().await.map_err(failure)?;
+        let log = Log::open(replica.disk.clone()).await?.get_log_state().await.map_err(cause)?;
         let last = log.last_log_id.max(replica.machine.with_head(|head| head.applied));
         replica.close().await;
-        Ok(StoppedReplica { file, identity, last })
+        Ok(StoppedReplica { path, identity, last })
     }
 
     /// Applies the log up to `last`. No caller was told that such an entry has had no effect.
@@ -214,7 +218,7 @@ impl Backup {
             if end <= next {
                 return Ok(before);
             }
-            let entries = log.limited_get_log_entries(next, end).await.map_err(failure)?;
+            let entries = log.limited_get_log_entries(next, end).await.map_err(cause)?;
             if entries.first().is_none_or(|first| first.log_id.index != next) {
                 return Err(StoreError::new("the log has a gap; name other directories"));
             }
@@ -225,35 +229,56 @@ impl Backup {
         }
     }
 
-    /// Begins the file `path` under another name, as a copy of `source`.
-    async fn draft(source: Option<&Path>, path: &Path) -> Result<Self, StoreError> {
+    /// Makes the backup `path` under another name, from a copy of `source` and by `fill`.
+    async fn build<T>(
+        source: Option<&Path>,
+        path: &Path,
+        fill: impl AsyncFnOnce(&Self) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         if path.exists() {
             return Err(StoreError::new(format!("{} exists; move it away", path.display())));
         }
-        let draft = partial(path);
-        drop(fs::remove_file(&draft));
-        if let Some(source) = source {
-            copy_closed(source, &draft)?;
-        }
-        Self::load(draft).await
+        // `components` drops a slash at the end.
+        let mut partial = path.components().as_path().as_os_str().to_owned();
+        partial.push(".partial");
+        let partial = PathBuf::from(partial);
+        drop(fs::remove_dir_all(&partial));
+        let build = async {
+            if let Some(source) = source {
+                let explain = |error| Place::Directory(source.to_owned()).explain(error);
+                copy_closed(source, &partial).map_err(explain)?;
+            }
+            let draft = Self::load(partial.clone()).await?;
+            let filled = async {
+                let result = Box::pin(fill(&draft)).await?;
+                draft.seal(source.is_some()).await.map(|()| result)
+            };
+            let result = filled.await;
+            draft.close().await;
+            result.and_then(|result| publish(&partial, path).map(|()| result).map_err(failure))
+        };
+        Box::pin(build).await.inspect_err(|_| drop(fs::remove_dir_all(&partial)))
     }
 
-    /// Removes all that belongs to a replica, and gives the file its name. The new id of the
-    /// manifest keeps nodes of the old store from running the shards of the new one.
-    async fn seal(self, path: &Path) -> Result<(), StoreError> {
-        let Head { mut manifest, shards, .. } = self.machine.snapshot().await?.head().clone();
+    /// Removes all that belongs to a replica. The new id of the manifest keeps nodes of the old
+    /// store from running the shards of the new one.
+    async fn seal(&self, is_copy: bool) -> Result<(), StoreError> {
+        let Head { mut manifest, shards, .. } = self.machine.with_head(Head::clone);
         if let Some(manifest) = &mut manifest {
             let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
             manifest.id = id.map_err(failure)?;
         }
-        let strip = move |to: &WriteTransaction| {
-            to.delete_table(ENTRIES)?;
-            to.open_table(VALUES)?.retain(|name, _| name == "format")?;
-            write(to, "head", &Head { manifest, shards, ..Head::default() })
+        self.machine.replace_head(Head { manifest, shards, ..Head::default() }).await?;
+        // The sweep verifies the copied files, and replaces them by synced ones.
+        if is_copy && !self.machine.sweep().await? {
+            let reason = "the disk has no room to verify the copy; free some space";
+            return Err(StoreError::with_kind(StoreErrorKind::Full, reason));
+        }
+        let strip = |directory: &Directory| {
+            Segments::remove(directory.volume())?;
+            directory.relabel(|label| *label = Label { tree: label.tree, ..Label::default() })
         };
-        self.disk.transact(strip).await?;
-        self.close().await;
-        publish(&partial(path), path).map_err(failure)
+        self.disk.run(Worker::Log, strip).await
     }
 }
 
@@ -263,19 +288,17 @@ impl std::fmt::Debug for Backup {
     }
 }
 
-/// Refuses a file that another program writes. `fs::copy` would also copy the permissions.
-fn copy_closed(source: &Path, target: &Path) -> Result<u64, StoreError> {
-    if let Err(DatabaseError::DatabaseAlreadyOpen) = ReadOnlyDatabase::open(source) {
-        let reason = format!("{} is in use; stop the program that has it open", source.display());
-        return Err(StoreError::with_kind(StoreErrorKind::InUse, reason));
+fn existing(path: PathBuf) -> Result<PathBuf, StoreError> {
+    if path.join(LABEL).exists() {
+        return Ok(path);
     }
-    let copy = || io::copy(&mut File::open(source)?, &mut create_private(target)?);
-    copy().map_err(failure)
+    let problem = if path.exists() { "has no store" } else { "does not exist" };
+    Err(StoreError::new(format!("{} {problem}; check the path", path.display())))
 }
 
-fn existing(path: PathBuf) -> Result<PathBuf, StoreError> {
-    let missing = StoreError::new(format!("{} does not exist; check the path", path.display()));
-    if path.exists() { Ok(path) } else { Err(missing) }
+/// Returns the error that the log has wrapped for openraft.
+fn cause(error: io::Error) -> StoreError {
+    error.downcast().unwrap_or_else(failure)
 }
 
 fn failure(error: io::Error) -> StoreError {

@@ -1,11 +1,11 @@
-//! The file of a replica. One thread runs all jobs in order, so a hanging disk blocks no task.
+//! The directory of a replica. Threads run all jobs, so a hanging disk blocks no task.
 
+mod directory;
+mod folder;
 mod simulated;
+mod tree;
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-#[cfg(unix)]
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,309 +14,259 @@ use std::time::Duration;
 
 use ordu::config::Runtime;
 use ordu::store::{StoreError, StoreErrorKind};
-use redb::{
-    Database, ReadableDatabase, ReadableTable, StorageError, TableDefinition, WriteTransaction,
-};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
+pub(crate) use crate::disk::directory::{Directory, LABEL, Label};
+use crate::disk::folder::Folder;
+pub(crate) use crate::disk::folder::{copy_closed, publish};
 pub use crate::disk::simulated::SimulatedDisk;
-use crate::protocol::{decode, encode};
+use crate::engine::damage;
 
-/// Single values, by their name.
-pub(crate) const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
-
-/// The layout of the tables and of their values.
-const FORMAT: u32 = 1;
-
-/// A stopped node closes its file in the background, so the next user waits for 3 s.
+/// A stopped node closes its directory in the background, so the next user waits for 3 s.
 const IN_USE_PAUSES: u32 = 150;
 
-const CACHE_BYTES: usize = 64 << 20;
-
-pub(crate) type DiskResult<T> = Result<T, redb::Error>;
+const DAMAGE: &str = "it is damaged, so move it away; a node then copies the data from a majority \
+                      of the other replicas, and otherwise you need a sound backup";
 
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
-    File(PathBuf),
+    Directory(PathBuf),
     Simulated(SimulatedDisk),
 }
 
 impl Place {
-    pub(crate) fn file_in(directory: &Path) -> PathBuf {
-        directory.join("store.redb")
+    /// The directory of a node can exist already, with other files and an open mode.
+    pub(crate) fn store_in(directory: &Path) -> PathBuf {
+        directory.join("store")
     }
 
-    fn name(&self) -> String {
-        match self {
-            Self::File(path) => path.display().to_string(),
-            Self::Simulated(_) => "the simulated file".into(),
-        }
-    }
-
-    fn explain(&self, error: redb::Error) -> StoreError {
+    pub(crate) fn explain(&self, error: io::Error) -> StoreError {
         use StoreErrorKind::{Damaged, Full, InUse, Mismatch, Other};
-        let io = if let redb::Error::Io(error) = &error { Some(error.kind()) } else { None };
-        let (kind, advice) = match io {
-            Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge) => {
+        let (kind, advice) = match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
                 (Full, "free some space")
             }
-            Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => (Damaged, DAMAGE),
-            Some(_) => (Other, "check the path and the disk, and start again"),
-            None if matches!(error, redb::Error::DatabaseAlreadyOpen) => {
+            ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound => {
+                (Damaged, DAMAGE)
+            }
+            ErrorKind::ResourceBusy => {
                 (InUse, "stop the program that has it open; each node needs its own directory")
             }
-            // redb reports a later format of its own as damage.
-            None if error.to_string().contains("file format version") => (Mismatch, "upgrade Ordu"),
-            None => (Damaged, DAMAGE),
+            ErrorKind::Unsupported => (Mismatch, "upgrade Ordu"),
+            _ => (Other, "check the path and the disk, and start again"),
         };
-        StoreError::with_kind(kind, format!("cannot use {}: {error}; {advice}", self.name()))
+        let name = match self {
+            Self::Directory(path) => path.display().to_string(),
+            Self::Simulated(_) => "the simulated disk".into(),
+        };
+        StoreError::with_kind(kind, format!("cannot use {name}: {error}; {advice}"))
             .with_source(error)
     }
 
-    /// Opens or creates the file, and verifies all its checksums.
-    fn open(&self) -> Result<Database, StoreError> {
-        let mut builder = Database::builder();
-        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-        let open = || {
-            let database = match self {
-                Self::File(path) if path.try_exists()? => builder.open(path)?,
-                Self::File(path) => {
-                    // A crash must leave no empty file, because that counts as damaged.
-                    let partial = partial(path);
-                    create_private(&partial)?;
-                    let database = format(builder.create(&partial)?)?;
-                    publish(&partial, path)?;
-                    database
-                }
-                Self::Simulated(disk) => format(builder.create_with_backend(disk.attach())?)?,
-            };
-            Ok((read::<u32>(&database, "format")?, database))
+    /// Opens or creates the directory.
+    async fn open(&self) -> Result<Directory, StoreError> {
+        let opened = match self {
+            Self::Simulated(disk) => Directory::open(disk.attach()),
+            Self::Directory(path) => {
+                let path = path.clone();
+                let (done, result) = oneshot::channel();
+                start_thread("ordu-open", move || drop(done.send(open_when_free(&path))))?;
+                result.await.unwrap_or_else(|_| Err(panicked()))
+            }
         };
-        match contain(open).map_err(|error| self.explain(error))? {
-            (Some(FORMAT), database) => Ok(database),
-            (found, _) => Err(StoreError::with_kind(
-                StoreErrorKind::Mismatch,
-                format!("{} has format {found:?}, not {FORMAT}; upgrade Ordu", self.name()),
-            )),
+        opened.map_err(|error| self.explain(error))
+    }
+}
+
+fn open_when_free(path: &Path) -> io::Result<Directory> {
+    let mut folder = Folder::open(path);
+    for _ in 0..IN_USE_PAUSES {
+        if folder.as_ref().is_err_and(|error| error.kind() == ErrorKind::ResourceBusy) {
+            std::thread::sleep(Duration::from_millis(20));
+            folder = Folder::open(path);
         }
     }
+    Directory::open(Arc::new(folder?))
 }
 
-const DAMAGE: &str = "the file is damaged, so move it away; a node then copies the data from a \
-                      majority of the other replicas, and otherwise you need a sound backup";
-
-fn format(database: Database) -> DiskResult<Database> {
-    let transaction = database.begin_write()?;
-    write(&transaction, "format", &FORMAT)?;
-    transaction.commit()?;
-    Ok(database)
+fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), StoreError> {
+    let started = std::thread::Builder::new().name(name.into()).spawn(work);
+    started
+        .map(drop)
+        .map_err(|_| StoreError::new("cannot start a thread; raise the limit of tasks"))
 }
 
-/// Returns the name of a file until it is whole.
-pub(crate) fn partial(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".partial");
-    name.into()
+fn panicked() -> io::Error {
+    damage("reading it has panicked")
 }
 
-/// Creates an empty file and its missing directories. On Unix, only their owner has access.
-pub(crate) fn create_private(path: &Path) -> io::Result<File> {
-    let mut directories = fs::DirBuilder::new();
-    #[cfg(unix)]
-    directories.mode(0o700);
-    directories.recursive(true).create(folder(path))?;
-
-    let mut options = File::options();
-    #[cfg(unix)]
-    options.mode(0o600);
-    options.write(true).create(true).truncate(true).open(path)
+/// A thread that runs its jobs in order. No worker waits for the jobs of another.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Worker {
+    /// Writes and reads the log.
+    Log,
+    /// Reads rows.
+    Read,
+    /// Writes checkpoints and snapshots.
+    Write,
+    /// Merges the files of the rows, which can take minutes.
+    Merge,
 }
 
-/// Gives a whole file its name, durably. Never replaces a file.
-pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
-    File::open(partial)?.sync_all()?;
-    fs::hard_link(partial, path)?;
-    fs::remove_file(partial)?;
-    if cfg!(unix) {
-        // The directory may be new too.
-        let directory = folder(path).canonicalize()?;
-        File::open(&directory)?.sync_all()?;
-        drop(File::open(folder(&directory)).and_then(|parent| parent.sync_all()));
-    }
-    Ok(())
-}
-
-fn folder(path: &Path) -> &Path {
-    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
-}
-
-/// redb can panic on a damaged page.
-fn contain<T>(work: impl FnOnce() -> DiskResult<T>) -> DiskResult<T> {
-    let damage = || StorageError::Corrupted("reading it has panicked".into()).into();
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damage()))
-}
-
-pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> DiskResult<T> {
-    decode(bytes).ok_or_else(|| StorageError::Corrupted("a value is invalid".into()).into())
-}
-
-pub(crate) fn read<T: DeserializeOwned>(database: &Database, name: &str) -> DiskResult<Option<T>> {
-    let values = database.begin_read()?.open_table(VALUES)?;
-    values.get(name)?.map(|encoded| parse(encoded.value())).transpose()
-}
-
-pub(crate) fn write(to: &WriteTransaction, name: &str, value: &impl Serialize) -> DiskResult<()> {
-    to.open_table(VALUES)?.insert(name, &*encode(value))?;
-    Ok(())
-}
-
-type Work = Box<dyn FnOnce(&Database, &Condition) + Send>;
+const WORKERS: [(Worker, &str); 4] = [
+    (Worker::Log, "ordu-log"),
+    (Worker::Read, "ordu-read"),
+    (Worker::Write, "ordu-write"),
+    (Worker::Merge, "ordu-merge"),
+];
 
 enum Job {
-    Run(Work),
-    Close(oneshot::Sender<()>),
+    Run(Box<dyn FnOnce(&Shared) + Send>),
+    Close(Arc<Closing>),
 }
 
-/// What the thread of a file shares with its users.
-struct Condition {
+/// Releases the directory when the last worker has stopped.
+struct Closing {
+    shared: Arc<Shared>,
+    /// Its drop wakes the caller.
+    _done: oneshot::Sender<()>,
+}
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        self.shared.directory.volume().release();
+    }
+}
+
+/// What the workers share with their users.
+struct Shared {
     place: Place,
+    directory: Directory,
     /// After the first failure, no job runs.
     failure: OnceLock<StoreError>,
-    /// The number of jobs that were queued.
+    progress: [Progress; WORKERS.len()],
+}
+
+/// Counts the jobs of a worker.
+#[derive(Default)]
+struct Progress {
     submitted: AtomicU64,
-    /// The number of jobs that have ended.
     finished: AtomicU64,
 }
 
-/// An open file. Clones share it.
+impl Shared {
+    /// Returns whether the worker goes on.
+    fn work(&self, worker: Worker, job: Job) -> bool {
+        match job {
+            Job::Run(run) => {
+                run(self);
+                self.progress[worker as usize].finished.fetch_add(1, Ordering::Relaxed);
+                true
+            }
+            Job::Close(closing) => {
+                drop(closing);
+                false
+            }
+        }
+    }
+
+    fn attempt<T>(&self, job: impl FnOnce(&Directory) -> io::Result<T>) -> Result<T, StoreError> {
+        if let Some(failure) = self.failure.get() {
+            return Err(failure.clone());
+        }
+        let outcome = catch_unwind(AssertUnwindSafe(|| job(&self.directory)));
+        let outcome = outcome.unwrap_or_else(|_| Err(panicked()));
+        outcome.map_err(|error| self.failure.get_or_init(|| self.place.explain(error)).clone())
+    }
+}
+
+/// An open directory. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Disk {
-    jobs: mpsc::UnboundedSender<Job>,
-    condition: Arc<Condition>,
+    /// One for each worker.
+    queues: Arc<[mpsc::UnboundedSender<Job>]>,
+    shared: Arc<Shared>,
 }
 
 impl Disk {
-    /// Opens or creates a file. Only a simulated one needs `runtime`.
+    /// Opens or creates a directory. Only a simulated one needs `runtime`.
     pub(crate) async fn open(
         place: Place,
         runtime: Option<&Arc<dyn Runtime>>,
     ) -> Result<Self, StoreError> {
-        let condition = Arc::new(Condition {
-            place,
-            failure: OnceLock::new(),
-            submitted: AtomicU64::new(0),
-            finished: AtomicU64::new(0),
-        });
-        let (jobs, mut queue) = mpsc::unbounded_channel();
-        let disk = Self { jobs, condition: Arc::clone(&condition) };
-        if let Place::Simulated(device) = condition.place.clone()
-            && let Some(runtime) = runtime
-        {
-            let mut database = Some(condition.place.open()?);
-            let clock = Arc::clone(runtime);
-            runtime.spawn(Box::pin(async move {
-                while let Some(job) = queue.recv().await {
-                    device.wait(&*clock).await;
-                    condition.work(&mut database, job);
-                }
-            }));
-            return Ok(disk);
+        let directory = place.open().await?;
+        let progress = Default::default();
+        let shared = Arc::new(Shared { place, directory, failure: OnceLock::new(), progress });
+        let mut queues = Vec::new();
+        for (worker, name) in WORKERS {
+            let (jobs, mut queue) = mpsc::unbounded_channel();
+            queues.push(jobs);
+            let shared = Arc::clone(&shared);
+            if let Place::Simulated(device) = shared.place.clone()
+                && let Some(runtime) = runtime
+            {
+                let clock = Arc::clone(runtime);
+                runtime.spawn(Box::pin(async move {
+                    while let Some(job) = queue.recv().await {
+                        device.wait(&*clock).await;
+                        if !shared.work(worker, job) {
+                            break;
+                        }
+                    }
+                }));
+            } else {
+                start_thread(name, move || {
+                    while queue.blocking_recv().is_some_and(|job| shared.work(worker, job)) {}
+                })?;
+            }
         }
-        let (opened, result) = oneshot::channel();
-        let work = move || {
-            let mut database = None;
-            let is_in_use = |error: &StoreError| error.kind() == StoreErrorKind::InUse;
-            let mut result = condition.place.open();
-            for _ in 0..IN_USE_PAUSES {
-                if result.as_ref().is_err_and(is_in_use) {
-                    std::thread::sleep(Duration::from_millis(20));
-                    result = condition.place.open();
-                }
-            }
-            drop(opened.send(result.map(|open| database = Some(open))));
-            while let Some(job) = queue.blocking_recv() {
-                condition.work(&mut database, job);
-            }
-        };
-        drop(std::thread::Builder::new().name("ordu-disk".into()).spawn(work));
-        let no_thread = || Err(StoreError::new("cannot start a thread; raise the limit of tasks"));
-        result.await.unwrap_or_else(|_| no_thread()).map(|()| disk)
+        Ok(Self { queues: queues.into(), shared })
     }
 
-    /// Queues `job` at once, and passes its result to `done`, unless the file is closed.
-    pub(crate) fn submit<T>(
+    /// Queues `job` at once. If it fails, the disk has failed.
+    pub(crate) fn submit(
         &self,
-        job: impl FnOnce(&Database) -> DiskResult<T> + Send + 'static,
-        done: impl FnOnce(Result<T, StoreError>) + Send + 'static,
+        worker: Worker,
+        job: impl FnOnce(&Directory) -> io::Result<()> + Send + 'static,
     ) {
-        let run = move |database: &Database, condition: &Condition| {
-            done(match condition.failure.get() {
-                Some(failure) => Err(failure.clone()),
-                None => contain(|| job(database)).map_err(|error| {
-                    condition.failure.get_or_init(|| condition.place.explain(error)).clone()
-                }),
-            });
-        };
-        self.condition.submitted.fetch_add(1, Ordering::Relaxed);
-        drop(self.jobs.send(Job::Run(Box::new(run))));
+        self.send(worker, Box::new(|shared| drop(shared.attempt(job))));
     }
 
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&Database) -> DiskResult<T> + Send + 'static,
+        worker: Worker,
+        job: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (done, result) = oneshot::channel();
-        self.submit(job, |outcome| drop(done.send(outcome)));
-        result.await.unwrap_or_else(|_| Err(StoreError::new("its file is closed")))
+        self.send(worker, Box::new(|shared| drop(done.send(shared.attempt(job)))));
+        result.await.unwrap_or_else(|_| Err(StoreError::new("its directory is closed")))
     }
 
-    /// Runs `job` in a durable transaction.
-    pub(crate) async fn transact<T: Send + 'static>(
-        &self,
-        job: impl FnOnce(&WriteTransaction) -> DiskResult<T> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let run = |database: &Database| {
-            let transaction = database.begin_write()?;
-            let result = job(&transaction)?;
-            transaction.commit()?;
-            Ok(result)
-        };
-        self.run(run).await
+    fn send(&self, worker: Worker, run: Box<dyn FnOnce(&Shared) + Send>) {
+        self.shared.progress[worker as usize].submitted.fetch_add(1, Ordering::Relaxed);
+        drop(self.queues[worker as usize].send(Job::Run(run)));
     }
 
     pub(crate) fn failure(&self) -> Option<&StoreError> {
-        self.condition.failure.get()
+        self.shared.failure.get()
     }
 
-    /// Returns the number of the job that runs now.
-    pub(crate) fn current_job(&self) -> Option<u64> {
-        let finished = self.condition.finished.load(Ordering::Relaxed);
-        (finished < self.condition.submitted.load(Ordering::Relaxed)).then_some(finished)
+    /// Returns the number of the job that `worker` runs now.
+    pub(crate) fn current_job(&self, worker: Worker) -> Option<u64> {
+        let Progress { submitted, finished } = &self.shared.progress[worker as usize];
+        let finished = finished.load(Ordering::Relaxed);
+        (finished < submitted.load(Ordering::Relaxed)).then_some(finished)
     }
 
-    /// Closes the file after the queued jobs, also if the result is dropped.
+    /// Closes the directory after the queued jobs, also if the result is dropped.
     pub(crate) fn close(&self) -> impl Future<Output = ()> + use<> {
         let (done, closed) = oneshot::channel();
-        drop(self.jobs.send(Job::Close(done)));
-        async { drop(closed.await) }
-    }
-}
-
-impl Condition {
-    fn work(&self, database: &mut Option<Database>, job: Job) {
-        match job {
-            Job::Run(run) => {
-                if let Some(database) = database {
-                    run(database, self);
-                }
-            }
-            Job::Close(done) => {
-                drop(catch_unwind(AssertUnwindSafe(|| *database = None)));
-                done.send(()).ok();
-            }
+        let closing = Arc::new(Closing { shared: Arc::clone(&self.shared), _done: done });
+        for queue in &*self.queues {
+            drop(queue.send(Job::Close(Arc::clone(&closing))));
         }
-        self.finished.fetch_add(1, Ordering::Relaxed);
+        // An interrupted merge seems to succeed, but no job that it queues can run any more.
+        self.shared.directory.volume().interrupt();
+        async { drop(closed.await) }
     }
 }

@@ -1,7 +1,7 @@
-//! The file of this node, and the replica on it. The host founds or joins a store, and opens the
-//! file again after a full disk.
+//! The files of this node, and the replica on them. The host founds or joins a store, and opens the
+//! files again after a full disk.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,8 +12,8 @@ use ordu::config::Runtime;
 use ordu::store::{Manifest, StoreError, StoreErrorKind};
 use tokio::sync::SetOnce;
 
-use crate::compaction::compact_log;
-use crate::disk::{Disk, Place, read, write};
+use crate::compaction::compact;
+use crate::disk::{Directory, Disk, Label, Place, Worker};
 use crate::founder::{Founding, check_founder};
 use crate::locks::lock;
 use crate::log::Log;
@@ -26,8 +26,9 @@ use crate::wire::Wire;
 
 const TICK: Duration = Duration::from_millis(100);
 
-/// A disk hangs if one job takes so many ticks. A frozen node misses its ticks.
-const HANG_TICKS: u32 = 15;
+/// A disk hangs if one job of a worker takes so many ticks. A frozen node misses its ticks.
+const HANG_TICKS: [(Worker, u32); 3] =
+    [(Worker::Log, 15), (Worker::Read, 15), (Worker::Write, 300)];
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -56,17 +57,37 @@ struct HostState {
     obstacle: Option<String>,
 }
 
-/// An open file.
+/// An open directory.
 struct Mounted {
     disk: Disk,
     log: Log,
-    /// The last index of each whole segment of the log, as the file was opened.
-    segment_ends: VecDeque<u64>,
     machine: Machine,
     /// `None` if the file was no replica as it was opened.
     identity: Option<Identity>,
     /// The group that an empty file joins.
     invitation: SetOnce<u64>,
+}
+
+/// Counts for how many ticks a worker has run the same job.
+struct HangWatch {
+    worker: Worker,
+    job: Option<u64>,
+    ticks: u32,
+    limit: u32,
+}
+
+impl HangWatch {
+    fn new(worker: Worker, limit: u32) -> Self {
+        Self { worker, job: None, ticks: 0, limit }
+    }
+
+    /// Returns whether the worker hangs.
+    fn tick(&mut self, disk: &Disk) -> bool {
+        let last = std::mem::replace(&mut self.job, disk.current_job(self.worker));
+        let is_same = self.job.is_some() && self.job == last;
+        self.ticks = if is_same { self.limit.min(self.ticks + 1) } else { 0 };
+        self.ticks == self.limit
+    }
 }
 
 /// Ends the replica and closes the file, also if the node drops the task.
@@ -126,8 +147,8 @@ impl Host {
         let Some(place) = self.place.clone() else { return Ok(()) };
         let disk = Disk::open(place, Some(&self.runtime)).await?;
         let own = (self.proposed.cluster.clone(), self.node.clone());
-        let owner: Option<(String, NodeId)> = disk.run(|from| read(from, "owner")).await?;
-        let identity = disk.run(|from| read(from, "identity")).await?;
+        let Label { owner, identity, .. } =
+            disk.run(Worker::Log, |directory| Ok(directory.label())).await?;
         if let Some((cluster, node)) = owner.filter(|owner| *owner != own) {
             let reason = format!(
                 "its directory belongs to node {node} of cluster {cluster:?}; give each node its own"
@@ -139,10 +160,10 @@ impl Host {
         if let Some(manifest) = machine.with_head(|head| head.manifest.clone()) {
             manifest.admit(&self.proposed)?;
         }
-        disk.transact(move |to| write(to, "owner", &own)).await?;
-        let segment_ends = log.segment_ends().await?;
+        let claim = move |directory: &Directory| directory.relabel(|label| label.owner = Some(own));
+        disk.run(Worker::Log, claim).await?;
         let invitation = SetOnce::new();
-        let file = Mounted { disk, log, segment_ends, machine, identity, invitation };
+        let file = Mounted { disk, log, machine, identity, invitation };
         lock(&self.state).file = Some(Arc::new(file));
         Ok(())
     }
@@ -215,12 +236,9 @@ impl Host {
 
     /// Mutes the replica while its disk hangs. Returns when the disk or openraft has failed.
     async fn watch(&self, disk: &Disk) -> StoreError {
-        let mut job = None;
-        let mut ticks = 0;
+        let mut watches = HANG_TICKS.map(|(worker, limit)| HangWatch::new(worker, limit));
         loop {
-            let last = std::mem::replace(&mut job, disk.current_job());
-            ticks = if job.is_some() && job == last { HANG_TICKS.min(ticks + 1) } else { 0 };
-            let hangs = ticks == HANG_TICKS;
+            let hangs = watches.each_mut().map(|watch| watch.tick(disk)).contains(&true);
             lock(&self.state).trouble = hangs.then(|| "the disk of this node hangs".into());
             if let Some(error) = disk.failure() {
                 return error.clone();
@@ -252,7 +270,8 @@ impl Host {
                     () = self.wait_until_founder(wire) => replica,
                 };
                 let identity = Identity { group_id, replica };
-                file.disk.transact(move |to| write(to, "identity", &identity)).await?;
+                let enroll = move |label: &mut Label| label.identity = Some(identity);
+                file.disk.run(Worker::Log, move |directory| directory.relabel(enroll)).await?;
                 if group_id == replica {
                     let has_backup = file.machine.with_head(|head| head.manifest.is_some());
                     tracing::info!(has_backup, "this node founds a new store");
@@ -276,7 +295,7 @@ impl Host {
             state.replica = Some(Arc::clone(&replica));
             state.obstacle = None;
         }
-        let compaction = compact_log(&replica, file.segment_ends.clone(), &**runtime);
+        let compaction = compact(&replica, &file.log, &**runtime);
         scope.enter(join(compaction, reconfigure(&replica, wire, &**runtime))).await;
         Ok(())
     }

@@ -6,7 +6,8 @@
 //! # }
 //! ```
 //!
-//! Consensus is Raft (Ongaro and Ousterhout, USENIX ATC 2014), by openraft. Storage is redb.
+//! Consensus is Raft (Ongaro and Ousterhout, USENIX ATC 2014), by openraft. The rows are in
+//! lsm-tree, the engine of fjall.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -14,7 +15,9 @@ mod backup;
 mod client;
 mod compaction;
 mod disk;
+mod engine;
 mod founder;
+mod frame;
 mod host;
 mod locks;
 mod log;
@@ -24,9 +27,9 @@ mod protocol;
 mod reconfiguration;
 mod replica;
 mod replica_set;
+mod rows;
 mod runtime;
 mod store;
-mod tables;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -76,7 +79,7 @@ impl Raft {
     /// Keeps a replica in `directory`, which is created if it is missing. Without
     /// [`replicas`](Self::replicas), the store has only this one.
     pub fn new(directory: impl AsRef<Path>) -> Self {
-        Self::at(Some(Place::File(Place::file_in(directory.as_ref()))))
+        Self::at(Some(Place::Directory(Place::store_in(directory.as_ref()))))
     }
 
     /// Uses the store of the other members. Such a node can run entities.
@@ -142,12 +145,12 @@ impl Raft {
         wait_for_state(&client, &node, None).await
     }
 
-    /// Writes a [`Backup`] to `path` on this machine, while calls are answered. It has all writes
-    /// that were answered before. Returns the number of records.
+    /// Writes a [`Backup`] to the directory `path` on this machine, while calls are answered. It has all writes
+    /// that were answered before. Returns the number of rows.
     ///
     /// # Errors
     ///
-    /// Fails if `path` exists, or the leader changes. No file has that name then.
+    /// Fails if `path` exists, or the leader changes. Nothing has that name then.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<u64, StoreError> {
         Backup::download(&*self.client()?, path.as_ref()).await
     }
@@ -244,7 +247,12 @@ impl Embedded for Raft {
 
     fn problem(&self) -> Option<String> {
         let host = self.host()?;
-        host.trouble().or_else(|| host.obstacle()).or_else(|| self.client().ok()?.problem())
+        let lack_of_room = || {
+            let text = "the disk of this node has no room to erase deleted rows; free some space";
+            host.replica()?.machine().lacks_room().then(|| text.into())
+        };
+        let problem = host.trouble().or_else(|| host.obstacle());
+        problem.or_else(|| self.client().ok()?.problem()).or_else(lack_of_room)
     }
 
     async fn hand_over(&self) {

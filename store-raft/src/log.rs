@@ -1,5 +1,7 @@
 //! The log and the vote of a replica.
 
+mod segments;
+
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
@@ -9,18 +11,15 @@ use std::sync::{Arc, Mutex};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, RaftLogReader};
 use ordu::store::StoreError;
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
-use crate::disk::{Disk, DiskResult, parse, read, write};
+use crate::disk::{Disk, Worker};
+use crate::engine::Volume;
 use crate::locks::lock;
-use crate::protocol::{Entry, LogId, Types, Vote, encode, weight};
-
-pub(crate) const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+use crate::log::segments::Segment;
+pub(crate) use crate::log::segments::Segments;
+use crate::protocol::{Entry, LogId, Types, Vote, weight};
 
 const TAIL_BYTES: usize = 8 << 20;
-
-/// The log shrinks in segments of this size.
-pub(crate) const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// A message takes no further entry above this size.
 const MESSAGE_BYTES: usize = 512 << 10;
@@ -29,6 +28,8 @@ const MESSAGE_BYTES: usize = 512 << 10;
 pub(crate) struct Log {
     disk: Disk,
     memory: Arc<Mutex<Memory>>,
+    /// Only [`Worker::Log`] takes this lock.
+    files: Arc<Mutex<Segments>>,
 }
 
 #[derive(Default)]
@@ -39,8 +40,12 @@ struct Memory {
     tail: VecDeque<Entry>,
     /// The sum of their weights.
     tail_bytes: usize,
-    /// The appends that share the next transaction.
+    /// The appends that share the next sync.
     unwritten: Vec<Append>,
+    /// Whether entries were written since the last sync of the mark.
+    is_mark_unsynced: bool,
+    /// A copy of the list of closed segments.
+    segments: Vec<Segment>,
 }
 
 struct Append {
@@ -51,29 +56,50 @@ struct Append {
 
 impl Log {
     pub(crate) async fn open(disk: Disk) -> Result<Self, StoreError> {
-        disk.transact(|to| Ok(to.open_table(ENTRIES).map(drop)?)).await?;
-        let vote = disk.run(|database| read(database, "vote")).await?;
-        Ok(Self { disk, memory: Arc::new(Mutex::new(Memory { vote, ..Memory::default() })) })
+        let files = disk.run(Worker::Log, Segments::open).await?;
+        let mut memory = Memory { vote: files.vote(), ..Memory::default() };
+        memory.note_segments(&files);
+        Ok(Self { disk, memory: Arc::new(memory.into()), files: Arc::new(files.into()) })
     }
 
-    /// Returns the last index of each whole segment. Reads the whole log.
-    pub(crate) async fn segment_ends(&self) -> Result<VecDeque<u64>, StoreError> {
-        let find = |database: &Database| {
-            let table = database.begin_read()?.open_table(ENTRIES)?;
-            let mut ends = VecDeque::new();
-            let mut sum = 0;
-            for row in table.iter()? {
-                let (_, encoded) = row?;
-                let entry = parse(encoded.value())?;
-                sum += weight(&entry) as u64;
-                if SEGMENT_BYTES <= sum {
-                    ends.push_back(entry.log_id.index);
-                    sum = 0;
-                }
+    /// Returns the end of the last segment that `bytes` of closed segments follow.
+    pub(crate) fn surplus(&self, bytes: u64) -> Option<u64> {
+        let mut sum = 0;
+        for segment in lock(&self.memory).segments.iter().rev() {
+            if bytes <= sum {
+                return Some(segment.entries.end - 1);
             }
-            Ok(ends)
-        };
-        self.disk.run(find).await
+            sum += segment.bytes;
+        }
+        None
+    }
+
+    /// Returns the index of the last entry. A purge up to it removes all present files.
+    pub(crate) async fn close_segment(&self) -> Result<Option<u64>, StoreError> {
+        self.run(|files, volume| files.close_segment(volume).map(|()| files.last())).await
+    }
+
+    /// Lets the log notice damage to its present entries, also after a power loss.
+    pub(crate) fn sync_mark(&self) {
+        if std::mem::take(&mut lock(&self.memory).is_mark_unsynced) {
+            let files = Arc::clone(&self.files);
+            self.disk.submit(Worker::Log, move |_| lock(&files).sync_mark());
+        }
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Segments, &dyn Volume) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let files = Arc::clone(&self.files);
+        let memory = Arc::clone(&self.memory);
+        let run = self.disk.run(Worker::Log, move |directory| {
+            let mut files = lock(&files);
+            let result = job(&mut files, directory.volume())?;
+            lock(&memory).note_segments(&files);
+            Ok(result)
+        });
+        run.await
     }
 
     /// Returns the first entries from `start` to before `end`, until they exceed `bytes`.
@@ -81,26 +107,17 @@ impl Log {
         if let Some(entries) = lock(&self.memory).entries(start, end, bytes) {
             return Ok(entries);
         }
-        let find = move |database: &Database| {
-            let table = database.begin_read()?.open_table(ENTRIES)?;
-            let mut found = Vec::new();
-            let mut sum = 0;
-            for row in table.range(start..end.max(start))? {
-                if bytes <= sum {
-                    break;
-                }
-                let (_, encoded) = row?;
-                let entry = parse(encoded.value())?;
-                sum += weight(&entry);
-                found.push(entry);
-            }
-            Ok(found)
-        };
-        self.disk.run(find).await.map_err(io::Error::other)
+        let read = self.run(move |files, volume| files.read(volume, start..end, bytes));
+        read.await.map_err(io::Error::other)
     }
 }
 
 impl Memory {
+    fn note_segments(&mut self, files: &Segments) {
+        self.segments.clear();
+        self.segments.extend(files.closed_segments().cloned());
+    }
+
     fn entries(&self, start: u64, end: u64, bytes: usize) -> Option<Vec<Entry>> {
         let skipped = start.checked_sub(self.tail.front()?.log_id.index)? as usize;
         let mut sum = 0;
@@ -163,14 +180,13 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let find = |database: &Database| {
-            let last_purged_log_id = read(database, "purged")?;
-            let table = database.begin_read()?.open_table(ENTRIES)?;
-            let last = table.last()?.map(|(_, entry)| parse::<Entry>(entry.value())).transpose()?;
+        let find = self.run(|files, volume| {
+            let last_purged_log_id = files.purged();
+            let last = files.read(volume, files.last().unwrap_or(0)..u64::MAX, usize::MAX)?.pop();
             let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
             Ok(LogState { last_purged_log_id, last_log_id })
-        };
-        self.disk.run(find).await.map_err(io::Error::other)
+        });
+        find.await.map_err(io::Error::other)
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -179,7 +195,9 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
-        self.disk.transact(move |to| write(to, "vote", &vote)).await.map_err(io::Error::other)?;
+        self.run(move |files, volume| files.save_vote(volume, vote))
+            .await
+            .map_err(io::Error::other)?;
         lock(&self.memory).vote = Some(vote);
         Ok(())
     }
@@ -196,8 +214,11 @@ impl RaftLogStorage<Types> for Log {
         memory.unwritten.push(Append { entries, flushed });
         if memory.unwritten.len() == 1 {
             let memory = Arc::clone(&self.memory);
+            let files = Arc::clone(&self.files);
             // After a failure, the node ends this run of openraft.
-            self.disk.submit(move |database| flush(database, &memory), drop);
+            self.disk.submit(Worker::Log, move |directory| {
+                flush(&mut lock(&files), directory.volume(), &memory)
+            });
         }
         Ok(())
     }
@@ -205,33 +226,24 @@ impl RaftLogStorage<Types> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first = last.map_or(0, |last| last.index + 1);
         lock(&self.memory).retain(|index| index < first);
-        let remove = move |to: &WriteTransaction| {
-            Ok(to.open_table(ENTRIES)?.retain_in(first.., |_, _| false)?)
-        };
-        self.disk.transact(remove).await.map_err(io::Error::other)
+        self.run(move |files, volume| files.truncate(volume, first)).await.map_err(io::Error::other)
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
         lock(&self.memory).retain(|index| last.index < index);
-        let remove = move |to: &WriteTransaction| {
-            to.open_table(ENTRIES)?.retain_in(..=last.index, |_, _| false)?;
-            write(to, "purged", &last)
-        };
-        self.disk.transact(remove).await.map_err(io::Error::other)
+        self.run(move |files, volume| files.purge(volume, last)).await.map_err(io::Error::other)
     }
 }
 
-fn flush(database: &Database, memory: &Mutex<Memory>) -> DiskResult<()> {
-    let appends = std::mem::take(&mut lock(memory).unwritten);
-    let transaction = database.begin_write()?;
-    let mut table = transaction.open_table(ENTRIES)?;
-    for entry in appends.iter().flat_map(|append| &append.entries) {
-        table.insert(entry.log_id.index, &*encode(entry))?;
-    }
-    drop(table);
-    transaction.commit()?;
+fn flush(files: &mut Segments, volume: &dyn Volume, memory: &Mutex<Memory>) -> io::Result<()> {
+    let mut appends = std::mem::take(&mut lock(memory).unwritten);
+    let entries = Vec::from_iter(appends.iter_mut().flat_map(|append| append.entries.drain(..)));
+    files.append(volume, &entries)?;
     for append in appends {
         append.flushed.io_completed(Ok(()));
     }
+    let mut memory = lock(memory);
+    memory.is_mark_unsynced = true;
+    memory.note_segments(files);
     Ok(())
 }

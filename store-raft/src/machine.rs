@@ -1,148 +1,267 @@
-//! The state machine of Raft: epochs and records.
+//! The state machine of Raft: epochs and rows.
 //!
-//! The log makes a command durable. So changed records wait in memory for a checkpoint, and a
-//! restart applies the rest of the log again.
+//! The log makes a command durable. So changed rows wait in memory for a checkpoint, and a restart
+//! applies the rest of the log again.
 
-use std::collections::BTreeMap;
+mod state;
+mod trees;
+
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
-use openraft::{EntryPayload, RaftSnapshotBuilder, SnapshotMeta};
-use ordu::store::{Commit, Page, Read, Row, RowId, Selection, Shard, StoreError};
-use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
+use openraft::{RaftSnapshotBuilder, SnapshotMeta};
+use ordu::store::{Commit, Page, Read, RowId, StoreError};
 
-use crate::disk::{Disk, DiskResult, read, write};
+use crate::disk::{Directory, Disk, Worker};
+use crate::engine::Tree;
 use crate::locks::lock;
-use crate::protocol::{
-    Answer, Command, Entry, Fence, Head, LogId, Membership, Query, Rows, Types, weight,
-};
-use crate::tables::{self, CURRENT, STAGED};
+use crate::machine::state::State;
+use crate::machine::trees::{CHECKPOINT_BYTES, Trees};
+use crate::protocol::{Answer, Command, Entry, Head, LogId, Membership, Query, Rows, Types};
+use crate::rows::{Layers, cursor};
 
-/// A larger checkpoint would delay the writes of the log behind it.
-const CHECKPOINT_BYTES: u64 = 2 << 20;
+/// An answer takes no further page above this size.
+const ANSWER_BYTES: usize = 512 << 10;
 
-/// A load takes no further record above this size.
-const LOAD_BYTES: usize = 512 << 10;
+/// A sweep leaves this much room for the log and the checkpoints.
+const SWEEP_MARGIN_BYTES: u64 = 128 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Machine {
     disk: Disk,
-    state: Arc<Mutex<State>>,
+    shared: Arc<Shared>,
 }
 
-#[derive(Default)]
-struct State {
-    head: Head,
-    /// What the tables lack. Only a job of the disk removes from it.
-    changes: BTreeMap<RowId, Option<Row>>,
-    /// The size of the entries that this run has applied.
-    applied_bytes: u64,
-    /// The value of `applied_bytes` at the last checkpoint.
-    saved_bytes: u64,
+struct Shared {
+    /// No thread holds this lock while it waits for the disk.
+    state: Mutex<State>,
+    /// Only [`Worker::Write`] takes this lock.
+    trees: Mutex<Trees>,
+    /// A copy of [`Trees::deleted_bytes`], for tasks.
+    deleted_bytes: Mutex<u64>,
+    /// Whether the last sweep has found too little room.
+    lacks_room: AtomicBool,
 }
 
-/// The store at one moment.
+/// The store at one moment. Its files stay on the disk while it exists.
 pub(crate) struct Snapshot {
     head: Head,
-    /// `None` if the records are in the staged tables.
-    records: Option<(Disk, Arc<ReadTransaction>)>,
+    /// `None` if the rows are staged.
+    rows: Option<(Disk, Layers)>,
 }
 
 impl Machine {
     pub(crate) async fn open(disk: Disk) -> Result<Self, StoreError> {
-        let create_tables = |to: &WriteTransaction| {
-            STAGED.delete(to)?;
-            CURRENT.write(to, 1, [])
+        let open = |directory: &Directory| {
+            let (trees, head) = Trees::open(directory)?;
+            Ok(Shared {
+                state: Mutex::new(State::new(head, trees.current().view())),
+                deleted_bytes: Mutex::new(trees.deleted_bytes()),
+                trees: Mutex::new(trees),
+                lacks_room: AtomicBool::new(false),
+            })
         };
-        disk.transact(create_tables).await?;
-        let head = disk.run(|database| read(database, "head")).await?.unwrap_or_default();
-        Ok(Self { disk, state: Arc::new(Mutex::new(State { head, ..State::default() })) })
+        let shared = Arc::new(disk.run(Worker::Write, open).await?);
+        Ok(Self { disk, shared })
     }
 
     pub(crate) fn with_head<T>(&self, read: impl FnOnce(&Head) -> T) -> T {
-        read(&lock(&self.state).head)
+        read(lock(&self.shared.state).head())
     }
 
-    pub(crate) fn applied_bytes(&self) -> u64 {
-        lock(&self.state).applied_bytes
+    pub(crate) fn needs_checkpoint(&self) -> bool {
+        CHECKPOINT_BYTES <= lock(&self.shared.state).unsaved_bytes()
+    }
+
+    /// Returns whether the log may have got a deletion since the last call.
+    pub(crate) fn take_deletion(&self) -> bool {
+        lock(&self.shared.state).take_deletion()
+    }
+
+    /// Returns the size of the files of the rows.
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        lock(&self.shared.state).rows().saved.bytes()
+    }
+
+    /// Returns how many of those bytes a sweep must erase.
+    pub(crate) fn deleted_bytes(&self) -> u64 {
+        *lock(&self.shared.deleted_bytes)
+    }
+
+    /// Returns whether deleted rows stay on the disk, because it has no room for a sweep.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.shared.lacks_room.load(Ordering::Relaxed)
     }
 
     /// Applies a command that no log contains. It is durable when this returns.
     pub(crate) async fn execute(&self, command: Command) -> Result<Answer, StoreError> {
-        let answer = lock(&self.state).execute(command);
-        self.snapshot().await?;
-        self.disk.transact(|_| Ok(answer)).await
+        let answer = lock(&self.shared.state).execute(command);
+        self.checkpoint().await.map(|()| answer)
     }
 
+    /// The head is durable when this returns.
+    pub(crate) async fn replace_head(&self, head: Head) -> Result<(), StoreError> {
+        lock(&self.shared.state).replace_head(head);
+        self.checkpoint().await
+    }
+
+    /// Waits for the disk only if the checkpoints have fallen behind.
     pub(crate) async fn apply_entry(&self, entry: Entry) -> Result<Answer, StoreError> {
         let is_due;
         let answer = {
-            let state = &mut *lock(&self.state);
-            let was_blank = state.head.manifest.is_none();
+            let mut state = lock(&self.shared.state);
+            let was_blank = state.head().manifest.is_none();
             let answer = state.apply(entry);
             // The next start checks the manifest before it applies the log.
-            let is_prepared = was_blank && state.head.manifest.is_some();
-            is_due = is_prepared || state.saved_bytes + CHECKPOINT_BYTES <= state.applied_bytes;
+            let is_prepared = was_blank && state.head().manifest.is_some();
+            is_due = is_prepared || 2 * CHECKPOINT_BYTES <= state.unsaved_bytes();
             answer
         };
         if is_due {
-            self.snapshot().await?;
+            self.checkpoint().await?;
         }
         Ok(answer)
     }
 
     /// Returns for each commit whether its epoch is the current one, by what has been applied.
     pub(crate) fn check(&self, commits: &[Commit]) -> Vec<bool> {
-        let shards = &lock(&self.state).head.shards;
-        let is_current = |commit: &Commit| {
-            shards.get(&commit.shard).is_some_and(|fence| fence.epoch == commit.epoch)
-        };
-        commits.iter().map(is_current).collect()
+        self.with_head(|head| {
+            let is_current = |commit: &Commit| {
+                head.shards.get(&commit.shard).is_some_and(|fence| fence.epoch == commit.epoch)
+            };
+            commits.iter().map(is_current).collect()
+        })
     }
 
     /// Reads what has been applied so far.
     pub(crate) async fn query(&self, query: Query) -> Result<Answer, StoreError> {
-        let shared = Arc::clone(&self.state);
         match query {
             Query::Check(checks) => Ok(Answer::Accepted(self.check(&checks))),
-            Query::Pages(reads) => self.disk.run(move |from| load(from, &shared, &reads)).await,
-            Query::Due(queries) => {
-                self.read(move |from| tables::due(from, &queries)).await.map(Answer::Due)
+            Query::Pages(reads) => {
+                let shared = Arc::clone(&self.shared);
+                let find = move |_: &Directory| read_pages(&shared.state, &reads);
+                self.disk.run(Worker::Read, find).await.map(Answer::Pages)
             }
+            Query::Due(queries) => self.read(move |rows| rows.due(&queries)).await.map(Answer::Due),
             Query::Scan { kind, after, limit } => {
-                let find = move |from: &_| tables::scan(from, &kind, after.as_ref(), limit);
+                let find = move |rows: &Layers| rows.scan(&kind, after.as_ref(), limit);
                 self.read(find).await.map(Answer::Keys)
             }
             Query::Export { after, limit } => {
-                let find = move |from: &_| tables::page(from, after.as_ref(), limit);
-                self.read(find).await.map(Answer::Rows)
+                self.read(move |rows| rows.export(after.as_ref(), limit)).await.map(Answer::Rows)
             }
         }
     }
 
     async fn read<T: Send + 'static>(
         &self,
-        find: impl FnOnce(&ReadTransaction) -> DiskResult<T> + Send + 'static,
+        find: impl FnOnce(&Layers) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let state = Arc::clone(&self.state);
-        let run = move |database: &Database| {
-            if !lock(&state).changes.is_empty() {
-                checkpoint(database, &state)?;
-            }
-            find(&database.begin_read()?)
+        let shared = Arc::clone(&self.shared);
+        let run = move |_: &Directory| {
+            let rows = lock(&shared.state).rows().clone();
+            find(&rows)
         };
-        self.disk.run(run).await
+        self.disk.run(Worker::Read, run).await
     }
 
-    /// Makes a checkpoint. The file reuses no page while the snapshot exists.
-    pub(crate) async fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        let state = Arc::clone(&self.state);
-        let run = move |from: &Database| Ok((checkpoint(from, &state)?, from.begin_read()?));
-        let (head, records) = self.disk.run(run).await?;
-        Ok(Snapshot { head, records: Some((self.disk.clone(), Arc::new(records))) })
+    /// Returns all that has been applied.
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        let state = lock(&self.shared.state);
+        Snapshot {
+            head: state.head().clone(),
+            rows: Some((self.disk.clone(), state.rows().clone())),
+        }
+    }
+
+    fn last_checkpoint(&self) -> Snapshot {
+        let state = lock(&self.shared.state);
+        let rows = Layers::new(Arc::clone(&state.rows().saved));
+        Snapshot { head: state.saved_head().clone(), rows: Some((self.disk.clone(), rows)) }
+    }
+
+    /// Runs `job` as the only writer of the trees.
+    async fn write<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Self, &mut Trees, &Directory) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let machine = self.clone();
+        let run = move |directory: &Directory| {
+            let mut trees = lock(&machine.shared.trees);
+            let result = job(&machine, &mut trees, directory)?;
+            *lock(&machine.shared.deleted_bytes) = trees.deleted_bytes();
+            Ok(result)
+        };
+        self.disk.run(Worker::Write, run).await
+    }
+
+    /// Makes all that has been applied durable.
+    async fn checkpoint(&self) -> Result<(), StoreError> {
+        self.write(|machine, trees, _| {
+            let begun = lock(&machine.shared.state).begin_checkpoint();
+            if let Some((head, changes)) = begun {
+                trees.save(&head, &changes)?;
+                machine.show(trees, head);
+                machine.compact(trees.current());
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Lets the reads use the newest files, which belong to `head`.
+    fn show(&self, trees: &Trees, head: Head) {
+        let view = trees.current().view();
+        let previous = lock(&self.shared.state).end_checkpoint(head, view);
+        drop(previous);
+    }
+
+    fn saved_head(&self) -> Head {
+        lock(&self.shared.state).saved_head().clone()
+    }
+
+    /// Merges files in the background.
+    fn compact(&self, tree: &Arc<dyn Tree>) {
+        let tree = Arc::clone(tree);
+        let machine = self.clone();
+        self.disk.submit(Worker::Merge, move |_| {
+            tree.compact()?;
+            machine.disk.clone().submit(Worker::Write, move |_| {
+                machine.show(&lock(&machine.shared.trees), machine.saved_head());
+                Ok(())
+            });
+            Ok(())
+        });
+    }
+
+    /// Verifies and rewrites the saved rows, without the deleted ones. Returns `false` if the disk
+    /// has no room for that.
+    pub(crate) async fn sweep(&self) -> Result<bool, StoreError> {
+        let begin = |_: &Self, trees: &mut Trees, _: &Directory| {
+            Ok((Arc::clone(trees.current()), trees.deleted_bytes()))
+        };
+        let (tree, deleted) = self.write(begin).await?;
+        let needed = self.saved_bytes().saturating_sub(deleted) + SWEEP_MARGIN_BYTES;
+        let sweep = move |directory: &Directory| {
+            if directory.volume().free_bytes().is_some_and(|free| free < needed) {
+                return Ok(None);
+            }
+            tree.sweep().map(|()| Some(tree))
+        };
+        let swept = self.disk.run(Worker::Merge, sweep).await?;
+        self.shared.lacks_room.store(swept.is_none(), Ordering::Relaxed);
+        let Some(tree) = swept else { return Ok(false) };
+        self.write(move |machine, trees, _| {
+            let head = machine.saved_head();
+            trees.end_sweep(&tree, deleted, &head)?;
+            machine.show(trees, head);
+            Ok(true)
+        })
+        .await
     }
 
     /// Stores a page of a snapshot. The first page discards those of earlier attempts.
@@ -152,146 +271,55 @@ impl Machine {
         shards: u32,
         rows: Rows,
     ) -> Result<(), StoreError> {
-        let stage = move |to: &WriteTransaction| {
+        self.write(move |machine, trees, directory| {
             if is_first {
-                STAGED.delete(to)?;
+                trees.begin_staging(directory)?;
             }
-            STAGED.write(to, shards, rows.iter().map(|(id, row)| (id, Some(row))))
-        };
-        self.disk.transact(stage).await
+            if let Some(written) = trees.stage(shards, rows)? {
+                machine.compact(written);
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Replaces the whole state by `head` and the staged pages.
     pub(crate) async fn install(&self, head: Head) -> Result<(), StoreError> {
-        let state = Arc::clone(&self.state);
-        let replace = move |database: &Database| {
-            let transaction = database.begin_write()?;
-            CURRENT.replace_by(STAGED, &transaction)?;
-            write(&transaction, "head", &head)?;
-            transaction.commit()?;
-            let state = &mut *lock(&state);
-            state.head = head;
-            state.changes.clear();
+        self.write(move |machine, trees, directory| {
+            trees.install(directory, &head)?;
+            let state = State::new(head, trees.current().view());
+            let previous = std::mem::replace(&mut *lock(&machine.shared.state), state);
+            drop(previous);
             Ok(())
-        };
-        self.disk.run(replace).await
+        })
+        .await
     }
 }
 
-/// Moves the changes into the tables. The next durable transaction, such as the one that shortens
-/// the log, makes them durable too.
-fn checkpoint(database: &Database, state: &Mutex<State>) -> DiskResult<Head> {
-    let mut state = lock(state);
-    state.saved_bytes = state.applied_bytes;
-    let head = state.head.clone();
-    let changes = std::mem::take(&mut state.changes);
+/// Returns the pages of the first reads: of all, unless they exceed [`ANSWER_BYTES`].
+fn read_pages(state: &Mutex<State>, reads: &[Read]) -> io::Result<Vec<Page>> {
+    let state = lock(state);
+    let epoch = |read: &Read| state.head().shards.get(&read.shard).map_or(0, |fence| fence.epoch);
+    let epochs = Vec::from_iter(reads.iter().map(epoch));
+    let layers = state.rows().clone();
     drop(state);
 
-    let mut transaction = database.begin_write()?;
-    transaction.set_durability(Durability::None)?;
-    let writes = changes.iter().map(|(id, row)| (id, row.as_ref()));
-    CURRENT.write(&transaction, head.shard_count(), writes)?;
-    write(&transaction, "head", &head)?;
-    transaction.commit()?;
-    Ok(head)
-}
-
-/// The tables change only between jobs, so the epoch and the record are of one moment.
-fn load(database: &Database, state: &Mutex<State>, reads: &[Read]) -> DiskResult<Answer> {
-    let has_range = reads.iter().any(|read| matches!(read.rows, Selection::Range { .. }));
-    let head = if has_range { Some(checkpoint(database, state)?) } else { None };
-    let transaction = database.begin_read()?;
     let mut pages = Vec::new();
     let mut sum = 0;
-    for read in reads {
-        let state = lock(state);
-        let shards = &head.as_ref().unwrap_or(&state.head).shards;
-        let epoch = shards.get(&read.shard).map_or(0, |fence| fence.epoch);
-        let change = match &read.rows {
-            Selection::One(row) if !has_range => {
-                let change = state.changes.get(&read.shard.row_id(read.key.clone(), row.clone()));
-                change.map(|new| Vec::from_iter(new.clone().map(|new| (row.clone(), new.bytes))))
-            }
-            Selection::One(_) | Selection::Range { .. } => None,
-        };
-        drop(state);
-        let rows = change.map_or_else(|| tables::select(&transaction, read), Ok)?;
+    for (read, epoch) in reads.iter().zip(epochs) {
+        let rows = layers.select(read)?;
         sum += rows.iter().map(|(row, bytes)| 8 + row.len() + bytes.len()).sum::<usize>();
         pages.push(Page { epoch, rows });
-        if LOAD_BYTES <= sum {
+        if ANSWER_BYTES <= sum {
             break;
         }
     }
-    Ok(Answer::Pages(pages))
-}
-
-impl State {
-    fn apply(&mut self, entry: Entry) -> Answer {
-        let is_new = self.head.applied.is_none_or(|last| last.index < entry.log_id.index);
-        assert!(is_new, "the machine applies each entry once, in order");
-        self.head.applied = Some(entry.log_id);
-        self.applied_bytes += weight(&entry) as u64;
-        match entry.payload {
-            EntryPayload::Normal(command) => return self.execute(command),
-            EntryPayload::Membership(voters) => {
-                self.head.membership = Membership::new(Some(entry.log_id), voters);
-            }
-            EntryPayload::Blank => (),
-        }
-        Answer::Done
-    }
-
-    fn execute(&mut self, command: Command) -> Answer {
-        let head = &mut self.head;
-        match command {
-            Command::Form(names) if head.wanted.is_empty() => head.wanted = names,
-            Command::Form(_) => (),
-            Command::Add(node) => {
-                head.wanted.insert(node);
-            }
-            Command::Remove(node) if head.wanted.iter().eq([&node]) => {
-                return Answer::Refused(format!("{node} is its last replica; add another first"));
-            }
-            Command::Remove(node) => {
-                head.wanted.remove(&node);
-            }
-            Command::Prepare(proposed) => {
-                return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
-            }
-            Command::Open(shards) => {
-                return Answer::Epochs(shards.into_iter().map(|shard| self.open(shard)).collect());
-            }
-            Command::Commit(commits) => {
-                let accepted = commits.into_iter().map(|commit| self.commit(commit));
-                return Answer::Accepted(accepted.collect());
-            }
-        }
-        Answer::Done
-    }
-
-    fn open(&mut self, shard: Shard) -> u64 {
-        let fence = self.head.shards.entry(shard).or_default();
-        *fence = Fence { epoch: fence.epoch + 1, sequence: 0 };
-        fence.epoch
-    }
-
-    fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
-        let Some(fence) = self.head.shards.get_mut(&shard) else { return false };
-        assert!(0 < fence.epoch, "an opened shard has an epoch");
-        if fence.epoch != epoch {
-            return false;
-        }
-        if fence.sequence < sequence && !writes.is_empty() {
-            fence.sequence = sequence;
-            self.changes.extend(writes);
-        }
-        true
-    }
+    Ok(pages)
 }
 
 impl Snapshot {
     pub(crate) fn staged(head: Head) -> Self {
-        Self { head, records: None }
+        Self { head, rows: None }
     }
 
     pub(crate) fn head(&self) -> &Head {
@@ -299,8 +327,8 @@ impl Snapshot {
     }
 
     pub(crate) async fn page(&self, after: Option<RowId>) -> Result<Rows, StoreError> {
-        let (disk, records) = self.records.clone().expect("only `install` gets a staged snapshot");
-        disk.run(move |_| tables::page(&records, after.as_ref(), usize::MAX)).await
+        let (disk, rows) = self.rows.clone().expect("only `install` gets a staged snapshot");
+        disk.run(Worker::Read, move |_| rows.export(after.as_ref(), usize::MAX)).await
     }
 
     pub(crate) fn with_meta(self) -> SnapshotOf<Types, Self> {
@@ -309,6 +337,18 @@ impl Snapshot {
             last_membership: self.head.membership.clone(),
         };
         openraft::Snapshot { meta, snapshot: self }
+    }
+}
+
+impl Drop for Snapshot {
+    /// The last user of a merged file removes it, and no task may wait for that.
+    fn drop(&mut self) {
+        if let Some((disk, rows)) = self.rows.take() {
+            disk.submit(Worker::Merge, move |_| {
+                drop(rows);
+                Ok(())
+            });
+        }
     }
 }
 
@@ -343,20 +383,20 @@ impl RaftStateMachine<Types> for Machine {
         snapshot: Snapshot,
     ) -> io::Result<()> {
         let mut after = None;
-        let mut is_whole = snapshot.records.is_none();
+        let mut is_whole = snapshot.rows.is_none();
         while !is_whole {
             let is_first = after.is_none();
             let shards = snapshot.head.shard_count();
             let rows = snapshot.page(after).await.map_err(io::Error::other)?;
-            after = tables::cursor(&rows);
+            after = cursor(&rows);
             is_whole = rows.is_empty();
             self.stage(is_first, shards, rows).await.map_err(io::Error::other)?;
         }
-        self.install(snapshot.head).await.map_err(io::Error::other)
+        self.install(snapshot.head.clone()).await.map_err(io::Error::other)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Snapshot>>> {
-        let snapshot = self.build_snapshot().await?;
+        let snapshot = self.last_checkpoint().with_meta();
         Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))
     }
 }
@@ -365,6 +405,7 @@ impl RaftSnapshotBuilder<Types> for Machine {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Snapshot>> {
-        self.snapshot().await.map(Snapshot::with_meta).map_err(io::Error::other)
+        self.checkpoint().await.map_err(io::Error::other)?;
+        Ok(self.last_checkpoint().with_meta())
     }
 }

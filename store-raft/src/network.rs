@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, ready, select};
+use futures_util::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -19,8 +20,8 @@ use rand_core::Rng;
 
 use crate::machine::Snapshot;
 use crate::protocol::{Answer, Appended, Candidacy, Request, Rpc, TransferProgress, Types, Vote};
+use crate::rows::cursor;
 use crate::runtime::Random;
-use crate::tables::cursor;
 use crate::wire::Wire;
 
 /// A lost request ends with its session. These times cover a dropped answer.
@@ -118,6 +119,24 @@ impl RaftNetworkV2<Types> for Route {
             }
             Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })
+    }
+
+    /// Leaves out the requests that only announce a commit. They would delay the next entry, and
+    /// that entry or the next heartbeat announces it too. Only the first request of a stream can
+    /// be a heartbeat or a probe.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Reply<BoxStream<'s, Reply<AppendResult<Types>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let mut is_first = true;
+        let is_needed = move |request: &AppendEntriesRequest<Types>| {
+            ready(std::mem::take(&mut is_first) || !request.entries.is_empty())
+        };
+        stream_append_sequential(self, requests.filter(is_needed), option)
     }
 
     async fn vote(

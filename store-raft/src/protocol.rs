@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::runtime::NodeRuntime;
 
 openraft::declare_raft_types!(
-    /// A replica has a random id for the life of its file. Its address is the name of its node.
+    /// A replica has a random id for the life of its directory. Its address is the name of its node.
     pub(crate) Types: D = Command, R = Answer, Node = BasicNode, AsyncRuntime = NodeRuntime,
 );
 
@@ -63,18 +63,21 @@ impl fmt::Display for Command {
 pub(crate) fn weight(entry: &Entry) -> usize {
     const HEADER: usize = 256;
     let EntryPayload::Normal(command) = &entry.payload else { return HEADER };
-    let write_size = |(id, row): &(RowId, Option<Row>)| {
-        let id_size = id.kind.len() + id.key.bytes().len() + id.row.len();
-        32 + id_size + row.as_ref().map_or(0, |row| row.bytes.len())
-    };
     let content = match command {
         Command::Form(_) | Command::Add(_) | Command::Remove(_) | Command::Prepare(_) => 0,
         Command::Open(shards) => shards.iter().map(|shard| 8 + shard.kind().len()).sum(),
         Command::Commit(commits) => {
-            commits.iter().flat_map(|commit| &commit.writes).map(write_size).sum()
+            let writes = commits.iter().flat_map(|commit| &commit.writes);
+            writes.map(|(id, row)| write_weight(id, row.as_ref())).sum()
         }
     };
     HEADER + content
+}
+
+/// Estimates the memory that a write takes.
+pub(crate) fn write_weight(id: &RowId, row: Option<&Row>) -> usize {
+    let id_bytes = id.kind.len() + id.key.bytes().len() + id.row.len();
+    128 + id_bytes + row.map_or(0, |row| row.bytes.len())
 }
 
 /// A read of the store. It needs no entry in the log.
@@ -204,12 +207,12 @@ pub(crate) enum Appended {
     HigherVote(Vote),
 }
 
-/// What makes a file a replica.
+/// What makes a directory a replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// The id of the founder. Replicas of different groups never talk.
     pub(crate) group_id: u64,
-    /// The random id of this file, by which Raft knows it.
+    /// The random id of this directory, by which Raft knows it.
     pub(crate) replica: u64,
 }
 
@@ -227,7 +230,7 @@ pub(crate) struct Presence {
 pub(crate) enum DiskState {
     /// The node has no disk, or its disk fails.
     Unusable,
-    /// The file has no data, and can join any store.
+    /// The directory has no data, and can join any store.
     Empty,
     /// A restored backup, with which a new store begins.
     Backup,
@@ -286,7 +289,7 @@ pub struct ReplicaStatus {
     pub node: NodeId,
     /// What the leader knows of it.
     pub state: ReplicaState,
-    /// The random id of its file; `None` if the leader has never reached it.
+    /// The random id of its directory; `None` if the leader has never reached it.
     pub id: Option<u64>,
     /// How many committed entries it lacks.
     pub lag: u64,

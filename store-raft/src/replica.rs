@@ -41,7 +41,7 @@ pub(crate) struct Replica {
     engine: Engine,
     machine: Machine,
     network: Network,
-    /// What the staged tables contain. They do not change while the lock is held.
+    /// What the staged tree contains. It does not change while the lock is held.
     staged: tokio::sync::Mutex<Option<TransferProgress>>,
     /// The backups in progress, by the number that their reader has chosen.
     backups: Mutex<BTreeMap<u64, OpenBackup>>,
@@ -78,9 +78,9 @@ fn config() -> Config {
         enable_pre_vote: Some(true),
         // The state machine of a restarted leader lacks what it had applied.
         enable_leader_restore: Some(false),
-        // Otherwise an old copy of a file would stop the leader.
+        // Otherwise an old copy of a directory would stop the leader.
         allow_log_reversion: Some(true),
-        // `compact_log` shortens the log, by its bytes.
+        // `compact` shortens the log, by its bytes.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(1_024),
@@ -210,7 +210,7 @@ impl Replica {
             }
             Operation::BeginBackup(number) => {
                 self.catch_up().await?;
-                let snapshot = Arc::new(self.machine.snapshot().await.ok()?);
+                let snapshot = Arc::new(self.machine.snapshot());
                 let head = Box::new(snapshot.head().clone());
                 let expires_at = self.runtime.now() + BACKUP_IDLE;
                 lock(&self.backups).insert(number, OpenBackup { snapshot, expires_at });

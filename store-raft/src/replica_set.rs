@@ -109,6 +109,11 @@ impl ReplicaSet {
         self.replicas.values().any(|replica| replica.is_present && replica.matched < Some(index))
     }
 
+    /// Returns whether each replica has confirmed the entry `index`.
+    pub(crate) fn all_have(&self, index: u64) -> bool {
+        self.replicas.values().all(|replica| Some(index) <= replica.matched)
+    }
+
     /// A new replica votes once it has the entry `recent`. Without that entry, none gets a vote.
     pub(crate) fn next_change(&self, recent: Option<u64>) -> Option<Change> {
         let voters = self.ids(|replica| replica.votes);

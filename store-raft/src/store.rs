@@ -4,14 +4,30 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ordu::store::{
-    self, Commit, DueQuery, DueRow, Embedded, Key, Manifest, Page, Row, RowId, Shard, Store,
-    StoreError,
+    self, Commit, DueQuery, DueRow, Embedded, Key, Manifest, Page, ROW_KEY_BYTES_MAX, Row, RowId,
+    Shard, Store, StoreError,
 };
 
 use crate::Raft;
 use crate::backup::Backup;
 use crate::protocol::Operation::{Read, Write};
 use crate::protocol::{Answer, Command, Query, wrong_answer};
+
+/// The most bytes of a kind and the key of an entity together.
+const ENTITY_ID_BYTES_MAX: usize = 4_096;
+
+/// A key that the tree refuses must never enter the log, because each replica would stop at it.
+fn check_keys(commits: &[Commit]) -> Result<(), StoreError> {
+    let is_too_long = |RowId { kind, key, row }: &RowId| {
+        ROW_KEY_BYTES_MAX < row.len() || ENTITY_ID_BYTES_MAX < kind.len() + key.bytes().len()
+    };
+    if commits.iter().flat_map(|commit| &commit.writes).any(|(id, _)| is_too_long(id)) {
+        let limits =
+            format!("{ROW_KEY_BYTES_MAX} bytes for a row, {ENTITY_ID_BYTES_MAX} for an entity");
+        return Err(StoreError::new(format!("a key is too long; use at most {limits}")));
+    }
+    Ok(())
+}
 
 macro_rules! ask {
     ($store:expr, $operation:expr, $answer:ident) => {
@@ -45,6 +61,7 @@ macro_rules! impl_store {
             }
 
             async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+                check_keys(commits)?;
                 if commits.iter().all(|commit| commit.writes.is_empty()) {
                     return ask!(self, Read(Query::Check(commits.to_vec())), Accepted);
                 }

@@ -8,16 +8,19 @@ use std::sync::Arc;
 
 use openraft::StorageError;
 use openraft::raft::VoteRequest;
+use openraft::storage::RaftLogStorage;
 use openraft::testing::log::{StoreBuilder, Suite};
+use ordu::config::Runtime;
+use ordu::store::{Commit, Key, Row, Shard};
 use ordu_transport_tcp::TokioNet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use crate::disk::{Disk, Place};
+use crate::disk::{Disk, Place, SimulatedDisk, Worker};
 use crate::log::Log;
 use crate::machine::Machine;
-use crate::protocol::{Answer, Candidacy, Request, Types, Vote, decode, encode};
+use crate::protocol::{Answer, Candidacy, Command, Query, Request, Types, Vote, decode, encode};
 use crate::runtime::Scope;
 use crate::wire::{FETCH, PARKED, WHOLE};
 
@@ -26,7 +29,8 @@ struct Files;
 impl StoreBuilder<Types, Log, Machine, TempDir> for Files {
     async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<Types>> {
         let directory = TempDir::new().unwrap();
-        let disk = Disk::open(Place::File(Place::file_in(directory.path())), None).await.unwrap();
+        let disk =
+            Disk::open(Place::Directory(Place::store_in(directory.path())), None).await.unwrap();
         Ok((directory, Log::open(disk.clone()).await.unwrap(), Machine::open(disk).await.unwrap()))
     }
 }
@@ -35,6 +39,56 @@ impl StoreBuilder<Types, Log, Machine, TempDir> for Files {
 async fn storage_passes_the_suite_of_openraft() {
     let scope = Scope::new(Arc::new(TokioNet::current()));
     scope.enter(Suite::test_all(Files)).await.unwrap();
+}
+
+/// Writes or removes one record, and makes a checkpoint.
+async fn save(machine: &Machine, row: Option<Row>) {
+    let shard = Shard::new("kind", 0, 1);
+    let opened = machine.execute(Command::Open(vec![shard.clone()])).await;
+    let Ok(Answer::Epochs(epochs)) = opened else { panic!("{opened:?}") };
+    let writes = vec![(shard.record_id(Key::new("key")), row)];
+    let commit = Commit { shard, epoch: epochs[0], sequence: 1, writes };
+    machine.execute(Command::Commit(vec![commit])).await.unwrap();
+}
+
+#[tokio::test]
+async fn log_and_reads_wait_for_no_checkpoint_and_no_merge() {
+    let directory = TempDir::new().unwrap();
+    let disk = Disk::open(Place::Directory(directory.path().into()), None).await.unwrap();
+    let mut log = Log::open(disk.clone()).await.unwrap();
+    let machine = Machine::open(disk.clone()).await.unwrap();
+    save(&machine, Some(Row::plain("row".into()))).await;
+    let _blocks = [Worker::Write, Worker::Merge].map(|worker| {
+        let (block, blocked) = std::sync::mpsc::channel::<()>();
+        disk.submit(worker, move |_| blocked.recv().or(Ok(())));
+        block
+    });
+    log.save_vote(&Vote::new(1, 1)).await.unwrap();
+    let found = machine.query(Query::Export { after: None, limit: 9 }).await;
+    assert!(matches!(found, Ok(Answer::Rows(rows)) if rows.len() == 1));
+}
+
+#[tokio::test]
+async fn sweep_waits_for_room_and_survives_a_restart() {
+    let device = SimulatedDisk::new();
+    let runtime: Arc<dyn Runtime> = Arc::new(TokioNet::current());
+    let open = async || {
+        let disk = Disk::open(Place::Simulated(device.clone()), Some(&runtime)).await.unwrap();
+        Machine::open(disk).await.unwrap()
+    };
+    let machine = open().await;
+    save(&machine, Some(Row::plain("row".into()))).await;
+    save(&machine, None).await;
+    let machine = open().await;
+    assert!(0 < machine.deleted_bytes());
+
+    device.set_full(true);
+    assert_eq!(machine.sweep().await, Ok(false));
+    assert!(machine.lacks_room());
+    device.set_full(false);
+    assert_eq!(machine.sweep().await, Ok(true));
+    assert!(!machine.lacks_room());
+    assert_eq!(open().await.deleted_bytes(), 0);
 }
 
 #[test]

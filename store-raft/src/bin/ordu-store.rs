@@ -38,16 +38,16 @@ fn command() -> Command {
             online("status", "Shows the leader and each replica"),
             online("add", "Gives a replica to a running node").arg(required("NODE")),
             online("remove", "Takes the replica from a node").arg(required("NODE")),
-            online("backup", "Writes a backup while the service runs").arg(required("FILE")),
+            online("backup", "Writes a backup while the service runs").arg(required("BACKUP")),
             Command::new("restore")
                 .about("Puts a backup into the empty directory of one node of a new store")
-                .args([required("FILE"), required("DIRECTORY")]),
+                .args([required("BACKUP"), required("DIRECTORY")]),
             Command::new("recover")
                 .about("Writes a backup from the directories of a majority of stopped replicas")
-                .args([required("FILE"), required("DIRECTORY").num_args(1..)])
+                .args([required("BACKUP"), required("DIRECTORY").num_args(1..)])
                 .arg(option("force", "Accepts a minority").action(ArgAction::SetTrue)),
             Command::new("copy")
-                .about("Copies all records while the service is stopped")
+                .about("Copies all rows while the service is stopped")
                 .args(["FROM", "TO"].map(|end| required(end).help("A backup, or postgres://…")))
                 .arg(option("shards", "The new number of shards").value_parser(value_parser!(u32))),
         ])
@@ -84,7 +84,7 @@ async fn run(name: &str, arguments: &ArgMatches) -> Outcome {
     let text = |name| text(arguments, name);
     match name {
         "restore" => {
-            Backup::restore(text("FILE"), text("DIRECTORY")).await?;
+            Backup::restore(text("BACKUP"), text("DIRECTORY")).await?;
             let directory = path::absolute(text("DIRECTORY"))?;
             let next = "start one node with exactly this directory, and the others with empty ones";
             Ok(format!("restored into {}; {next}\n", directory.display()))
@@ -94,7 +94,7 @@ async fn run(name: &str, arguments: &ArgMatches) -> Outcome {
             let is_new = !is_database(text("TO")) && !Path::new(text("TO")).exists();
             let outcome = copy(arguments).await;
             if is_new && outcome.is_err() {
-                drop(std::fs::remove_file(text("TO")));
+                drop(std::fs::remove_dir_all(text("TO")));
             }
             outcome
         }
@@ -142,7 +142,7 @@ async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
         "add" => raft.add_replica(text(arguments, "NODE")).await?,
         "remove" => raft.remove_replica(text(arguments, "NODE")).await?,
         "backup" => {
-            return Ok(format!("wrote {} records\n", raft.backup(text(arguments, "FILE")).await?));
+            return Ok(format!("wrote {} rows\n", raft.backup(text(arguments, "BACKUP")).await?));
         }
         _ => (),
     }
@@ -156,15 +156,15 @@ async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
 
 async fn recover(arguments: &ArgMatches) -> Outcome {
     let directories: Vec<&String> = arguments.get_many("DIRECTORY").into_iter().flatten().collect();
-    let file = Path::new(text(arguments, "FILE"));
-    let recovery = Backup::recover(&directories, file).await?;
+    let path = Path::new(text(arguments, "BACKUP"));
+    let recovery = Backup::recover(&directories, path).await?;
     let mut report =
-        format!("wrote {} with all entries up to {}\n", file.display(), recovery.position);
+        format!("wrote {} with all entries up to {}\n", path.display(), recovery.position);
     if !recovery.unheard.is_empty() {
         let nodes = Vec::from_iter(recovery.unheard.iter().map(NodeId::as_str)).join(", ");
         let loss = format!("{nodes} may have answered writes after entry {}", recovery.position);
         if !arguments.get_flag("force") {
-            std::fs::remove_file(file)?;
+            std::fs::remove_dir_all(path)?;
             return Err(format!("{loss}; add their directories, or lose those by --force").into());
         }
         let advice = "the backup lacks those, and their directories must never run again";

@@ -1,13 +1,16 @@
-//! A disk for simulations.
+//! A disk for simulations: a model of the files and the trees.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ordu::config::Runtime;
-use redb::{BackendError, StorageBackend};
+use rpds::RedBlackTreeMapSync;
 
+use crate::engine::{Batch, File, Order, Pairs, Tree, View, Volume};
 use crate::locks::lock;
 use crate::runtime::sleep;
 
@@ -16,25 +19,30 @@ use crate::runtime::sleep;
 #[derive(Clone, Default)]
 pub struct SimulatedDisk(Arc<Mutex<Device>>);
 
+type Content = RedBlackTreeMapSync<Vec<u8>, Vec<u8>>;
+
 #[derive(Default)]
 struct Device {
-    bytes: Vec<u8>,
-    /// One item for each change since the last sync, oldest first.
-    undo: Vec<Undo>,
+    files: BTreeMap<String, StoredFile>,
+    trees: BTreeMap<String, Content>,
     /// Only the latest user can still reach the device.
     user: u64,
     delay: Duration,
     hangs: bool,
-    is_full: bool,
+    /// How many further writes and syncs succeed; `None` for all.
+    writes_left: Option<u32>,
 }
 
-/// What a change has replaced.
-struct Undo {
-    /// The length of the file before the change.
-    length: usize,
-    /// Where `old` begins.
-    offset: usize,
-    old: Vec<u8>,
+#[derive(Default)]
+struct StoredFile {
+    synced: Vec<u8>,
+    /// The offset and the bytes of each write since the last sync, oldest first.
+    unsynced: Vec<(usize, Vec<u8>)>,
+}
+
+fn overwrite(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    file.resize(file.len().max(offset + bytes.len()), 0);
+    file[offset..][..bytes.len()].copy_from_slice(bytes);
 }
 
 impl SimulatedDisk {
@@ -43,7 +51,7 @@ impl SimulatedDisk {
         Self::default()
     }
 
-    /// Sets how long each read or transaction takes. Default: no time.
+    /// Sets how long each read or write of the replica takes. Default: no time.
     pub fn set_delay(&self, delay: Duration) {
         lock(&self.0).delay = delay;
     }
@@ -55,27 +63,44 @@ impl SimulatedDisk {
 
     /// Sets whether all writes fail.
     pub fn set_full(&self, is_full: bool) {
-        lock(&self.0).is_full = is_full;
+        self.fail_after(is_full.then_some(0));
     }
 
-    /// Returns the length of the file in bytes.
+    pub(crate) fn fail_after(&self, writes: Option<u32>) {
+        lock(&self.0).writes_left = writes;
+    }
+
+    /// Returns the size of the log and the rows in bytes.
     pub fn size(&self) -> usize {
-        lock(&self.0).bytes.len()
+        let device = lock(&self.0);
+        let files: usize = device.files.values().map(|file| file.synced.len()).sum();
+        files + device.trees.values().map(content_size).sum::<usize>()
     }
 
     /// Loses what was not synced, and fails all further operations of the running node.
     pub fn crash(&self) {
+        self.tear(|| false);
+    }
+
+    /// Like [`SimulatedDisk::crash`], but asks `keeps` for each 512 bytes that were not synced.
+    pub(crate) fn tear(&self, mut keeps: impl FnMut() -> bool) {
+        const SECTOR_BYTES: usize = 512;
         let device = &mut *lock(&self.0);
-        while let Some(Undo { length, offset, old }) = device.undo.pop() {
-            device.bytes.resize(length, 0);
-            device.bytes[offset..][..old.len()].copy_from_slice(&old);
+        for StoredFile { synced, unsynced } in device.files.values_mut() {
+            for (offset, bytes) in unsynced.drain(..) {
+                for (number, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
+                    if keeps() {
+                        overwrite(synced, offset + number * SECTOR_BYTES, sector);
+                    }
+                }
+            }
         }
         device.user += 1;
     }
 
-    pub(super) fn attach(&self) -> impl StorageBackend {
+    pub(crate) fn attach(&self) -> Arc<dyn Volume> {
         self.crash();
-        Backend { disk: self.clone(), user: lock(&self.0).user }
+        Arc::new(Attachment { disk: self.clone(), user: lock(&self.0).user })
     }
 
     pub(super) async fn wait(&self, runtime: &dyn Runtime) {
@@ -95,56 +120,170 @@ impl fmt::Debug for SimulatedDisk {
     }
 }
 
-#[derive(Debug)]
-struct Backend {
+fn content_size(content: &Content) -> usize {
+    content.iter().map(|(key, value)| key.len() + value.len()).sum()
+}
+
+#[derive(Clone)]
+struct Attachment {
     disk: SimulatedDisk,
     /// The value of [`Device::user`] until the next crash.
     user: u64,
 }
 
-impl Backend {
-    fn device(&self, writes: bool) -> io::Result<MutexGuard<'_, Device>> {
-        match lock(&self.disk.0) {
-            device if device.user != self.user => Err(ErrorKind::NotConnected.into()),
-            device if device.is_full && writes => Err(ErrorKind::StorageFull.into()),
-            device => Ok(device),
+impl Attachment {
+    fn for_reading(&self) -> io::Result<MutexGuard<'_, Device>> {
+        let device = lock(&self.disk.0);
+        if device.user == self.user { Ok(device) } else { Err(ErrorKind::NotConnected.into()) }
+    }
+
+    fn for_writing(&self) -> io::Result<MutexGuard<'_, Device>> {
+        let mut device = self.for_reading()?;
+        if let Some(left) = &mut device.writes_left {
+            *left = left.checked_sub(1).ok_or(ErrorKind::StorageFull)?;
         }
+        Ok(device)
     }
 }
 
-fn part(bytes: &mut [u8], offset: u64, length: usize) -> io::Result<&mut [u8]> {
-    bytes.get_mut(offset as usize..offset as usize + length).ok_or(ErrorKind::UnexpectedEof.into())
+impl Volume for Attachment {
+    fn names(&self) -> io::Result<Vec<String>> {
+        let device = self.for_reading()?;
+        Ok(device.files.keys().chain(device.trees.keys()).cloned().collect())
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let device = self.for_reading()?;
+        let file = device.files.get(name).ok_or(ErrorKind::NotFound)?;
+        let mut content = file.synced.clone();
+        for (offset, bytes) in &file.unsynced {
+            overwrite(&mut content, *offset, bytes);
+        }
+        Ok(content)
+    }
+
+    fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let file = StoredFile { synced: bytes.to_vec(), unsynced: Vec::new() };
+        self.for_writing()?.files.insert(name.into(), file);
+        Ok(())
+    }
+
+    fn open_file(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.for_writing()?.files.entry(name.into()).or_default();
+        Ok(Box::new(ModelFile { attachment: self.clone(), name: name.into() }))
+    }
+
+    fn create_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>> {
+        self.for_writing()?.trees.insert(name.into(), Content::default());
+        self.open_tree(name)
+    }
+
+    fn open_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>> {
+        let content = self.for_reading()?.trees.get(name).ok_or(ErrorKind::NotFound)?.clone();
+        let content = Mutex::new(content);
+        Ok(Arc::new(ModelTree { attachment: self.clone(), name: name.into(), content }))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let mut device = self.for_writing()?;
+        device.files.remove(name);
+        device.trees.remove(name);
+        Ok(())
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        lock(&self.disk.0).writes_left.map(|_| 0)
+    }
+
+    fn interrupt(&self) {}
+
+    fn release(&self) {}
 }
 
-impl StorageBackend for Backend {
-    fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.device(false)?.bytes.len() as u64)
+struct ModelFile {
+    attachment: Attachment,
+    name: String,
+}
+
+impl ModelFile {
+    fn change(&self, change: impl FnOnce(&mut StoredFile)) -> io::Result<()> {
+        let mut device = self.attachment.for_writing()?;
+        change(device.files.get_mut(&self.name).expect("no open file is removed"));
+        Ok(())
+    }
+}
+
+impl File for ModelFile {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.change(|file| file.unsynced.push((offset as usize, bytes.to_vec())))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        out.copy_from_slice(part(&mut self.device(false)?.bytes, offset, out.len())?);
+    fn sync(&mut self) -> io::Result<()> {
+        self.change(|file| {
+            for (offset, bytes) in file.unsynced.drain(..) {
+                overwrite(&mut file.synced, offset, &bytes);
+            }
+        })
+    }
+}
+
+struct ModelTree {
+    attachment: Attachment,
+    name: String,
+    content: Mutex<Content>,
+}
+
+impl Tree for ModelTree {
+    fn view(&self) -> Arc<dyn View> {
+        let content = lock(&self.content).clone();
+        Arc::new(ModelView { attachment: self.attachment.clone(), content })
+    }
+
+    fn write(&self, batch: Batch) -> io::Result<()> {
+        let mut device = self.attachment.for_writing()?;
+        let mut content = lock(&self.content);
+        for (key, value) in batch {
+            if let Some(value) = value {
+                content.insert_mut(key, value);
+            } else {
+                content.remove_mut(&key);
+            }
+        }
+        device.trees.insert(self.name.clone(), content.clone());
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        let Device { bytes, undo, .. } = &mut *self.device(true)?;
-        let kept = bytes.len().min(length as usize);
-        undo.push(Undo { length: bytes.len(), offset: kept, old: bytes.split_off(kept) });
-        bytes.extend_from_slice(&vec![0; length as usize - kept]);
+    fn compact(&self) -> io::Result<()> {
         Ok(())
     }
 
-    fn sync_data(&self) -> Result<(), BackendError> {
-        self.device(false)?.undo.clear();
-        Ok(())
+    fn sweep(&self) -> io::Result<()> {
+        self.attachment.for_writing().map(drop)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let Device { bytes, undo, .. } = &mut *self.device(true)?;
-        let length = bytes.len();
-        let place = part(bytes, offset, data.len())?;
-        undo.push(Undo { length, offset: offset as usize, old: place.to_vec() });
-        place.copy_from_slice(data);
-        Ok(())
+    fn discard(&self) {
+        drop(self.attachment.remove(&self.name));
+    }
+}
+
+struct ModelView {
+    attachment: Attachment,
+    content: Content,
+}
+
+impl View for ModelView {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.attachment.for_reading().map(|_| self.content.get(key).cloned())
+    }
+
+    fn range(&self, keys: Range<Vec<u8>>, order: Order) -> Pairs<'_, Vec<u8>> {
+        let read = |(key, value): (&Vec<u8>, &Vec<u8>)| {
+            self.attachment.for_reading().map(|_| (key.clone(), value.clone()))
+        };
+        order.arrange(self.content.range(keys).map(read))
+    }
+
+    fn bytes(&self) -> u64 {
+        content_size(&self.content) as u64
     }
 }

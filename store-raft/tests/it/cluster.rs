@@ -1,6 +1,6 @@
 //! Nodes with counters, on a network in memory.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::config::{BoxFuture, Runtime};
@@ -69,7 +69,13 @@ pub(crate) async fn pass(seconds: u64) {
 }
 
 /// The clock of tokio, which a test can pause.
-struct Clock(Instant, u64, TokioNet);
+struct Clock {
+    began: Instant,
+    /// The wall time at `began`, in milliseconds.
+    wall_ms: u64,
+    skipped: Mutex<Duration>,
+    random: TokioNet,
+}
 
 impl Runtime for Clock {
     fn spawn(&self, task: BoxFuture<()>) {
@@ -77,11 +83,11 @@ impl Runtime for Clock {
     }
 
     fn now(&self) -> Time {
-        Time::ZERO + self.0.elapsed()
+        Time::ZERO + self.began.elapsed() + *self.skipped.lock().unwrap()
     }
 
     fn wall(&self) -> WallTime {
-        WallTime::from_millis(self.1 + self.now().as_micros() / 1_000)
+        WallTime::from_millis(self.wall_ms + self.now().as_micros() / 1_000)
     }
 
     fn sleep_until(&self, at: Time) -> BoxFuture<()> {
@@ -89,20 +95,30 @@ impl Runtime for Clock {
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
-        self.2.fill_random(bytes);
+        self.random.fill_random(bytes);
     }
 }
 
 pub(crate) struct Network {
     pub(crate) hub: Hub,
-    runtime: Arc<dyn Runtime>,
+    clock: Arc<Clock>,
 }
 
 impl Network {
     /// The wall clock begins at `hours` after 1970.
     pub(crate) fn at(hours: u64) -> Self {
-        let clock = Clock(Instant::now(), hours * 3_600_000, TokioNet::current());
-        Self { hub: Hub::new(1), runtime: Arc::new(clock) }
+        let clock = Clock {
+            began: Instant::now(),
+            wall_ms: hours * 3_600_000,
+            skipped: Mutex::default(),
+            random: TokioNet::current(),
+        };
+        Self { hub: Hub::new(1), clock: Arc::new(clock) }
+    }
+
+    /// Moves the clock, as if all nodes were frozen for `duration`.
+    pub(crate) fn skip(&self, duration: Duration) {
+        *self.clock.skipped.lock().unwrap() += duration;
     }
 
     pub(crate) fn builder(&self, name: &str, seeds: &[&str], store: impl Store) -> NodeBuilder {
@@ -110,9 +126,10 @@ impl Network {
         let address = Address::new(name).unwrap();
         self.hub.kill(&node);
         let config = Config { cluster: "ordu".into(), node, address };
-        let transport = Mem::bind(&self.hub, Arc::clone(&self.runtime), config).unwrap();
+        let runtime: Arc<dyn Runtime> = Arc::clone(&self.clock) as _;
+        let transport = Mem::bind(&self.hub, Arc::clone(&runtime), config).unwrap();
         Node::builder(name)
-            .runtime(Arc::clone(&self.runtime))
+            .runtime(runtime)
             .transport(Arc::new(transport))
             .seeds(seeds.iter().copied().filter(|seed| *seed != name))
             .store(store)

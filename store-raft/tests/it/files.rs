@@ -1,23 +1,24 @@
 //! Real files: wrong ones, backups and copies. Their threads need the real clock.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use ordu::admin::copy_store;
-use ordu::store::{Embedded, Manifest, MemoryStore, Store, StoreErrorKind, conformance};
+use ordu::store::{
+    Commit, Embedded, Manifest, MemoryStore, ROW_KEY_BYTES_MAX, Row, Store, StoreErrorKind,
+    conformance,
+};
 use ordu::{Node, NodeBuilder, StartNodeError};
 use ordu_store_postgres::{Postgres, TestServer};
 use ordu_store_raft::{Backup, Raft};
-use redb::{
-    Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableHandle,
-};
 use tempfile::TempDir;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::{Counter, NAMES, Network, add};
-
-const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
+use crate::raw::{self, closed, copy, files, tables};
 
 async fn ready(builder: NodeBuilder) -> Node {
     let node = builder.entity::<Counter>(()).start().await.unwrap();
@@ -42,24 +43,13 @@ async fn timer_fires(node: &Node) {
     }
 }
 
-/// Opens a file once its node has closed it.
-async fn closed(file: &Path) -> Database {
-    loop {
-        match Database::open(file) {
-            Err(DatabaseError::DatabaseAlreadyOpen) => tokio::task::yield_now().await,
-            opened => return opened.unwrap(),
-        }
-    }
-}
-
-/// Compacts a file, and returns the names of its tables and of its single values.
-async fn layout(file: &Path) -> Vec<String> {
-    let mut database = closed(file).await;
-    database.compact(redb::CompactionMode::Maximum).unwrap();
-    let from = database.begin_read().unwrap();
-    let values = from.open_table(VALUES).unwrap();
-    let values = values.iter().unwrap().map(|row| row.unwrap().0.value().to_owned());
-    from.list_tables().unwrap().map(|table| table.name().to_owned()).chain(values).collect()
+/// Returns the names of the files below `directory`, without their numbers.
+fn layout(directory: &Path) -> BTreeSet<String> {
+    let name = |file: PathBuf| {
+        let name = file.strip_prefix(directory).unwrap().to_string_lossy();
+        name.replace(char::is_numeric, "")
+    };
+    files(directory).into_iter().map(name).collect()
 }
 
 /// The files contain random ids, so only their layout can be compared. `ORDU_BLESS` writes a
@@ -73,23 +63,22 @@ async fn golden_replica_and_backup_are_opened_and_written_again() {
     let node = ready(Network::at(1).builder("a", &[], raft.clone())).await;
     add(&node, 1).await;
     node.entity::<Counter>("timed").add_later().await.unwrap();
-    raft.backup(new.path().join("backup.redb")).await.unwrap();
+    raft.backup(new.path().join("backup")).await.unwrap();
     // Only the log has these writes.
     add(&node, 2).await;
     let refusal = raft.answer(node.id(), b"\x02\x00\xa5Probe").await;
     assert!(refusal.starts_with(b"\x01\x00\x81\xa7Refused"), "a later format is refused");
     node.abort().await;
-    for name in ["store.redb", "backup.redb"] {
-        let written = layout(&new.path().join(name)).await;
+    closed(new.path()).await;
+    for name in ["store", "backup"] {
         if std::env::var_os("ORDU_BLESS").is_some() && !golden.join(name).exists() {
-            fs::copy(new.path().join(name), golden.join(name)).unwrap();
+            copy(&new.path().join(name), &golden.join(name));
         }
-        fs::copy(golden.join(name), new.path().join(name)).unwrap();
-        assert_eq!(layout(&new.path().join(name)).await, written);
+        assert_eq!(layout(&new.path().join(name)), layout(&golden.join(name)));
     }
 
-    fs::copy(golden.join("store.redb"), old.path().join("store.redb")).unwrap();
-    Backup::restore(golden.join("backup.redb"), old.path().join("restored")).await.unwrap();
+    copy(&golden.join("store"), &old.path().join("store"));
+    Backup::restore(golden.join("backup"), old.path().join("restored")).await.unwrap();
     for (directory, count) in [(old.path(), 3), (&old.path().join("restored"), 2)] {
         let node = ready(Network::at(3).builder("a", &[], Raft::new(directory))).await;
         add(&node, count).await;
@@ -102,7 +91,6 @@ async fn wrong_file_stops_the_start() {
     let network = Network::at(1);
     let root = TempDir::new().unwrap();
     let directory = root.path();
-    let file = root.path().join("store.redb");
     let builder = |name| network.builder(name, &[], Raft::new(directory));
     let failure = async |builder: NodeBuilder| match builder.start().await {
         Err(StartNodeError::Store { source }) => source.kind(),
@@ -116,30 +104,27 @@ async fn wrong_file_stops_the_start() {
     assert_eq!(failure(builder("a").cluster("other")).await, StoreErrorKind::Mismatch);
     assert_eq!(failure(builder("a").shards(5)).await, StoreErrorKind::Mismatch);
 
-    let whole = fs::read(&file).unwrap();
-    let mut altered = whole.clone();
-    for (at, _) in whole.windows(7).enumerate().filter(|(_, bytes)| bytes == b"ballast") {
-        altered[at] ^= 1;
+    closed(directory).await;
+    let mut small_files = files(directory);
+    small_files.retain(|file| (1..10_000).contains(&raw::size(file)));
+    assert!(tables(directory).iter().all(|table| small_files.contains(table)));
+    for file in small_files {
+        let whole = fs::read(&file).unwrap();
+        for damaged in [&whole[..whole.len() / 2], &[], b"no database"] {
+            fs::write(&file, damaged).unwrap();
+            assert_eq!(failure(builder("a")).await, StoreErrorKind::Damaged, "{file:?}");
+        }
+        fs::remove_file(&file).unwrap();
+        assert_eq!(failure(builder("a")).await, StoreErrorKind::Damaged, "{file:?}");
+        fs::write(&file, whole).unwrap();
     }
-    for damaged in [&altered[..], &whole[..whole.len() / 2], &[], b"no database"] {
-        fs::write(&file, damaged).unwrap();
-        assert_eq!(failure(builder("a")).await, StoreErrorKind::Damaged, "{}", damaged.len());
-    }
-    // The format of redb is in the first byte of both commit slots.
-    let mut later = whole.clone();
-    later[64] = 4;
-    later[192] = 4;
-    fs::write(&file, later).unwrap();
-    assert_eq!(failure(builder("a")).await, StoreErrorKind::Mismatch);
-    fs::write(&file, &whole).unwrap();
-    let database = closed(&file).await;
-    let change = database.begin_write().unwrap();
-    change.open_table(VALUES).unwrap().insert("format", &[2][..]).unwrap();
-    change.commit().unwrap();
-    drop(database);
-    assert_eq!(failure(builder("a")).await, StoreErrorKind::Mismatch);
 
-    fs::write(&file, whole).unwrap();
+    let label = directory.join("store/label");
+    let whole = fs::read(&label).unwrap();
+    let later = [&1_u32.to_le_bytes()[..], &xxh3_64(&[2]).to_le_bytes(), &[2]].concat();
+    fs::write(&label, later).unwrap();
+    assert_eq!(failure(builder("a")).await, StoreErrorKind::Mismatch);
+    fs::write(&label, whole).unwrap();
     add(&ready(builder("a")).await, 2).await;
 }
 
@@ -193,7 +178,7 @@ async fn recovery_from_a_minority_names_the_missing_replicas() {
     assert_eq!(Vec::from_iter(alone.unheard.iter().map(|node| node.as_str())), ["a", "c"]);
     let majority = Backup::recover(&[path("a"), path("c")], path("whole")).await.unwrap();
     assert_eq!(majority.unheard, []);
-    assert!(Backup::open(path("a/store.redb")).await.is_err(), "a replica is no backup");
+    assert!(Backup::open(path("a/store")).await.is_err(), "a replica is no backup");
     for name in ["forced", "whole"] {
         let directory = path("restored").join(name);
         Backup::restore(path(name), &directory).await.unwrap();
@@ -266,13 +251,92 @@ async fn restore_refuses_an_open_backup_and_accepts_a_read_only_one() {
     assert_eq!(Backup::restore(&file, &directory).await.unwrap_err().kind(), StoreErrorKind::InUse);
     backup.close().await;
 
-    let bytes = fs::read(&file).unwrap();
-    let mut rights = file.metadata().unwrap().permissions();
-    rights.set_readonly(true);
-    fs::set_permissions(&file, rights).unwrap();
+    let contents = || Vec::from_iter(files(&file).iter().map(|part| fs::read(part).unwrap()));
+    let before = contents();
+    for part in files(&file) {
+        let mut rights = part.metadata().unwrap().permissions();
+        rights.set_readonly(true);
+        fs::set_permissions(&part, rights).unwrap();
+    }
     Backup::restore(&file, &directory).await.unwrap();
-    assert!(fs::read(&file).unwrap() == bytes);
-    assert!(!directory.join("store.redb").metadata().unwrap().permissions().readonly());
+    assert!(contents() == before);
+    assert!(
+        files(&directory).iter().all(|part| !part.metadata().unwrap().permissions().readonly())
+    );
+}
+
+/// This includes the parts that lsm-tree reads without a checksum.
+#[tokio::test]
+async fn no_flipped_bit_of_a_backup_changes_its_rows() {
+    let root = TempDir::new().unwrap();
+    let sound = root.path().join("sound");
+    let backup = Backup::create(&sound).await.unwrap();
+    let mut writer = raw::Writer::open(&backup).await;
+    for version in ["old", "new"] {
+        writer.commit(vec![(raw::id(0, ""), Some(Row::plain(version.into())))]).await;
+    }
+    let expected = raw::export(&backup).await.unwrap();
+    backup.close().await;
+
+    let newest = tables(&sound).pop().unwrap();
+    let mut victims = files(&sound);
+    victims.retain(|file| *file == newest || !tables(&sound).contains(file));
+    for file in victims {
+        let whole = fs::read(&file).unwrap();
+        for at in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 0x80;
+            fs::write(&file, flipped).unwrap();
+            let read = async {
+                let backup = Backup::open(&sound).await?;
+                let rows = raw::export(&backup).await;
+                backup.close().await;
+                rows
+            };
+            match read.await {
+                Ok(rows) => assert_eq!(rows, expected, "at {at} of {file:?}"),
+                Err(error) => assert_eq!(error.kind(), StoreErrorKind::Damaged, "{error}"),
+            }
+        }
+        fs::write(&file, whole).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn restore_refuses_a_damaged_backup() {
+    let root = TempDir::new().unwrap();
+    let path = root.path().join("backup");
+    let backup = Backup::create(&path).await.unwrap();
+    let row = Row::plain([7; 100_000].into());
+    raw::Writer::open(&backup)
+        .await
+        .commit(vec![(raw::id(0, ""), Some(row.clone())), (raw::id(1, ""), Some(row))])
+        .await;
+    backup.close().await;
+    let table = tables(&path).pop().unwrap();
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[150_000] ^= 1;
+    fs::write(table, bytes).unwrap();
+
+    let directory = root.path().join("a");
+    assert_eq!(
+        Backup::restore(path, &directory).await.unwrap_err().kind(),
+        StoreErrorKind::Damaged
+    );
+    assert!(files(&directory).is_empty());
+}
+
+#[tokio::test]
+async fn key_beyond_the_limit_is_refused_and_stops_nothing() {
+    let root = TempDir::new().unwrap();
+    let backup = Backup::create(root.path().join("backup")).await.unwrap();
+    let write = |length| vec![(raw::id(0, vec![0; length]), Some(Row::plain("row".into())))];
+    raw::Writer::open(&backup).await.commit(write(ROW_KEY_BYTES_MAX)).await;
+    let writes = write(ROW_KEY_BYTES_MAX + 1);
+    let commit = Commit { shard: raw::shard(), epoch: 1, sequence: 2, writes };
+    assert!(backup.commit(&[commit]).await.unwrap_err().to_string().contains("too long"));
+    assert_eq!(backup.export(Some(&raw::id(0, vec![0; 70_000])), 9).await, Ok(Vec::new()));
+    assert_eq!(raw::export(&backup).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -299,13 +363,23 @@ async fn only_the_owner_can_read_stores_and_backups() {
     Backup::create(path("empty/backup")).await.unwrap().close().await;
 
     let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
-    let files = [
-        "replica/store.redb",
-        "online/backup",
-        "recovered/backup",
-        "restored/store.redb",
-        "empty/backup",
-    ];
-    assert_eq!(files.map(|file| mode(&path(file))), [0o600; 5]);
-    assert_eq!(files.map(|file| mode(path(file).parent().unwrap())), [0o700; 5]);
+    // The files with the rows have the usual mode, within these directories.
+    for store in
+        ["replica/store", "online/backup", "recovered/backup", "restored/store", "empty/backup"]
+    {
+        let store = path(store);
+        assert_eq!(mode(&store), 0o700);
+        assert_eq!(mode(store.parent().unwrap()), 0o700);
+        for entry in fs::read_dir(store).unwrap() {
+            assert_eq!(mode(&entry.unwrap().path()) & 0o077, 0);
+        }
+    }
+}
+
+#[test]
+fn tasks_can_make_and_restore_backups() {
+    fn is_send(_: impl Send) {}
+    is_send(Raft::without_disk().backup("backup"));
+    is_send(Backup::restore("backup", "a"));
+    is_send(Backup::recover(&["a"], "backup"));
 }

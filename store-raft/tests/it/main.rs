@@ -3,5 +3,9 @@
 #![cfg(test)]
 
 mod cluster;
+mod damage;
+mod erasure;
 mod faults;
 mod files;
+mod kills;
+mod raw;

@@ -1,0 +1,59 @@
+//! The label of a directory says whose data it holds, and which tree has the rows.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use ordu::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::engine::{Volume, damage};
+use crate::frame::{read_small_file, small_file};
+use crate::locks::lock;
+use crate::protocol::Identity;
+
+/// The first file of a directory. It is never removed.
+pub(crate) const LABEL: &str = "label";
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Label {
+    /// The cluster and the node that have used the directory; `None` in a backup.
+    pub(crate) owner: Option<(String, NodeId)>,
+    /// `None` until the directory is a replica. It has a log before that.
+    pub(crate) identity: Option<Identity>,
+    /// The number of the tree with the rows; `None` until one exists.
+    pub(crate) tree: Option<u64>,
+}
+
+/// What the jobs of a disk work on.
+pub(crate) struct Directory {
+    volume: Arc<dyn Volume>,
+    label: Mutex<Label>,
+}
+
+impl Directory {
+    pub(crate) fn open(volume: Arc<dyn Volume>) -> io::Result<Self> {
+        let names = volume.names()?;
+        if names.is_empty() {
+            volume.replace(LABEL, &small_file(&Label::default()))?;
+        } else if !names.iter().any(|name| name == LABEL) {
+            return Err(damage(format!("it has no file {LABEL}")));
+        }
+        let label = Mutex::new(read_small_file(&*volume, LABEL)?);
+        Ok(Self { volume, label })
+    }
+
+    pub(crate) fn volume(&self) -> &dyn Volume {
+        &*self.volume
+    }
+
+    pub(crate) fn label(&self) -> Label {
+        lock(&self.label).clone()
+    }
+
+    /// Changes the label durably.
+    pub(crate) fn relabel(&self, change: impl FnOnce(&mut Label)) -> io::Result<()> {
+        let mut label = lock(&self.label);
+        change(&mut label);
+        self.volume.replace(LABEL, &small_file(&*label))
+    }
+}

@@ -1,0 +1,187 @@
+//! The real directory of a replica or a backup.
+
+use std::fs::{self, TryLockError};
+use std::io::{self, ErrorKind, Write};
+#[cfg(unix)]
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::disk::tree::{LsmTree, Shared};
+use crate::engine::{File, Tree, Volume};
+
+const LOCK: &str = "lock";
+
+/// Ends the name of a small file until it is whole.
+const DRAFT: &str = ".partial";
+
+pub(super) struct Folder {
+    path: PathBuf,
+    shared: Arc<Shared>,
+}
+
+impl Folder {
+    /// Creates the directory if it is missing. Fails with `ResourceBusy` if it is in use.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        if !path.try_exists()? {
+            create_private(path)?;
+            sync_name(path)?;
+        }
+        let lock = private_file(&path.join(LOCK))?;
+        lock.try_lock().map_err(lock_error)?;
+        Ok(Self { path: path.to_owned(), shared: Arc::new(Shared::new(lock)) })
+    }
+}
+
+impl Volume for Folder {
+    fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            names.push(entry?.file_name().to_string_lossy().into_owned());
+        }
+        names.retain(|name| name != LOCK && !name.ends_with(DRAFT));
+        Ok(names)
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let name_file = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
+        fs::read(self.path.join(name)).map_err(name_file)
+    }
+
+    fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let draft = self.path.join(format!("{name}{DRAFT}"));
+        let mut file = private_file(&draft)?;
+        file.set_len(0)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        drop(file);
+        fs::rename(draft, self.path.join(name))?;
+        sync_directory(&self.path)
+    }
+
+    fn open_file(&self, name: &str) -> io::Result<Box<dyn File>> {
+        Ok(Box::new(private_file(&self.path.join(name))?))
+    }
+
+    fn create_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>> {
+        let path = self.path.join(name);
+        create_private(&path)?;
+        Ok(Arc::new(LsmTree::create(path, &self.shared)?))
+    }
+
+    fn open_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>> {
+        Ok(Arc::new(LsmTree::open(self.path.join(name), &self.shared)?))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let path = self.path.join(name);
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    }
+
+    #[cfg(unix)]
+    fn free_bytes(&self) -> Option<u64> {
+        let space = rustix::fs::statvfs(&self.path).ok()?;
+        Some(space.f_bavail.saturating_mul(space.f_frsize))
+    }
+
+    #[cfg(not(unix))]
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    fn interrupt(&self) {
+        self.shared.interrupt();
+    }
+
+    fn release(&self) {
+        self.shared.release();
+    }
+}
+
+impl File for fs::File {
+    #[cfg(unix)]
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
+    }
+
+    #[cfg(not(unix))]
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        io::Seek::seek(self, io::SeekFrom::Start(offset))?;
+        self.write_all(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.sync_data()
+    }
+}
+
+fn lock_error(error: TryLockError) -> io::Error {
+    match error {
+        TryLockError::WouldBlock => io::Error::new(ErrorKind::ResourceBusy, "it is in use"),
+        TryLockError::Error(error) => error,
+    }
+}
+
+/// Creates a directory and its missing parents. On Unix, only their owner has access.
+fn create_private(path: &Path) -> io::Result<()> {
+    let mut directories = fs::DirBuilder::new();
+    #[cfg(unix)]
+    directories.mode(0o700);
+    directories.recursive(true).create(path)
+}
+
+fn private_file(path: &Path) -> io::Result<fs::File> {
+    let mut options = fs::File::options();
+    #[cfg(unix)]
+    options.mode(0o600);
+    options.write(true).create(true).truncate(false).open(path)
+}
+
+/// Windows cannot sync a directory.
+fn sync_directory(path: &Path) -> io::Result<()> {
+    if cfg!(unix) { fs::File::open(path)?.sync_all() } else { Ok(()) }
+}
+
+/// Makes the name of a directory durable. Its parents may be new too, or closed to this user.
+fn sync_name(path: &Path) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let mut parents = path.ancestors().skip(1);
+    parents.next().map_or(Ok(()), sync_directory)?;
+    for parent in parents {
+        drop(sync_directory(parent));
+    }
+    Ok(())
+}
+
+/// Gives a whole, closed directory its name, durably. A rename replaces only an empty directory.
+pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
+    fs::rename(partial, path)?;
+    sync_name(path)
+}
+
+/// Copies a directory that no program writes, and needs no right to write it. Syncs nothing.
+pub(crate) fn copy_closed(source: &Path, target: &Path) -> io::Result<()> {
+    let lock = match fs::File::open(source.join(LOCK)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        opened => Some(opened?),
+    };
+    if let Some(lock) = &lock {
+        lock.try_lock_shared().map_err(lock_error)?;
+    }
+    copy_directory(source, target)
+}
+
+/// `fs::copy` would also copy the permissions.
+fn copy_directory(source: &Path, target: &Path) -> io::Result<()> {
+    create_private(target)?;
+    for entry in fs::read_dir(source)? {
+        let entry = entry?;
+        let copy = target.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_directory(&entry.path(), &copy)?;
+        } else if entry.file_name() != LOCK {
+            io::copy(&mut fs::File::open(entry.path())?, &mut private_file(&copy)?)?;
+        }
+    }
+    Ok(())
+}

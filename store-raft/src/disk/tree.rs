@@ -1,0 +1,283 @@
+//! A [`Tree`] on lsm-tree, the engine inside fjall. It needs no journal, because Raft has a log.
+//!
+//! lsm-tree verifies each block that it reads. This module checks the two parts that it trusts:
+//! the list of its files, and the length of the table of contents in each file.
+
+use std::fs;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use lsm_tree::compaction::filter::Context;
+use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
+use lsm_tree::config::PartitioningPolicy;
+use lsm_tree::table::filter::standard_bloom;
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounter};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::engine::{Batch, Order, Pairs, Tree, View, damage};
+use crate::locks::lock;
+
+const CACHE_BYTES: u64 = 64 << 20;
+const FILE_BYTES: u64 = 32 << 20;
+
+/// So many writes are merged at once. Fewer would rewrite the older files more often.
+const UNMERGED_WRITES: u8 = 12;
+
+/// A write waits for the merges at this number. The format allows 255.
+const UNMERGED_WRITES_MAX: usize = 128;
+
+/// lsm-tree panics at a longer key. No stored key is nearly as long.
+const BOUND_BYTES_MAX: usize = u16::MAX as usize;
+
+/// Each view holds its own files, so a merge need not keep any older value.
+const KEEP_NOTHING: SeqNo = SeqNo::MAX;
+
+/// What the trees of a directory share.
+pub(super) struct Shared {
+    cache: Arc<Cache>,
+    /// The locked file; `None` once another program may use the directory.
+    lock: Mutex<Option<fs::File>>,
+    interruption: Interruption,
+}
+
+impl Shared {
+    pub(super) fn new(lock: fs::File) -> Self {
+        Self {
+            cache: Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)),
+            lock: Mutex::new(Some(lock)),
+            interruption: Interruption::default(),
+        }
+    }
+
+    pub(super) fn interrupt(&self) {
+        self.interruption.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn release(&self) {
+        *lock(&self.lock) = None;
+    }
+}
+
+/// Fails a merge once it is set.
+#[derive(Clone, Default)]
+struct Interruption(Arc<AtomicBool>);
+
+impl Interruption {
+    fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Factory for Interruption {
+    fn name(&self) -> &str {
+        "interruption"
+    }
+
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        Box::new(self.clone())
+    }
+}
+
+impl CompactionFilter for Interruption {
+    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        if self.is_set() { Err(io::Error::other("it closes").into()) } else { Ok(Verdict::Keep) }
+    }
+}
+
+/// The directory of a tree, which outlives the tree and its views.
+struct Home {
+    path: PathBuf,
+    shared: Arc<Shared>,
+    is_discarded: AtomicBool,
+}
+
+impl Drop for Home {
+    /// The next start removes what this leaves.
+    fn drop(&mut self) {
+        if *self.is_discarded.get_mut()
+            && let Some(_locked) = &*lock(&self.shared.lock)
+        {
+            drop(fs::remove_dir_all(&self.path));
+        }
+    }
+}
+
+pub(super) struct LsmTree {
+    tree: AnyTree,
+    /// Numbers the writes.
+    sequence: SequenceNumberCounter,
+    /// Held during a merge.
+    merging: Mutex<()>,
+    home: Arc<Home>,
+}
+
+impl LsmTree {
+    pub(super) fn open(path: PathBuf, shared: &Arc<Shared>) -> io::Result<Self> {
+        check_list_of_files(&path)?;
+        for file in fs::read_dir(path.join("tables"))? {
+            check_table_of_contents(&file?.path())?;
+        }
+        Self::create(path, shared)
+    }
+
+    /// Opens the tree if it exists.
+    pub(super) fn create(path: PathBuf, shared: &Arc<Shared>) -> io::Result<Self> {
+        let sequence = SequenceNumberCounter::default();
+        // The cache refuses large blocks. The newest files have their index and filter in memory.
+        let partitioning = PartitioningPolicy::new([false, true]);
+        let config = Config::new(&path, sequence.clone(), SequenceNumberCounter::default())
+            .use_cache(Arc::clone(&shared.cache))
+            .index_block_partitioning_policy(partitioning.clone())
+            .filter_block_partitioning_policy(partitioning)
+            .with_compaction_filter_factory(Some(Arc::new(shared.interruption.clone())));
+        let tree = config.open().map_err(convert)?;
+        sequence.set(tree.get_highest_persisted_seqno().map_or(1, |last| last + 1));
+        let home = Home { path, shared: Arc::clone(shared), is_discarded: false.into() };
+        Ok(Self { tree, sequence, merging: Mutex::default(), home: Arc::new(home) })
+    }
+
+    fn merge(&self, work: impl FnOnce() -> lsm_tree::Result<()>) -> io::Result<()> {
+        let _merging = lock(&self.merging);
+        match work() {
+            Err(_) if self.home.shared.interruption.is_set() => Ok(()),
+            result => result.map_err(convert),
+        }
+    }
+}
+
+impl Tree for LsmTree {
+    /// The documented reads of lsm-tree wait for a lock, which each write and merge holds while it
+    /// syncs. So a view takes the current version, and reads from that.
+    fn view(&self) -> Arc<dyn View> {
+        let files = self.tree.current_version();
+        let version = self.tree.get_version_history_lock().latest_version();
+        let sequence = self.sequence.get();
+        let get = move |key: &[u8]| {
+            let hash = standard_bloom::Builder::get_hash(key);
+            let runs = files.iter_levels().flat_map(|level| level.iter());
+            for file in runs.filter_map(|run| run.get_for_key(key)) {
+                if let Some(item) = file.get(key, sequence, hash).map_err(convert)? {
+                    return Ok((!item.is_tombstone()).then(|| item.value.to_vec()));
+                }
+            }
+            Ok(None)
+        };
+        let range = move |keys: Range<Vec<u8>>, order: Order| {
+            let items =
+                lsm_tree::Tree::create_internal_range(version.clone(), &keys, sequence, None);
+            order.arrange(items.map(|item| {
+                let item = item.map_err(convert)?;
+                Ok((item.key.user_key.to_vec(), item.value.to_vec()))
+            }))
+        };
+        let bytes = self.tree.disk_space();
+        Arc::new(Version { get, range, bytes, _home: Arc::clone(&self.home) })
+    }
+
+    fn write(&self, batch: Batch) -> io::Result<()> {
+        if UNMERGED_WRITES_MAX <= self.tree.l0_run_count() {
+            self.compact()?;
+        }
+        let sequence = self.sequence.next();
+        for (key, value) in batch {
+            match value {
+                Some(value) => self.tree.insert(key, value, sequence),
+                None => self.tree.remove(key, sequence),
+            };
+        }
+        self.tree.flush_active_memtable(KEEP_NOTHING).map_err(convert)
+    }
+
+    fn compact(&self) -> io::Result<()> {
+        let strategy = Leveled::default().with_l0_threshold(UNMERGED_WRITES);
+        let strategy = Arc::new(strategy.with_table_target_size(FILE_BYTES));
+        self.merge(|| {
+            loop {
+                let before = self.tree.current_version().id();
+                self.tree.compact(Arc::clone(&strategy) as _, KEEP_NOTHING)?;
+                if self.tree.current_version().id() == before {
+                    return Ok(());
+                }
+            }
+        })
+    }
+
+    fn sweep(&self) -> io::Result<()> {
+        self.merge(|| self.tree.major_compact(FILE_BYTES, KEEP_NOTHING))
+    }
+
+    fn discard(&self) {
+        self.home.is_discarded.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Holds closures, because lsm-tree does not export the types of its versions.
+struct Version<G, R> {
+    get: G,
+    range: R,
+    bytes: u64,
+    _home: Arc<Home>,
+}
+
+impl<G, R> View for Version<G, R>
+where
+    G: Fn(&[u8]) -> io::Result<Option<Vec<u8>>> + Send + Sync,
+    R: Fn(Range<Vec<u8>>, Order) -> Pairs<'static, Vec<u8>> + Send + Sync,
+{
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        (self.get)(key)
+    }
+
+    fn range(&self, mut keys: Range<Vec<u8>>, order: Order) -> Pairs<'_, Vec<u8>> {
+        keys.start.truncate(BOUND_BYTES_MAX);
+        keys.end.truncate(BOUND_BYTES_MAX);
+        (self.range)(keys, order)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
+
+fn convert(error: lsm_tree::Error) -> io::Error {
+    match error {
+        // A damaged position leads to an invalid seek.
+        lsm_tree::Error::Io(error) if error.kind() != ErrorKind::InvalidInput => error,
+        other => damage(format!("a file of the rows is invalid ({other})")),
+    }
+}
+
+/// The file `current` has the number and the checksum of the list. lsm-tree ignores that checksum,
+/// and a wrong list can hide a file. Without `current`, it would begin an empty tree.
+fn check_list_of_files(path: &Path) -> io::Result<()> {
+    let invalid = || damage("the list of the files of the rows has a wrong checksum");
+    let current = fs::read(path.join("current"))?;
+    let (number, rest) = current.split_first_chunk().ok_or_else(invalid)?;
+    let checksum = rest.first_chunk().ok_or_else(invalid)?;
+    let list = fs::read(path.join(format!("v{}", u64::from_le_bytes(*number))))?;
+    if xxh3_128(&list) == u128::from_le_bytes(*checksum) { Ok(()) } else { Err(invalid()) }
+}
+
+/// lsm-tree reserves memory for the sections of a file before it verifies their number, and a huge
+/// number aborts the process. A file without a table of contents can be the remains of a crash.
+fn check_table_of_contents(path: &Path) -> io::Result<()> {
+    const SECTIONS_MAX: u32 = 1_000;
+    let read_header = || {
+        let mut file = fs::File::open(path)?;
+        let mut bytes = [0; 8];
+        file.seek(SeekFrom::End(-16))?;
+        file.read_exact(&mut bytes)?;
+        file.seek(SeekFrom::Start(u64::from_le_bytes(bytes)))?;
+        file.read_exact(&mut bytes)?;
+        io::Result::Ok(bytes)
+    };
+    match read_header() {
+        Ok([b'T', b'O', b'C', b'!', count @ ..]) if SECTIONS_MAX < u32::from_le_bytes(count) => {
+            Err(damage("a file of the rows has an invalid table of contents"))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}

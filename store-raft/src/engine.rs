@@ -1,0 +1,103 @@
+//! What a replica asks of its storage. Real files and the simulated disk both provide it.
+//!
+//! All calls block. An error of the kind `InvalidData`, `UnexpectedEof` or `NotFound` is damage.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A directory with files and trees, which no other program uses.
+pub(crate) trait Volume: Send + Sync {
+    /// Returns the names of all files and trees.
+    fn names(&self) -> io::Result<Vec<String>>;
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+
+    /// Writes a whole file, atomically and durably. All earlier names become durable too.
+    fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
+
+    /// Creates the file if it is missing.
+    fn open_file(&self, name: &str) -> io::Result<Box<dyn File>>;
+
+    fn create_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>>;
+
+    fn open_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>>;
+
+    /// Removes a file or a tree that is not open.
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Returns `None` if the system does not tell.
+    fn free_bytes(&self) -> Option<u64>;
+
+    /// Ends all present and future merges early, without an error.
+    fn interrupt(&self);
+
+    /// Lets other programs use the directory.
+    fn release(&self);
+}
+
+/// A file without checksums.
+pub(crate) trait File: Send {
+    /// A power loss can undo any part of the write, until the next sync.
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    fn sync(&mut self) -> io::Result<()>;
+}
+
+/// Ordered keys with values. Each read verifies a checksum.
+pub(crate) trait Tree: Send + Sync {
+    /// Must not run at the same time as a write.
+    fn view(&self) -> Arc<dyn View>;
+
+    /// Applies `batch` atomically and durably. Each key occurs once.
+    fn write(&self, batch: Batch) -> io::Result<()>;
+
+    /// Merges as many files as fast reads require.
+    fn compact(&self) -> io::Result<()>;
+
+    /// Reads and rewrites all files, without the values that were removed or replaced.
+    fn sweep(&self) -> io::Result<()>;
+
+    /// Removes the files once the tree and its views are dropped.
+    fn discard(&self);
+}
+
+/// A tree at one moment. It waits for no write or merge, and keeps its files on the disk.
+pub(crate) trait View: Send + Sync {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
+
+    /// The range must not be empty.
+    fn range(&self, keys: Range<Vec<u8>>, order: Order) -> Pairs<'_, Vec<u8>>;
+
+    /// Returns the size of the files.
+    fn bytes(&self) -> u64;
+}
+
+/// Keys with their new values. `None` removes the key.
+pub(crate) type Batch = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
+/// Sorted keys with values. No item that follows an error counts.
+pub(crate) type Pairs<'a, T> = Box<dyn Iterator<Item = io::Result<(Vec<u8>, T)>> + 'a>;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Order {
+    Rising,
+    Falling,
+}
+
+impl Order {
+    /// Puts rising `items` into this order.
+    pub(crate) fn arrange<'a, T>(
+        self,
+        items: impl DoubleEndedIterator<Item = T> + 'a,
+    ) -> Box<dyn Iterator<Item = T> + 'a> {
+        match self {
+            Self::Rising => Box::new(items),
+            Self::Falling => Box::new(items.rev()),
+        }
+    }
+}
+
+pub(crate) fn damage(what: impl Into<String>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, what.into())
+}

@@ -1,0 +1,318 @@
+//! The files of the log.
+//!
+//! A **segment** is a file with one frame for each entry. Only the last one can be open, and grow.
+//! The **catalog** lists the segments, and has the vote. The **mark** says how many entries of the
+//! open segment were synced. So a missing entry is damage, and never looks like the end of the log.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::disk::Directory;
+use crate::engine::{File, Volume, damage};
+use crate::frame::{self, HEADER_BYTES, parse, read_small_file, small_file};
+use crate::protocol::{Entry, LogId, Vote, encode};
+
+const CATALOG: &str = "log";
+const MARK: &str = "log-mark";
+const SEGMENT_PREFIX: &str = "segment-";
+
+/// A segment takes no further append above this size.
+const SEGMENT_BYTES: u64 = 8 << 20;
+
+/// A sync is about twice as slow if the file has grown. So a small append that reaches the end
+/// also writes zeros for its successors.
+const SMALL_APPEND_BYTES: usize = 32 << 10;
+const PADDING_BYTES: usize = 256 << 10;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Catalog {
+    vote: Option<Vote>,
+    /// The last entry that was removed from the beginning.
+    purged: Option<LogId>,
+    /// The oldest comes first.
+    segments: VecDeque<Segment>,
+    /// Whether the last segment can have more entries than the file of the catalog says.
+    is_open: bool,
+    /// No number is used twice.
+    next_number: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Segment {
+    /// Names the file, and seeds its checksums.
+    number: u64,
+    /// The indices of its entries. Further frames in the file do not count.
+    pub(crate) entries: Range<u64>,
+    /// The size of its frames.
+    pub(crate) bytes: u64,
+}
+
+impl Segment {
+    fn name(&self) -> String {
+        format!("{SEGMENT_PREFIX}{}", self.number)
+    }
+}
+
+/// It is written after each sync of a segment, and synced later. So it never says too much. After a
+/// power loss, it can lack the last appends.
+#[derive(Default, Serialize, Deserialize)]
+struct Mark {
+    /// The number of the segment.
+    segment: u64,
+    /// How many of its entries were synced.
+    entries: u64,
+}
+
+/// The sound frames with which the file of a segment begins.
+struct Frames {
+    number: u64,
+    bytes: Vec<u8>,
+    /// The offset of each frame, and that of their end.
+    offsets: Vec<usize>,
+}
+
+impl Frames {
+    fn read(volume: &dyn Volume, segment: &Segment) -> io::Result<Self> {
+        let bytes = volume.read(&segment.name())?;
+        let mut offsets = vec![0];
+        let mut offset = 0;
+        while let Some(content) = frame::first(&bytes[offset..], segment.number) {
+            offset += HEADER_BYTES + content.len();
+            offsets.push(offset);
+        }
+        Ok(Self { number: segment.number, bytes, offsets })
+    }
+
+    fn count(&self) -> u64 {
+        self.offsets.len() as u64 - 1
+    }
+
+    fn require(&self, count: u64) -> io::Result<()> {
+        if count <= self.count() {
+            return Ok(());
+        }
+        let Self { number, .. } = self;
+        Err(damage(format!(
+            "only {} of {count} entries of segment {number} are sound",
+            self.count()
+        )))
+    }
+
+    fn content(&self, position: usize) -> &[u8] {
+        &self.bytes[self.offsets[position] + HEADER_BYTES..self.offsets[position + 1]]
+    }
+}
+
+struct OpenFile {
+    file: Box<dyn File>,
+    /// Includes the padding.
+    length: u64,
+}
+
+pub(crate) struct Segments {
+    catalog: Catalog,
+    /// The last segment, if it is open.
+    open: Option<OpenFile>,
+    mark: Box<dyn File>,
+    /// The segment that was read last.
+    cache: Option<Frames>,
+}
+
+impl Segments {
+    /// Opens or creates the log. Reads only the open segment, and closes it.
+    pub(crate) fn open(directory: &Directory) -> io::Result<Self> {
+        let volume = directory.volume();
+        let names = volume.names()?;
+        if directory.label().identity.is_none() && !names.iter().any(|name| name == CATALOG) {
+            volume.replace(MARK, &small_file(&Mark::default()))?;
+            volume.replace(CATALOG, &small_file(&Catalog::default()))?;
+        }
+        let mut catalog: Catalog = read_small_file(volume, CATALOG)?;
+        let mark: Mark = read_small_file(volume, MARK)?;
+        let listed = Vec::from_iter(catalog.segments.iter().map(Segment::name));
+        if let Some(missing) = listed.iter().find(|name| !names.contains(name)) {
+            return Err(damage(format!("it has no file {missing}")));
+        }
+        if let Some(last) = catalog.segments.back_mut().filter(|_| catalog.is_open) {
+            recover(volume, last, &mark)?;
+        }
+        for name in &names {
+            if name.starts_with(SEGMENT_PREFIX) && !listed.contains(name) {
+                volume.remove(name)?;
+            }
+        }
+        let mut log = Self { catalog, open: None, mark: volume.open_file(MARK)?, cache: None };
+        log.close_segment(volume)?;
+        Ok(log)
+    }
+
+    /// Removes a log that is not open.
+    pub(crate) fn remove(volume: &dyn Volume) -> io::Result<()> {
+        for name in volume.names()? {
+            if name == CATALOG || name == MARK || name.starts_with(SEGMENT_PREFIX) {
+                volume.remove(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.catalog.vote
+    }
+
+    pub(crate) fn purged(&self) -> Option<LogId> {
+        self.catalog.purged
+    }
+
+    /// Returns the index of the last entry.
+    pub(crate) fn last(&self) -> Option<u64> {
+        self.catalog.segments.back().map(|segment| segment.entries.end - 1)
+    }
+
+    pub(crate) fn closed_segments(&self) -> impl Iterator<Item = &Segment> {
+        let Catalog { segments, is_open, .. } = &self.catalog;
+        segments.iter().take(segments.len() - usize::from(*is_open))
+    }
+
+    /// Returns the first entries within `indices`, until they exceed `bytes_max`.
+    pub(crate) fn read(
+        &mut self,
+        volume: &dyn Volume,
+        indices: Range<u64>,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Entry>> {
+        let start = indices.start.max(self.catalog.purged.map_or(0, |last| last.index + 1));
+        let mut found = Vec::new();
+        let mut sum = 0;
+        for segment in &self.catalog.segments {
+            for index in start.max(segment.entries.start)..indices.end.min(segment.entries.end) {
+                if bytes_max <= sum {
+                    return Ok(found);
+                }
+                let position = index - segment.entries.start;
+                let has_it =
+                    |frames: &Frames| frames.number == segment.number && position < frames.count();
+                let frames = match self.cache.take().filter(has_it) {
+                    Some(frames) => frames,
+                    None => Frames::read(volume, segment)?,
+                };
+                frames.require(position + 1)?;
+                let content = self.cache.insert(frames).content(position as usize);
+                let entry: Entry = parse(content)?;
+                if entry.log_id.index != index {
+                    return Err(damage(format!("entry {index} is out of place")));
+                }
+                sum += content.len();
+                found.push(entry);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Appends entries with consecutive indices, durably.
+    pub(crate) fn append(&mut self, volume: &dyn Volume, entries: &[Entry]) -> io::Result<()> {
+        let Some(first) = entries.first().map(|entry| entry.log_id.index) else { return Ok(()) };
+        assert!(self.last() < Some(first), "an append replaces no entry");
+        let has_room = |last: &Segment| last.entries.end == first && last.bytes < SEGMENT_BYTES;
+        if self.open.is_none() || !self.catalog.segments.back().is_some_and(has_room) {
+            self.begin_segment(volume, first)?;
+        }
+        let segment = self.catalog.segments.back_mut().expect("a segment is open");
+        let OpenFile { file, length } = self.open.as_mut().expect("a segment is open");
+        let mut bytes = Vec::new();
+        for entry in entries {
+            assert_eq!(entry.log_id.index, segment.entries.end, "a segment has no gap");
+            frame::push(&mut bytes, segment.number, &encode(entry));
+            segment.entries.end += 1;
+        }
+        let offset = segment.bytes;
+        segment.bytes += bytes.len() as u64;
+        if *length < segment.bytes && bytes.len() < SMALL_APPEND_BYTES {
+            bytes.resize(bytes.len() + PADDING_BYTES, 0);
+        }
+        *length = (*length).max(offset + bytes.len() as u64);
+        file.write_at(offset, &bytes)?;
+        file.sync()?;
+        let entries = segment.entries.end - segment.entries.start;
+        self.mark.write_at(0, &small_file(&Mark { segment: segment.number, entries }))
+    }
+
+    pub(crate) fn sync_mark(&mut self) -> io::Result<()> {
+        self.mark.sync()
+    }
+
+    fn begin_segment(&mut self, volume: &dyn Volume, first: u64) -> io::Result<()> {
+        let segment = Segment { number: self.catalog.next_number, entries: first..first, bytes: 0 };
+        let mut file = volume.open_file(&segment.name())?;
+        file.sync()?;
+        self.open = Some(OpenFile { file, length: 0 });
+        self.catalog.next_number += 1;
+        self.catalog.segments.push_back(segment);
+        self.catalog.is_open = true;
+        self.save(volume)
+    }
+
+    /// Lets the next append begin a new segment. So no frame is ever overwritten by another.
+    pub(crate) fn close_segment(&mut self, volume: &dyn Volume) -> io::Result<()> {
+        self.open = None;
+        self.catalog.is_open = false;
+        self.retain(volume, |segment| !segment.entries.is_empty())
+    }
+
+    pub(crate) fn save_vote(&mut self, volume: &dyn Volume, vote: Vote) -> io::Result<()> {
+        self.catalog.vote = Some(vote);
+        self.save(volume)
+    }
+
+    /// Removes the entries from `first` on.
+    pub(crate) fn truncate(&mut self, volume: &dyn Volume, first: u64) -> io::Result<()> {
+        let start = self.catalog.purged.map_or(0, |last| last.index + 1);
+        for Segment { entries, .. } in &mut self.catalog.segments {
+            entries.end = if first <= start { entries.start } else { entries.end.min(first) };
+        }
+        self.close_segment(volume)
+    }
+
+    /// Removes the entries up to `last`. A file stays until all its entries are removed.
+    pub(crate) fn purge(&mut self, volume: &dyn Volume, last: LogId) -> io::Result<()> {
+        self.catalog.purged = Some(last);
+        if self.last() <= Some(last.index) {
+            self.open = None;
+            self.catalog.is_open = false;
+        }
+        self.retain(volume, |segment| last.index + 1 < segment.entries.end)
+    }
+
+    fn retain(&mut self, volume: &dyn Volume, keeps: impl Fn(&Segment) -> bool) -> io::Result<()> {
+        let (kept, removed): (VecDeque<_>, _) = self.catalog.segments.drain(..).partition(keeps);
+        self.catalog.segments = kept;
+        self.cache = None;
+        self.save(volume)?;
+        removed.iter().try_for_each(|segment| volume.remove(&segment.name()))
+    }
+
+    fn save(&self, volume: &dyn Volume) -> io::Result<()> {
+        volume.replace(CATALOG, &small_file(&self.catalog))
+    }
+}
+
+/// Finds the end of the segment that was open.
+fn recover(volume: &dyn Volume, segment: &mut Segment, mark: &Mark) -> io::Result<()> {
+    let marked = if mark.segment == segment.number { mark.entries } else { 0 };
+    let synced = marked.max(segment.entries.end - segment.entries.start);
+    let frames = Frames::read(volume, segment)?;
+    frames.require(synced)?;
+    // The further frames may be only in the cache of the system, also after a failed sync.
+    let rest = frames.offsets[synced as usize]..frames.offsets[frames.count() as usize];
+    segment.entries.end = segment.entries.start + frames.count();
+    segment.bytes = rest.end as u64;
+    let mut file = volume.open_file(&segment.name())?;
+    file.write_at(rest.start as u64, &frames.bytes[rest])?;
+    file.sync()
+}

@@ -1,0 +1,136 @@
+//! What a machine has applied, and how a command changes it. It does no I/O.
+
+use std::sync::Arc;
+
+use openraft::EntryPayload;
+use ordu::store::{Commit, Shard};
+
+use crate::engine::View;
+use crate::protocol::{Answer, Command, Entry, Fence, Head, Membership, weight};
+use crate::rows::{Changes, Layers, is_deletion};
+
+pub(super) struct State {
+    head: Head,
+    rows: Layers,
+    /// The head that belongs to the saved rows.
+    saved_head: Head,
+    /// The weight of what was applied since the last checkpoint began.
+    unsaved_bytes: u64,
+    /// Whether a deletion may have been applied since the last question.
+    has_deleted: bool,
+}
+
+impl State {
+    /// The log of an earlier run can have deletions.
+    pub(super) fn new(head: Head, saved: Arc<dyn View>) -> Self {
+        let rows = Layers::new(saved);
+        Self { saved_head: head.clone(), head, rows, unsaved_bytes: 0, has_deleted: true }
+    }
+
+    pub(super) fn head(&self) -> &Head {
+        &self.head
+    }
+
+    pub(super) fn rows(&self) -> &Layers {
+        &self.rows
+    }
+
+    pub(super) fn saved_head(&self) -> &Head {
+        &self.saved_head
+    }
+
+    pub(super) fn unsaved_bytes(&self) -> u64 {
+        self.unsaved_bytes
+    }
+
+    pub(super) fn take_deletion(&mut self) -> bool {
+        std::mem::take(&mut self.has_deleted)
+    }
+
+    pub(super) fn replace_head(&mut self, head: Head) {
+        self.head = head;
+        self.unsaved_bytes += 1;
+    }
+
+    /// Returns what the checkpoint must write; `None` if nothing has changed.
+    pub(super) fn begin_checkpoint(&mut self) -> Option<(Head, Changes)> {
+        if std::mem::take(&mut self.unsaved_bytes) == 0 {
+            return None;
+        }
+        self.rows.saving = std::mem::take(&mut self.rows.recent);
+        Some((self.head.clone(), self.rows.saving.clone()))
+    }
+
+    /// Returns the previous layers. Their drop can remove files, so it must not hold the lock.
+    pub(super) fn end_checkpoint(&mut self, head: Head, saved: Arc<dyn View>) -> Layers {
+        self.saved_head = head;
+        let rows = Layers { recent: self.rows.recent.clone(), ..Layers::new(saved) };
+        std::mem::replace(&mut self.rows, rows)
+    }
+
+    pub(super) fn apply(&mut self, entry: Entry) -> Answer {
+        let is_new = self.head.applied.is_none_or(|last| last.index < entry.log_id.index);
+        assert!(is_new, "the machine applies each entry once, in order");
+        self.head.applied = Some(entry.log_id);
+        self.unsaved_bytes += weight(&entry) as u64;
+        match entry.payload {
+            EntryPayload::Normal(command) => return self.execute(command),
+            EntryPayload::Membership(voters) => {
+                self.head.membership = Membership::new(Some(entry.log_id), voters);
+            }
+            EntryPayload::Blank => (),
+        }
+        Answer::Done
+    }
+
+    pub(super) fn execute(&mut self, command: Command) -> Answer {
+        self.unsaved_bytes += 1;
+        let head = &mut self.head;
+        match command {
+            Command::Form(names) if head.wanted.is_empty() => head.wanted = names,
+            Command::Form(_) => (),
+            Command::Add(node) => {
+                head.wanted.insert(node);
+            }
+            Command::Remove(node) if head.wanted.iter().eq([&node]) => {
+                return Answer::Refused(format!("{node} is its last replica; add another first"));
+            }
+            Command::Remove(node) => {
+                head.wanted.remove(&node);
+            }
+            Command::Prepare(proposed) => {
+                return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
+            }
+            Command::Open(shards) => {
+                return Answer::Epochs(shards.into_iter().map(|shard| self.open(shard)).collect());
+            }
+            Command::Commit(commits) => {
+                let accepted = commits.into_iter().map(|commit| self.commit(commit));
+                return Answer::Accepted(accepted.collect());
+            }
+        }
+        Answer::Done
+    }
+
+    fn open(&mut self, shard: Shard) -> u64 {
+        let fence = self.head.shards.entry(shard).or_default();
+        *fence = Fence { epoch: fence.epoch + 1, sequence: 0 };
+        fence.epoch
+    }
+
+    fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
+        let Some(fence) = self.head.shards.get_mut(&shard) else { return false };
+        assert!(0 < fence.epoch, "an opened shard has an epoch");
+        if fence.epoch != epoch {
+            return false;
+        }
+        if fence.sequence < sequence && !writes.is_empty() {
+            fence.sequence = sequence;
+            for (id, row) in writes {
+                self.has_deleted |= is_deletion(&id, row.as_ref());
+                self.rows.recent.write(&id, row, self.head.shard_count());
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,137 @@
+//! The tree with the rows of the last checkpoint, and the one that receives a snapshot.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::disk::Directory;
+use crate::engine::{Tree, damage};
+use crate::frame::parse;
+use crate::protocol::{Head, Rows, encode, write_weight};
+use crate::rows::{Changes, HEAD};
+
+/// A checkpoint is due when the changes have this weight. It bounds the work of a restart.
+pub(super) const CHECKPOINT_BYTES: u64 = 16 << 20;
+
+const TREE_PREFIX: &str = "rows-";
+
+fn name(number: u64) -> String {
+    format!("{TREE_PREFIX}{number}")
+}
+
+pub(super) struct Trees {
+    current: Arc<dyn Tree>,
+    /// How many bytes in the files of the current tree were deleted since the last sweep began.
+    deleted_bytes: u64,
+    staged: Option<Staged>,
+    /// The highest number that a tree has had.
+    last_number: u64,
+}
+
+/// The pages of a snapshot, until it is whole.
+struct Staged {
+    number: u64,
+    tree: Arc<dyn Tree>,
+    /// The rows that the tree lacks.
+    changes: Changes,
+    /// Their weight.
+    bytes: u64,
+}
+
+impl Trees {
+    /// Also returns the head of the last checkpoint.
+    pub(super) fn open(directory: &Directory) -> io::Result<(Self, Head)> {
+        let volume = directory.volume();
+        let number = directory.label().tree;
+        let opened = number.map(|number| volume.open_tree(&name(number))).transpose()?;
+        for found in volume.names()? {
+            if found.starts_with(TREE_PREFIX) && Some(&found) != number.map(name).as_ref() {
+                volume.remove(&found)?;
+            }
+        }
+        let current = match opened {
+            Some(tree) => tree,
+            None => {
+                let tree = volume.create_tree(&name(0))?;
+                write(&*tree, &Changes::default(), &Head::default(), 0)?;
+                directory.relabel(|label| label.tree = Some(0))?;
+                tree
+            }
+        };
+        let saved = current.view().get(HEAD)?.ok_or_else(|| damage("the rows have no head"))?;
+        let (head, deleted_bytes) = parse(&saved)?;
+        let last_number = number.unwrap_or(0);
+        Ok((Self { current, deleted_bytes, staged: None, last_number }, head))
+    }
+
+    pub(super) fn current(&self) -> &Arc<dyn Tree> {
+        &self.current
+    }
+
+    pub(super) fn deleted_bytes(&self) -> u64 {
+        self.deleted_bytes
+    }
+
+    pub(super) fn save(&mut self, head: &Head, changes: &Changes) -> io::Result<()> {
+        self.deleted_bytes = write(&*self.current, changes, head, self.deleted_bytes)?;
+        Ok(())
+    }
+
+    /// Notes that a sweep has `erased` so many bytes. A snapshot can have replaced its `tree`.
+    pub(super) fn end_sweep(
+        &mut self,
+        tree: &Arc<dyn Tree>,
+        erased: u64,
+        head: &Head,
+    ) -> io::Result<()> {
+        if erased == 0 || !Arc::ptr_eq(tree, &self.current) {
+            return Ok(());
+        }
+        assert!(erased <= self.deleted_bytes, "one sweep runs at a time");
+        self.deleted_bytes -= erased;
+        self.save(head, &Changes::default())
+    }
+
+    pub(super) fn begin_staging(&mut self, directory: &Directory) -> io::Result<()> {
+        if let Some(abandoned) = self.staged.take() {
+            abandoned.tree.discard();
+        }
+        self.last_number += 1;
+        let number = self.last_number;
+        let tree = directory.volume().create_tree(&name(number))?;
+        self.staged = Some(Staged { number, tree, changes: Changes::default(), bytes: 0 });
+        Ok(())
+    }
+
+    /// Returns the staged tree if it has got a new file.
+    pub(super) fn stage(&mut self, shards: u32, rows: Rows) -> io::Result<Option<&Arc<dyn Tree>>> {
+        let staged = self.staged.as_mut().expect("the first page begins a snapshot");
+        for (id, row) in rows {
+            staged.bytes += write_weight(&id, Some(&row)) as u64;
+            staged.changes.write(&id, Some(row), shards);
+        }
+        if staged.bytes < CHECKPOINT_BYTES {
+            return Ok(None);
+        }
+        staged.bytes = 0;
+        write(&*staged.tree, &std::mem::take(&mut staged.changes), &Head::default(), 0)?;
+        Ok(Some(&staged.tree))
+    }
+
+    /// Makes the staged tree the current one.
+    pub(super) fn install(&mut self, directory: &Directory, head: &Head) -> io::Result<()> {
+        let staged = self.staged.take().expect("a page precedes the end of a snapshot");
+        write(&*staged.tree, &staged.changes, head, 0)?;
+        directory.relabel(|label| label.tree = Some(staged.number))?;
+        std::mem::replace(&mut self.current, staged.tree).discard();
+        self.deleted_bytes = 0;
+        Ok(())
+    }
+}
+
+/// Writes `changes` and `head` at once. Returns the `deleted` bytes with those of the changes.
+fn write(tree: &dyn Tree, changes: &Changes, head: &Head, deleted: u64) -> io::Result<u64> {
+    let (mut batch, newly_deleted) = changes.to_batch(&*tree.view())?;
+    let deleted = deleted + newly_deleted;
+    batch.push((HEAD.to_vec(), Some(encode(&(head, deleted)))));
+    tree.write(batch).map(|()| deleted)
+}

@@ -1,0 +1,166 @@
+//! The keys and the values in the tree. Keys sort like the values that they encode.
+//!
+//! | tag | rest of the key | value |
+//! |---|---|---|
+//! | `d` | kind, shard, due time, entity, row | none; the index by due time |
+//! | `h` | none | the head |
+//! | `l` | kind, entity | none; the index of listed records |
+//! | `r` | kind, entity, row | the bytes, the due time, and flags |
+//! | `t` | kind, entity, row | the key of that row in the index by due time |
+
+use std::io;
+
+use ordu::WallTime;
+use ordu::store::{DueRow, Key, Row, RowId};
+
+use crate::engine::damage;
+
+const DUE: u8 = b'd';
+pub(crate) const HEAD: &[u8] = b"h";
+const LISTED: u8 = b'l';
+const ROW: u8 = b'r';
+const TIMER: u8 = b't';
+
+const IS_LISTED: u8 = 1;
+const IS_DUE: u8 = 2;
+
+/// In a text, this byte follows each zero. Two zeros end the text.
+const ESCAPE: u8 = 0xff;
+
+fn push_text(bytes: &mut Vec<u8>, text: &[u8]) {
+    for byte in text {
+        bytes.push(*byte);
+        if *byte == 0 {
+            bytes.push(ESCAPE);
+        }
+    }
+    bytes.extend([0, 0]);
+}
+
+fn take_text(bytes: &mut &[u8]) -> Option<Vec<u8>> {
+    let mut text = Vec::new();
+    loop {
+        let byte = *bytes.split_off_first()?;
+        if byte == 0 && *bytes.split_off_first()? != ESCAPE {
+            return Some(text);
+        }
+        text.push(byte);
+    }
+}
+
+fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}
+
+fn push_entity(bytes: &mut Vec<u8>, key: &Key) {
+    bytes.extend(key.hash().to_be_bytes());
+    push_text(bytes, key.bytes());
+}
+
+fn take_entity(bytes: &mut &[u8]) -> Option<Key> {
+    let hash = u32::from_be_bytes(take_array(bytes)?);
+    Some(Key::from_parts(hash, take_text(bytes)?.into()))
+}
+
+fn prefix(tag: u8, kind: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(64);
+    bytes.push(tag);
+    push_text(&mut bytes, kind.as_bytes());
+    bytes
+}
+
+/// Returns the lowest key above `key`.
+pub(super) fn successor(mut key: Vec<u8>) -> Vec<u8> {
+    key.push(0);
+    key
+}
+
+pub(super) fn row(kind: &str, key: &Key, row: &[u8]) -> Vec<u8> {
+    let mut bytes = prefix(ROW, kind);
+    push_entity(&mut bytes, key);
+    bytes.extend_from_slice(row);
+    bytes
+}
+
+pub(super) fn all_rows() -> std::ops::Range<Vec<u8>> {
+    vec![ROW]..vec![ROW + 1]
+}
+
+/// Takes the key of a row, or that of a record in the index of listed records.
+pub(super) fn parse_id(key: &[u8]) -> io::Result<RowId> {
+    let parse = || {
+        let mut rest = key.get(1..)?;
+        let kind = String::from_utf8(take_text(&mut rest)?).ok()?.into();
+        let key = take_entity(&mut rest)?;
+        Some(RowId { kind, key, row: rest.into() })
+    };
+    parse().ok_or_else(|| damage("the key of a row is invalid"))
+}
+
+pub(super) fn listed(row_key: &[u8]) -> Vec<u8> {
+    [&[LISTED], &row_key[1..]].concat()
+}
+
+pub(super) fn all_listed(kind: &str) -> std::ops::Range<Vec<u8>> {
+    let start = prefix(LISTED, kind);
+    let mut end = start.clone();
+    *end.last_mut().expect("a text ends with zeros") = 1;
+    start..end
+}
+
+pub(super) fn timer(row_key: &[u8]) -> Vec<u8> {
+    [&[TIMER], &row_key[1..]].concat()
+}
+
+/// Returns the lowest key of the rows of a shard that are due at `time`.
+pub(super) fn due_at(kind: &str, shard: u32, time: WallTime) -> Vec<u8> {
+    let mut bytes = prefix(DUE, kind);
+    bytes.extend(shard.to_be_bytes());
+    bytes.extend(time.as_millis().to_be_bytes());
+    bytes
+}
+
+pub(super) fn due(kind: &str, shard: u32, time: WallTime, key: &Key, row: &[u8]) -> Vec<u8> {
+    let mut bytes = due_at(kind, shard, time);
+    push_entity(&mut bytes, key);
+    bytes.extend_from_slice(row);
+    bytes
+}
+
+pub(super) fn parse_due(key: &[u8]) -> io::Result<DueRow> {
+    let parse = || {
+        let mut rest = key.get(1..)?;
+        take_text(&mut rest)?;
+        take_array::<4>(&mut rest)?;
+        let due = WallTime::from_millis(u64::from_be_bytes(take_array(&mut rest)?));
+        let key = take_entity(&mut rest)?;
+        Some(DueRow { due, key, row: rest.into() })
+    };
+    parse().ok_or_else(|| damage("the key of a due row is invalid"))
+}
+
+pub(super) fn value(Row { bytes, due, is_listed }: &Row) -> Vec<u8> {
+    let mut value = Vec::with_capacity(bytes.len() + 9);
+    value.extend_from_slice(bytes);
+    let mut flags = if *is_listed { IS_LISTED } else { 0 };
+    if let Some(due) = due {
+        value.extend(due.as_millis().to_be_bytes());
+        flags |= IS_DUE;
+    }
+    value.push(flags);
+    value
+}
+
+pub(super) fn parse_value(value: &[u8]) -> io::Result<Row> {
+    let parse = || {
+        let (flags, rest) = value.split_last()?;
+        let is_listed = flags & IS_LISTED != 0;
+        if flags & IS_DUE == 0 {
+            return Some(Row { bytes: rest.into(), due: None, is_listed });
+        }
+        let (bytes, due) = rest.split_last_chunk()?;
+        let due = Some(WallTime::from_millis(u64::from_be_bytes(*due)));
+        Some(Row { bytes: bytes.into(), due, is_listed })
+    };
+    parse().ok_or_else(|| damage("a row is invalid"))
+}

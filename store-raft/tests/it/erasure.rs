@@ -1,0 +1,114 @@
+//! Deleted bytes leave the disks, without any further write.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use ordu::store::{Row, RowId};
+use ordu_store_raft::{Raft, SimulatedDisk};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use crate::cluster::{Cluster, Network, add, degradation, pass};
+use crate::raw::{Writer, export, files, id, persist, size, tables};
+
+const SECRET: &[u8] = b"a secret of 20 bytes";
+
+fn secret_ids() -> Vec<RowId> {
+    Vec::from_iter((0..2_000_u32).map(|number| id(1, [SECRET, &number.to_be_bytes()].concat())))
+}
+
+/// Writes 2,000 rows of so many `secrets` each, or removes them.
+async fn write_secrets(writer: &mut Writer<'_>, secrets: Option<usize>) {
+    let row = secrets.map(|count| Row::plain(SECRET.repeat(count).into()));
+    for page in secret_ids().chunks(1_000) {
+        writer.commit(page.iter().map(|id| (id.clone(), row.clone())).collect()).await;
+    }
+}
+
+fn has_secret(directory: &Path) -> bool {
+    let text = str::from_utf8(SECRET).unwrap();
+    let mut contents = files(directory).into_iter().flat_map(fs::read);
+    contents.any(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+}
+
+fn total_size(directory: &Path) -> u64 {
+    files(directory).iter().map(|file| size(file)).sum()
+}
+
+/// Lets time pass quickly until `is_done`.
+async fn skip_until(network: &Network, what: &str, is_done: impl Fn() -> bool) {
+    for _ in 0..600 {
+        if is_done() {
+            return;
+        }
+        network.skip(Duration::from_secs(7));
+        sleep(Duration::from_millis(150)).await;
+    }
+    panic!("{what} does not happen");
+}
+
+#[tokio::test]
+async fn files_shrink_and_lose_the_deleted_bytes() {
+    let directory = TempDir::new().unwrap();
+    let directory = directory.path();
+    let network = Network::at(1);
+    let raft = Raft::new(directory);
+    let _node = network.builder("a", &[], raft.clone()).start().await.unwrap();
+    let mut writer = Writer::open(&raft).await;
+    let record = |bytes: &[u8], is_listed| Some(Row { bytes: bytes.into(), due: None, is_listed });
+    let is_saved = || tables(directory).iter().any(|table| has_secret(table));
+
+    writer.commit(vec![(id(0, ""), record(&[1; 200_000], true))]).await;
+    write_secrets(&mut writer, Some(450)).await;
+    skip_until(&network, "a checkpoint", is_saved).await;
+    assert!(18_000_000 < total_size(directory));
+    write_secrets(&mut writer, None).await;
+    skip_until(&network, "the shrinking", || total_size(directory) < 250_000).await;
+    skip_until(&network, "the erasure of the rows", || !has_secret(directory)).await;
+
+    // The state of this entity is a tiny part of the store, and its record stays.
+    writer.commit(vec![(id(2, ""), record(SECRET, true)), (id(3, ""), None)]).await;
+    skip_until(&network, "a checkpoint", is_saved).await;
+    writer.commit(vec![(id(2, ""), record(b"deleted", false))]).await;
+    skip_until(&network, "the erasure of the record", || !has_secret(directory)).await;
+    assert_eq!(persist(async || export(&raft).await).await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_replicas_shrink_within_a_minute() {
+    let mut cluster = Cluster::formed().await;
+    let sizes =
+        |cluster: &Cluster| Vec::from_iter(cluster.disks[..3].iter().map(SimulatedDisk::size));
+    let raft = cluster.raft(0).clone();
+    let mut writer = Writer::open(&raft).await;
+    write_secrets(&mut writer, Some(50)).await;
+    assert!(sizes(&cluster).iter().all(|size| 2_000_000 < *size));
+
+    write_secrets(&mut writer, None).await;
+    // A restart does not forget the deletion.
+    pass(10).await;
+    cluster.crash(2).await;
+    cluster.start_ready(&[2]).await;
+    pass(45).await;
+    assert!(sizes(&cluster).iter().all(|size| *size < 300_000), "{:?}", sizes(&cluster));
+    add(cluster.node(2), 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_keeps_its_log_for_a_missing_replica() {
+    let mut cluster = Cluster::formed().await;
+    let [leader, _, missing] = cluster.roles().await;
+    cluster.crash(missing).await;
+    let raft = cluster.raft(leader).clone();
+    let mut writer = Writer::open(&raft).await;
+    write_secrets(&mut writer, Some(50)).await;
+    write_secrets(&mut writer, None).await;
+    pass(60).await;
+    assert!(2_000_000 < cluster.disks[leader].size());
+
+    cluster.start_ready(&[missing]).await;
+    pass(45).await;
+    assert!(cluster.disks.iter().all(|disk| disk.size() < 300_000));
+    assert_eq!(degradation(cluster.node(leader)).await, "");
+}
