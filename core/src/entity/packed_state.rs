@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::codec::{decode_first, decode_state, encode};
+use crate::codec::{decode_prefix, decode_state, encode};
 use crate::types::Blob;
 
 /// The first byte of a packed state.
@@ -74,8 +74,8 @@ impl PackedState {
 /// Returns what `state` counts against the limit of an entity: only the encoding in its own version
 /// if it has two, and otherwise all its bytes. Reads only the header.
 pub(super) fn counted_bytes(state: &[u8]) -> usize {
-    match decode_first::<(u8, usize, u32, usize)>(state) {
-        Ok(((FORMAT, 2, _, own), _)) if own < state.len() && state.len() <= PACKED_BYTES_MAX => own,
+    match decode_prefix::<(u8, usize, u32, usize)>(state) {
+        Ok((FORMAT, 2, _, own)) if own < state.len() && state.len() <= PACKED_BYTES_MAX => own,
         Ok(_) | Err(_) => state.len(),
     }
 }
