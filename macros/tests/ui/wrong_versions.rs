@@ -1,5 +1,4 @@
 use ordu::{Upgrade, Versioned};
-use serde::{Deserialize, Serialize};
 
 macro_rules! upgrade {
     ($previous:ident => $next:ident) => {
@@ -17,10 +16,10 @@ macro_rules! upgrade {
     };
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Versioned)]
 struct Second {}
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Versioned)]
 struct LacksALink {}
 
 upgrade!(Second => LacksALink);
