@@ -8,12 +8,19 @@ use ordu_store_postgres::{Postgres, TestServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, Statement};
 
 use crate::{NO_FSYNC, TIMEOUT, commit, eventually, manifest, opened, shard};
 
 /// The last message of a call.
 const SYNC: &[u8] = b"S\0\0\0\x04";
+
+/// Finds the backend of the store if it has the wait event `$1`, and holds no lock and no snapshot.
+/// Each transaction locks its own virtual id, which blocks nothing without a snapshot.
+const HOLDS_NOTHING: &str = "
+    SELECT FROM pg_stat_activity AS backend
+    WHERE application_name = 'frozen' AND wait_event = $1 AND backend_xmin IS NULL
+        AND NOT EXISTS (SELECT FROM pg_locks WHERE pid = backend.pid AND locktype <> 'virtualxid')";
 
 /// Stands between one store and the server.
 struct Proxy {
@@ -21,6 +28,7 @@ struct Proxy {
     listener: TcpListener,
     /// A direct connection, which looks at the backend of the store.
     observer: Client,
+    holds_nothing: Statement,
 }
 
 /// Both ends of one connection through a [`Proxy`].
@@ -38,7 +46,8 @@ impl Proxy {
         let (observer, socket) = tokio_postgres::connect(&server.url(), NoTls).await.unwrap();
         tokio::spawn(socket);
         opened(server.url()).await;
-        Some((Self { server, listener, observer }, store))
+        let holds_nothing = observer.prepare(HOLDS_NOTHING).await.unwrap();
+        Some((Self { server, listener, observer, holds_nothing }, store))
     }
 
     /// Returns the idle connection that `store` opens for its next operation.
@@ -58,19 +67,13 @@ impl Proxy {
         link.unwrap()
     }
 
-    /// Waits until the backend has this wait event, and holds no lock and no snapshot. Each
-    /// transaction locks its own virtual id, which blocks nothing without a snapshot.
+    /// The backend may still be at work, so this waits. What it holds for a client, it keeps.
     async fn assert_holds_nothing(&self, wait_event: &str) {
-        let query = format!(
-            "SELECT FROM pg_stat_activity AS backend
-             WHERE application_name = 'frozen' AND wait_event = '{wait_event}'
-                AND backend_xmin IS NULL AND NOT EXISTS
-                    (SELECT FROM pg_locks WHERE pid = backend.pid AND locktype <> 'virtualxid')"
-        );
-        eventually(async || self.observer.execute(&query, &[]).await.unwrap() == 1).await;
+        let count = async || self.observer.execute(&self.holds_nothing, &[&wait_event]).await;
+        eventually(async || count().await.unwrap() == 1).await;
     }
 
-    /// Forwards one call, and looks at the server after each byte.
+    /// Forwards the requests, and looks at the server after each byte.
     async fn trickle(&self, link: &mut Link) -> Infallible {
         let (mut requests, mut to_client) = link.client.split();
         let (mut answers, mut to_backend) = link.backend.split();

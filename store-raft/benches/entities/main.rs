@@ -1,16 +1,13 @@
-//! Measures three nodes on both stores. `docs/src/benchmarks.md` explains the rows. Needs Linux,
-//! and 8 GB of disk. Arguments select: `speed`, `pooled`, `timers`, `scale`, `disks`, `faults`,
-//! `overload`, `kinds`. The last two run their nodes in this process.
+//! Measures three nodes under faults and at scale. `docs/src/benchmarks.md` explains the rows.
+//! Needs Linux, and 8 GB of disk. Arguments select: `timers`, `scale`, `faults`, `overload`,
+//! `kinds`. The last two run their nodes in this process. `benches/table` measures the speed.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
 
 mod kinds;
 mod overload;
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
@@ -67,7 +64,7 @@ fn builder(name: &str, url: &str) -> NodeBuilder {
     builder.max_awake_bytes(4 << 30)
 }
 
-/// This process makes the calls. It is one of the three nodes, or their client.
+/// This process makes the calls, as a client of the three nodes.
 struct Cluster {
     node: Node,
     url: String,
@@ -82,14 +79,13 @@ struct Callers {
 }
 
 impl Cluster {
-    async fn start(url: String, is_client: bool) -> Self {
+    async fn start(url: String) -> Self {
         let mut others = vec![spawn(0, &url, None)];
-        for number in 1..2 + usize::from(is_client) {
+        for number in 1..3 {
             others.push(spawn(number, &url, others.first()));
         }
         let client = Node::builder("caller").role(Role::Client);
-        let node = if is_client { client } else { builder("n2", &url) };
-        let node = node.seeds([&others[0].address]).start().await.unwrap();
+        let node = client.seeds([&others[0].address]).start().await.unwrap();
         let cluster = Self { node, url, others };
         cluster.others.iter().for_each(|other| other.call(&()));
         cluster.balance().await;
@@ -131,8 +127,9 @@ impl Cluster {
         let mut keys: Vec<_> = keys.map(|key| (hash(&key.to_string()), key)).collect();
         keys.sort_unstable();
         let (hashes, keys): (Vec<_>, Vec<_>) = keys.into_iter().unzip();
-        let copy = "INSERT INTO ordu_records SELECT h, h >> 26, NULL, true, 'page', k::text::bytea,
-            (SELECT bytes FROM ordu_records WHERE hash = $3 AND key = $4)
+        let copy =
+            "INSERT INTO ordu_rows SELECT h, h >> 26, NULL, true, 'page', k::text::bytea, '',
+            (SELECT bytes FROM ordu_rows WHERE hash = $3 AND key = $4 AND row_key = '')
             FROM unnest($1::bigint[], $2::oid[]) AS new(h, k)";
         client.execute(copy, &[&hashes, &keys, &hash(&model), &model.as_bytes()]).await.unwrap();
         for sql in ["VACUUM ANALYZE", "CHECKPOINT"] {
@@ -211,138 +208,16 @@ fn page(node: &Node, key: u32) -> PageHandle {
     node.entity::<Page>(key.to_string())
 }
 
-fn number_after(label: &str, text: &str) -> f64 {
-    text.split_once(label).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
-}
-
 fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let mut values = Vec::from_iter(values);
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }
 
-/// Lets Ordu and a baseline take turns. `ordu` returns its number of calls, and `bare` a rate.
-async fn compare(row: &str, bare: impl AsyncFn() -> f64, mut ordu: impl AsyncFnMut() -> usize) {
-    let mut rates = Vec::new();
-    for _ in 0..3 {
-        let began = Instant::now();
-        rates.push((ordu().await as f64 / began.elapsed().as_secs_f64(), bare().await));
-    }
-    let own = median(rates.iter().map(|(own, _)| *own));
-    let bare = median(rates.iter().map(|(_, bare)| *bare));
-    let ratios: Vec<_> = rates.iter().map(|(own, bare)| own / bare).collect();
-    println!("{row}: {own:.0}/s, baseline {bare:.0}/s, ratios of the rates {ratios:.2?}");
-}
-
-async fn speed(server: &TestServer, is_pooled: bool) {
-    let text = "x".repeat(STATE_BYTES);
-    server.sql(&format!(
-        "CREATE TABLE bare (key int PRIMARY KEY, text text) WITH (fillfactor = 80);
-         INSERT INTO bare SELECT generate_series(1, {KEYS}), '{text}'"
-    ));
-    let pgbench = |url: &str, clients: u32, sql: &str| {
-        server.write("script", &format!("\\set key random(1, {KEYS})\n{sql} WHERE key = :key"));
-        let mode = if url == server.url() { "prepared" } else { "extended" };
-        let line = format!(
-            "-n -fscript -t{} -c{clients} -M{mode} -Dtext={text} {url}",
-            (20_000 / clients).min(5_000)
-        );
-        number_after("tps =", &server.run("pgbench", &Vec::from_iter(line.split(' '))))
-    };
-    let writes = async |row, cluster: &Cluster, callers, clients| {
-        let write = async || Cluster::write_during(&cluster.node, callers, sleep(2 * SECOND)).await;
-        cluster.each(0..KEYS, async |page| page.write(STATE_BYTES).await.unwrap()).await;
-        let update = async || pgbench(&cluster.url, clients, "UPDATE bare SET text = :text");
-        compare(row, update, async || write().await.len()).await;
-    };
-    if is_pooled {
-        let cluster = Cluster::start(server.start_pgbouncer().unwrap(), false).await;
-        writes("writes, 256 callers, through PgBouncer", &cluster, 256, 256).await;
-        return cluster.stop().await;
-    }
-    let cluster = Cluster::start(server.url(), false).await;
-    let mut asleep = KEYS..;
-    cluster.fill(KEYS..KEYS + 15_000, STATE_BYTES).await;
-    let wake = async || {
-        let node = cluster.node.clone();
-        let keys = Vec::from_iter(asleep.by_ref().take(5_000));
-        let reads = stream::iter(keys).then(move |key| page(&node, key).writes().into_future());
-        tokio::spawn(reads.map(|writes| assert_eq!(writes, Ok(1))).count()).await.unwrap()
-    };
-    let select = async || pgbench(&cluster.url, 1, "SELECT text FROM bare");
-    compare("wake and read", select, wake).await;
-    writes("write, one caller", &cluster, 1, 1).await;
-    let shards = cluster.node.supervisor("shards");
-    let node = &cluster.node;
-    let own = |keys: Range<u32>| {
-        let is_own = |key: &u32| {
-            let name = format!("page/shard/{}", Key::new(key.to_string()).shard(64));
-            shards.lookup(name.as_str()).and_then(|shard| shard.process).unwrap().node()
-                == node.id()
-        };
-        Vec::from_iter(keys.filter(is_own).map(|key| page(node, key)))
-    };
-    let awake = own(0..KEYS);
-    let fresh = KEYS + 15_000..KEYS + 45_000;
-    cluster.fill(fresh.clone(), STATE_BYTES).await;
-    let mut asleep = own(fresh).into_iter();
-    let wake = async || {
-        let reads = stream::iter(Vec::from_iter(asleep.by_ref().take(3_000)));
-        let reads = reads.then(|page| page.writes().into_future());
-        tokio::spawn(reads.map(|writes| assert_eq!(writes, Ok(1))).count()).await.unwrap()
-    };
-    compare("wake and read, on the owner", select, wake).await;
-    let write = async || {
-        let calls = stream::iter(awake.clone()).then(|page| page.write(STATE_BYTES).into_future());
-        tokio::spawn(calls.map(Result::unwrap).count()).await.unwrap()
-    };
-    let update = async || pgbench(&cluster.url, 1, "UPDATE bare SET text = :text");
-    compare("write, one caller, on the owner", update, write).await;
-    writes("writes, 256 callers", &cluster, 256, 256).await;
-    writes("the same, beside 16 clients of pgbench", &cluster, 256, 16).await;
-    cluster.stop().await;
-}
-
-/// Returns how often a second one thread can sync a state, and exchange it with another by TCP.
-fn bare_writes(directory: &TempDir) -> f64 {
-    const COUNT: usize = 3_000;
-    let file = tempfile::tempfile_in(directory).unwrap();
-    file.write_all_at(&vec![1; COUNT * STATE_BYTES], 0).and_then(|()| file.sync_all()).unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut state = [0; STATE_BYTES];
-    let mut near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let far = listener.accept().unwrap().0;
-    near.set_nodelay(true).and_then(|()| far.set_nodelay(true)).unwrap();
-    std::thread::spawn(move || std::io::copy(&mut &far, &mut &far));
-    let began = Instant::now();
-    for at in (0..COUNT * STATE_BYTES).step_by(STATE_BYTES) {
-        file.write_all_at(&state, at as u64).and_then(|()| file.sync_data()).unwrap();
-        near.write_all(&state).and_then(|()| near.read_exact(&mut state)).unwrap();
-    }
-    COUNT as f64 / began.elapsed().as_secs_f64()
-}
-
-async fn disks(server: &TestServer) {
-    let directory = TempDir::new().unwrap();
-    let own = Cluster::start(directory.path().display().to_string(), false).await;
-    let write = async |cluster: &Cluster, callers| {
-        Cluster::write_during(&cluster.node, callers, sleep(2 * SECOND)).await.len()
-    };
-    own.each(0..KEYS, async |page| page.write(STATE_BYTES).await.unwrap()).await;
-    let bare = async || bare_writes(&directory);
-    compare("own disks, one caller", bare, async || write(&own, 1).await).await;
-    let other = Cluster::start(server.url(), false).await;
-    other.each(0..KEYS, async |page| page.write(STATE_BYTES).await.unwrap()).await;
-    let postgres = async || write(&other, 256).await as f64 / 2.0;
-    compare("own disks, 256 callers", postgres, async || write(&own, 256).await).await;
-    own.stop().await;
-    other.stop().await;
-}
-
 /// Kills the leader, restarts all nodes, and wipes a replica of a million entities.
 async fn faults() {
     let directory = TempDir::new().unwrap();
-    let mut cluster = Cluster::start(directory.path().display().to_string(), true).await;
+    let mut cluster = Cluster::start(directory.path().display().to_string()).await;
     let node = cluster.node.clone();
     let raft = Raft::without_disk();
     let mut kills = Vec::new();
@@ -397,16 +272,16 @@ fn print_waits(row: &str, waits: &[Duration]) {
 }
 
 async fn timers(server: &TestServer) {
-    let cluster = Cluster::start(server.url(), true).await;
+    let cluster = Cluster::start(server.url()).await;
     let keys = KEYS..KEYS + 100_000;
     cluster.fill(keys.clone(), STATE_BYTES).await;
     let due = UNIX_EPOCH.elapsed().unwrap() + 40 * SECOND;
     cluster.each(keys.clone(), async |page| page.arm(due).await.unwrap()).await;
     // In a new cluster, all entities sleep.
     cluster.stop().await;
-    let cluster = Cluster::start(server.url(), true).await;
+    let cluster = Cluster::start(server.url()).await;
     sleep(due - UNIX_EPOCH.elapsed().unwrap()).await;
-    let pending = "SET enable_seqscan = off; SELECT 1 FROM ordu_records WHERE 0 < due LIMIT 1";
+    let pending = "SET enable_seqscan = off; SELECT 1 FROM ordu_rows WHERE 0 < due LIMIT 1";
     while !server.sql(pending).is_empty() {
         sleep(SECOND / 4).await;
     }
@@ -417,7 +292,7 @@ async fn timers(server: &TestServer) {
 }
 
 async fn scale(server: &TestServer) {
-    let mut cluster = Cluster::start(server.url(), true).await;
+    let mut cluster = Cluster::start(server.url()).await;
     for counts in [0, KEYS, 100_000, KEYS + 1_000_000, 5_000_000].windows(2) {
         let keys = counts[0]..counts[1];
         cluster.fill(keys, if counts[0] < 1_000_000 { STATE_BYTES } else { 0 }).await;
@@ -434,7 +309,7 @@ async fn scale(server: &TestServer) {
 async fn churn(entities: u32, old: Cluster) -> Cluster {
     let url = old.url.clone();
     old.stop().await;
-    let mut cluster = Cluster::start(url, true).await;
+    let mut cluster = Cluster::start(url).await;
     println!("{entities} asleep: {} kB for each node", cluster.memory() / 3_000);
     let mut kills = Vec::new();
     let mut joins = Vec::new();
@@ -460,17 +335,15 @@ async fn main() {
         requests.for_each(|((), caller)| caller.answer(()));
         return node.leave().await.unwrap();
     }
-    let all = ["speed", "pooled", "timers", "scale", "disks", "faults", "overload", "kinds"];
+    let all = ["timers", "scale", "faults", "overload", "kinds"];
     let parts = arg!([PART] ... "What to measure").value_parser(all).default_values(all);
     // Cargo passes `--bench`.
     let given = Command::new("entities").args([parts, arg!(--bench).hide(true)]).get_matches();
     for part in given.get_many::<String>("PART").unwrap().map(String::as_str) {
         if let Some(server) = TestServer::start(&["max_connections=300", "shared_buffers=1GB"]) {
             match part {
-                "speed" | "pooled" => speed(&server, part == "pooled").await,
                 "timers" => timers(&server).await,
                 "scale" => scale(&server).await,
-                "disks" => disks(&server).await,
                 "overload" => overload::run(&server).await,
                 "kinds" => kinds::run(&server).await,
                 _ => faults().await,

@@ -1,0 +1,136 @@
+//! A node of Ordu behind axum.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, Sse};
+use axum::routing::{get, post};
+use futures_util::TryStreamExt;
+use ordu::placement::Rebalance;
+use ordu::{CallError, EntityConfig, Log, Node};
+use ordu_store_postgres::Postgres;
+use ordu_store_raft::Raft;
+use serde::{Deserialize, Serialize};
+
+use super::{STATE_BYTES, serve, text};
+use crate::service::{Location, NODES, Request, SHARDS};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Rooms sleep soon, so that a run can wake them many times.
+const ROOM_SLEEPS_AFTER: Duration = Duration::from_millis(300);
+
+const KINDS: usize = 2;
+
+#[derive(Default, Deserialize, Serialize)]
+struct Counter {
+    count: u64,
+    text: String,
+}
+
+#[ordu::entity(kind = "counter")]
+impl Counter {
+    fn add(&mut self) -> u64 {
+        if self.text.is_empty() {
+            self.text = text(STATE_BYTES);
+        }
+        self.count += 1;
+        self.count
+    }
+
+    fn count(&self) -> u64 {
+        self.count
+    }
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Room {
+    messages: Log<String>,
+}
+
+#[ordu::entity(kind = "room")]
+impl Room {
+    fn post(&mut self, count: usize, bytes: usize) {
+        for _ in 0..count {
+            self.messages.append(text(bytes));
+        }
+    }
+
+    fn messages(&self) -> &Log<String> {
+        &self.messages
+    }
+}
+
+pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
+    let builder = Node::builder(name)
+        .shards(SHARDS)
+        .entity::<Counter>(())
+        .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))
+        .rebalance(Rebalance::Active { stable_for: Duration::ZERO })
+        .may_create_cluster(seed.is_none())
+        .seeds(seed);
+    let builder = match location {
+        Location::Directory(path) => builder.store(Raft::new(path + "/" + name).replicas(NODES)),
+        Location::Url(url) => builder.store(Postgres::new(url)),
+    };
+    let node = builder.start().await.unwrap();
+    let router = Router::new()
+        .route("/counters/{key}", post(add).get(count))
+        .route("/rooms/{name}/{count}/{bytes}", post(publish))
+        .route("/rooms/{name}", get(follow));
+    let address = serve(router.with_state(node.clone())).await;
+    for (request, caller) in ordu_launcher::requests(address) {
+        match request {
+            Request::Seed => caller.answer(node.local_addr().to_string()),
+            Request::WaitReady => caller.answer(node.wait_ready().timeout(TIMEOUT).await.unwrap()),
+            Request::IsBalanced => caller.answer(is_balanced(&node)),
+            Request::Awake => caller.answer(node.stats().entities.awake),
+        }
+    }
+}
+
+fn is_balanced(node: &Node) -> bool {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for process in node.supervisor("shards").children().into_iter().flat_map(|shard| shard.process)
+    {
+        *counts.entry(process.node().clone()).or_default() += 1;
+    }
+    let most = KINDS * (SHARDS as usize).div_ceil(NODES.len());
+    counts.values().sum::<usize>() == KINDS * SHARDS as usize
+        && counts.values().all(|count| *count <= most)
+}
+
+type Answer = Result<String, (StatusCode, String)>;
+
+fn failure(error: CallError) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+}
+
+async fn add(State(node): State<Node>, Path(key): Path<String>, headers: HeaderMap) -> Answer {
+    let mut call = node.entity::<Counter>(key).add().timeout(TIMEOUT);
+    if let Some(key) = headers.get("idempotency-key") {
+        call = call.idempotency_key(key.to_str().unwrap());
+    }
+    Ok(call.await.map_err(failure)?.to_string())
+}
+
+async fn count(State(node): State<Node>, Path(key): Path<String>) -> Answer {
+    Ok(node.entity::<Counter>(key).count().timeout(TIMEOUT).await.map_err(failure)?.to_string())
+}
+
+async fn publish(State(node): State<Node>, Path(path): Path<(String, usize, usize)>) -> Answer {
+    let (name, count, bytes) = path;
+    node.entity::<Room>(name).post(count, bytes).timeout(TIMEOUT).await.map_err(failure)?;
+    Ok(String::new())
+}
+
+async fn follow(State(node): State<Node>, Path(name): Path<String>) -> impl IntoResponse {
+    let messages = node.entity::<Room>(name).messages();
+    Sse::new(
+        messages.map_ok(|(position, text)| Event::default().id(position.to_string()).data(text)),
+    )
+}
