@@ -9,12 +9,15 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use ordu_core::entity::store::{Answer, Commit, DueQuery, Key, Operation, Record, Shard};
+use ordu_core::entity::store::{
+    Answer, Commit, DueQuery, DueRow, Key, Operation, Page, Read, Row, RowId, Selection, Shard,
+};
 use ordu_core::entity::{
     Action, Arrival, CallIds, Change, Config, Correction, Finished, Input, KindConfig, Next, Now,
-    Outcome, Output, Reply, Request, Response, Retries, ShardId, Shards, Shell, Turn, Work,
+    Outcome, Output, Reply, Request, Response, Retries, RowChanges, ShardId, Shards, Shell, Turn,
+    Work,
 };
-use ordu_core::{Blob, CallError, Name, Time, WallTime};
+use ordu_core::{Blob, CallError, Name, Time};
 
 const KIND: &str = "counter";
 const STORE_ID: u64 = 1;
@@ -53,7 +56,9 @@ fn run(turn: Turn<Counters>) -> Input<Counters> {
         change = Change::State(encode(count));
     }
     let reply = Reply::Now(encode(count));
-    let finished = Finished { change, timers: turn.timers, reply, effects: vec![], sleeps: false };
+    let rows = RowChanges::default();
+    let finished =
+        Finished { change, rows, timers: turn.timers, reply, effects: vec![], sleeps: false };
     Input::TurnEnded { turn: turn.id, value: Some(count), outcome: Outcome::Finished(finished) }
 }
 
@@ -156,7 +161,7 @@ impl Node {
 struct Store {
     epoch: u64,
     sequence: u64,
-    records: BTreeMap<Key, Record>,
+    rows: BTreeMap<RowId, Row>,
 }
 
 impl Store {
@@ -167,9 +172,8 @@ impl Store {
                 self.sequence = 0;
                 Answer::Open(vec![self.epoch])
             }
-            Operation::Load(keys) => {
-                let bytes = |key| self.records.get(key).map(|record| record.bytes.clone());
-                Answer::Load(keys.iter().map(|(_, key)| (self.epoch, bytes(key))).collect())
+            Operation::Read(reads) => {
+                Answer::Read(reads.iter().map(|read| self.read(read)).collect())
             }
             Operation::Commit(commits) => {
                 Answer::Commit(commits.into_iter().map(|commit| self.commit(commit)).collect())
@@ -180,25 +184,39 @@ impl Store {
         }
     }
 
+    fn read(&self, Read { key, rows: selection, .. }: &Read) -> Page {
+        let is_selected = |row: &Blob| match selection {
+            Selection::One(wanted) => row == wanted,
+            Selection::Range { range, .. } => range.contains(row),
+        };
+        let rows = self.rows.iter().filter(|(id, _)| id.key == *key && is_selected(&id.row));
+        let mut rows = Vec::from_iter(rows.map(|(id, row)| (id.row.clone(), row.bytes.clone())));
+        if matches!(selection, Selection::Range { is_reversed: true, .. }) {
+            rows.reverse();
+        }
+        Page { epoch: self.epoch, rows: selection.take_page(rows) }
+    }
+
     fn commit(&mut self, commit: Commit) -> bool {
         let is_current = commit.epoch == self.epoch;
         if is_current && self.sequence < commit.sequence {
             self.sequence = commit.sequence;
-            for (key, record) in commit.writes {
-                match record {
-                    Some(record) => self.records.insert(key, record),
-                    None => self.records.remove(&key),
+            for (id, row) in commit.writes {
+                match row {
+                    Some(row) => self.rows.insert(id, row),
+                    None => self.rows.remove(&id),
                 };
             }
         }
         is_current
     }
 
-    fn due(&self, query: &DueQuery) -> Vec<(WallTime, Key)> {
-        let timers =
-            self.records.iter().filter_map(|(key, record)| Some((record.due?, key.clone())));
-        let mut page = Vec::from_iter(timers);
-        page.retain(|timer @ (due, _)| *due < query.until && query.after.as_ref() < Some(timer));
+    fn due(&self, query: &DueQuery) -> Vec<DueRow> {
+        let due_row = |(id, row): (&RowId, &Row)| {
+            Some(DueRow { due: row.due?, key: id.key.clone(), row: id.row.clone() })
+        };
+        let mut page = Vec::from_iter(self.rows.iter().filter_map(due_row));
+        page.retain(|row| row.due < query.until && query.after.as_ref() < Some(row));
         page.sort();
         page.truncate(query.limit);
         page

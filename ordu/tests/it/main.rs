@@ -35,6 +35,7 @@ mod placements;
 mod queries;
 #[path = "../../benches/cluster/rotation.rs"]
 mod rotation;
+mod rows;
 mod shards;
 #[cfg(unix)]
 mod signals;

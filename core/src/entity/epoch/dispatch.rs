@@ -23,7 +23,7 @@ use crate::entity::release::{OldestTurn, Release};
 use crate::entity::store::{Key, Selection};
 use crate::entity::store_client::Reader;
 use crate::messages::shedding::latest_start;
-use crate::types::{Blob, Time};
+use crate::types::{Blob, Time, hash64};
 
 /// The reply that the dedup table keeps for the deletion of an entity that existed.
 const EXISTED: &[u8] = &[1];
@@ -375,6 +375,8 @@ impl<S: Shell> ShardEpoch<S> {
         let running = Running { key: key.clone(), began: cx.now, purpose, has_called: false };
         self.running.insert(id, running);
         let entity = self.entity_id(key);
+        // Two runs of a node can have one seed, but never one epoch.
+        let seed = cx.random.draw() ^ hash64(&self.epoch().to_be_bytes());
         let activation = self.activation(key);
         Box::new(Turn {
             id,
@@ -384,7 +386,7 @@ impl<S: Shell> ShardEpoch<S> {
             state: activation.record().state().cloned(),
             timers: activation.record().timers().clone(),
             generation: activation.record().generation(),
-            seed: cx.random.draw(),
+            seed,
             context: None,
             deadline: cx.now + cx.kind.config().turn_timeout,
         })

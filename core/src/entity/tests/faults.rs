@@ -8,8 +8,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::entity::store::Shard;
-use crate::entity::tests::model::{Do, code, push, read};
-use crate::entity::tests::world::{Fate, World, action, config, ms};
+use crate::entity::tests::model::{Do, Transition, code, push, read};
+use crate::entity::tests::world::{Fate, World, action, config, keyed, ms};
 use crate::entity::{Action, Input, Report, Response};
 use crate::types::Random;
 
@@ -19,6 +19,9 @@ const KEYS: u64 = 3;
 
 /// What a timer adds to the token of the call that has set it.
 const FIRED: u64 = 1 << 32;
+
+/// What a call with an idempotency key adds to that key, for its token.
+const KEYED: u64 = 1 << 33;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -48,6 +51,8 @@ enum Step {
 #[derive(Clone, Debug)]
 enum Method {
     Read,
+    /// Like `Write` without extras. Neighbouring calls share their idempotency key.
+    Keyed,
     /// Adds its token, and then does this.
     Write(Vec<Do>),
     Arm {
@@ -62,10 +67,11 @@ fn duration() -> impl Strategy<Value = u64> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let extras = [Do::Send, Do::Call, Do::ReplyLater, Do::Sleep, Do::Fail];
+    let extras = [Do::Send, Do::Call, Do::ReadRows, Do::ReplyLater, Do::Sleep, Do::Fail];
     let others = [Action::Delete, Action::Exists, Action::Inspect];
     let method = prop_oneof![
         6 => Just(Method::Read),
+        4 => Just(Method::Keyed),
         8 => prop::sample::subsequence(extras.to_vec(), 0..=2).prop_map(Method::Write),
         2 => prop_oneof![duration(), 0..90_000_u64].prop_map(|delay| Method::Arm { delay }),
         1 => Just(Method::DeleteItself),
@@ -108,6 +114,9 @@ fn begin_call(world: &mut World, key: u64, method: &Method, takes_ms: u64) {
     let token = world.calls.len() as u64;
     let code = match method {
         Method::Read => read(),
+        Method::Keyed => {
+            return world.begin_with_retries(key, keyed(&push(KEYED + token / 4), token / 4));
+        }
         Method::Write(extras) => code([&[Do::Push(token)], &extras[..]].concat()),
         Method::Arm { delay } => {
             code([Do::Push(token), Do::Arm(token, *delay, push(FIRED + token))])
@@ -134,7 +143,14 @@ fn check_calls(world: &World, methods: &[Method]) {
     for (index, (call, method)) in world.calls.iter().zip(methods).enumerate() {
         assert_eq!(call.waits_on, None, "call {index} has no response");
         let history = world.store.history(&call.entity);
-        let effects = history.iter().filter(|turn| turn.call == Some(index)).count();
+        let mut effects = history.iter().filter(|turn| turn.call == Some(index)).count();
+        if let Method::Keyed = method {
+            let action_of = |turn: &Transition| Some(&world.calls[turn.call?].request.action);
+            let twins = history.iter().filter(|turn| action_of(turn) == Some(&call.request.action));
+            let all = twins.count();
+            assert!(all <= 1, "the key of call {index} has {all} effects");
+            effects = if call.error.is_none() { all } else { effects };
+        }
         let only_reads =
             matches!(method, Method::Read | Method::Other(Action::Exists | Action::Inspect));
         let allowed = match &call.error {
@@ -195,6 +211,11 @@ proptest! {
         for key in 0..KEYS {
             assert!(matches!(world.call(key, &push(0)), Response::Reply(_)));
         }
+        for key in 0..KEYS {
+            world.ask(key, Action::Delete);
+        }
+        world.pass(1_000);
+        assert!(world.store.rows.keys().all(|(_, row)| row[0] == 1), "only keys outlast a deletion");
         (0..NODES).for_each(|node| world.input(node, Input::Stop));
         world.pass(2_000);
         assert_eq!(world.alive, 0, "a value or an effect was dropped within the machine");

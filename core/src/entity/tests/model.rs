@@ -1,4 +1,4 @@
-//! An entity that lists tokens, and a store that knows the history of each entity.
+//! An entity that lists tokens, also as rows, and a store that knows the history of each entity.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -9,8 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
 use crate::codec::{decode_state, encode};
-use crate::entity::store::{Answer, Commit, DueQuery, Key, Operation, Record, Shard};
-use crate::entity::{Change, EntityId, EntityRecord, Finished, Outcome, Reply, Shell, Timers};
+use crate::entity::store::{
+    Answer, Commit, DueQuery, DueRow, Operation, Page, Read, Row, RowId, RowRange, Selection, Shard,
+};
+use crate::entity::{
+    Change, Collection, EntityId, EntityRecord, Finished, Generation, Outcome, Reply, RowChanges,
+    Shell, Timers,
+};
 use crate::types::{Blob, WallTime};
 use crate::wire::message::CallFailure;
 
@@ -35,6 +40,24 @@ pub(super) fn unpack(state: Option<&Blob>) -> Tokens {
     state.map_or_else(Vec::new, |state| decode_state::<(Tokens, Blob)>(state).unwrap().0)
 }
 
+/// Has a row for each token that [`Do::Push`] has added, under its index.
+pub(super) fn mirror(generation: Generation) -> Collection {
+    generation.collection(0)
+}
+
+/// Returns the collection of a [`Do::Fill`].
+pub(super) fn filled(generation: Generation, id: u64) -> Collection {
+    generation.collection(id.saturating_add(1))
+}
+
+pub(super) fn all_of(range: RowRange) -> Selection {
+    Selection::Range { range, is_reversed: false, limit: usize::MAX }
+}
+
+pub(super) fn tokens_in(rows: &[(Blob, Blob)]) -> Tokens {
+    rows.iter().map(|(_, bytes)| decode_state(bytes).unwrap()).collect()
+}
+
 /// What a method or a hook does. It replies with the tokens.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Code {
@@ -50,6 +73,19 @@ pub(super) enum Do {
     PadReply(usize),
     /// Sets the timer with this name and this delay in milliseconds.
     Arm(u64, u64, Code),
+    /// Reads the rows of the tokens, which must agree with the state.
+    ReadRows,
+    /// Writes so many rows of so many bytes to a collection.
+    Fill {
+        id: u64,
+        rows: u32,
+        bytes: usize,
+    },
+    Drop {
+        id: u64,
+    },
+    /// Replies with the rows of the tokens from this index, or waits for a write.
+    Follow(usize),
     Send,
     Call,
     ReplyLater,
@@ -81,18 +117,32 @@ impl Code {
         self.steps.iter().any(|step| matches!(step, Do::Call))
     }
 
+    pub(super) fn reads(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Do::ReadRows))
+    }
+
     pub(super) fn run(
         &self,
+        generation: Generation,
         wall: WallTime,
         tokens: &mut Tokens,
         timers: Timers,
     ) -> Outcome<Model> {
         let reply = Reply::Now(pack(tokens, 0));
-        let mut turn =
-            Finished { change: Change::None, timers, reply, effects: Vec::new(), sleeps: false };
+        let rows = RowChanges::default();
+        let mut turn = Finished {
+            change: Change::None,
+            rows,
+            timers,
+            reply,
+            effects: Vec::new(),
+            sleeps: false,
+        };
         for step in &self.steps {
             match step {
                 Do::Push(token) => {
+                    let row = mirror(generation).row(&tokens.len().to_be_bytes());
+                    turn.rows.writes.push((row, Some(encode(token).into())));
                     tokens.push(*token);
                     turn.change = Change::State(pack(tokens, 0));
                     turn.reply = Reply::Now(pack(tokens, 0));
@@ -104,7 +154,20 @@ impl Code {
                     turn.timers.set(&alloc::format!("{name}"), due, encode(code).into());
                 }
                 Do::Send => turn.effects.push(tokens.clone()),
-                Do::Call => (),
+                Do::Fill { id, rows, bytes } => {
+                    let row = |index: u32| filled(generation, *id).row(&index.to_be_bytes());
+                    let content = Some(Blob::from(vec![0; *bytes]));
+                    turn.rows.writes.extend((0..*rows).map(|index| (row(index), content.clone())));
+                }
+                Do::Drop { id } => turn.rows.garbage.push(filled(generation, *id).rows()),
+                Do::Follow(from) => {
+                    let rows = mirror(generation);
+                    let key = |index: usize| rows.row(&index.to_be_bytes());
+                    let range = RowRange { start: key(*from), end: key(tokens.len()) };
+                    let rows = (!range.is_empty()).then(|| all_of(range));
+                    turn.reply = Reply::Feed { head: pack(tokens, 0), rows };
+                }
+                Do::Call | Do::ReadRows => (),
                 Do::ReplyLater => turn.reply = Reply::Later,
                 Do::Sleep => turn.sleeps = true,
                 Do::Delete => {
@@ -143,7 +206,9 @@ pub(super) struct Transition {
 pub(super) struct ModelStore {
     /// The epoch of each shard, and the last sequence in it.
     shards: BTreeMap<Shard, (u64, u64)>,
-    pub(super) records: BTreeMap<EntityId, Record>,
+    pub(super) records: BTreeMap<EntityId, Row>,
+    /// All other rows.
+    pub(super) rows: BTreeMap<(EntityId, Blob), Blob>,
     /// The turns of each commit, by its shard, its epoch and its sequence.
     pub(super) staged: BTreeMap<(Shard, u64, u64), Vec<Transition>>,
     history: BTreeMap<EntityId, Vec<Transition>>,
@@ -155,8 +220,8 @@ impl ModelStore {
             Operation::Open(shards) => {
                 Answer::Open(shards.iter().map(|shard| self.open(shard)).collect())
             }
-            Operation::Load(keys) => {
-                Answer::Load(keys.iter().map(|(shard, key)| self.load(shard, key)).collect())
+            Operation::Read(reads) => {
+                Answer::Read(reads.iter().map(|read| self.read(read)).collect())
             }
             Operation::Commit(commits) => {
                 Answer::Commit(commits.iter().map(|commit| self.commit(commit)).collect())
@@ -174,9 +239,26 @@ impl ModelStore {
         *epoch
     }
 
-    fn load(&self, shard: &Shard, key: &Key) -> (u64, Option<Blob>) {
-        let record = self.records.get(&EntityId { key: key.clone(), shard: shard.clone() });
-        (self.shards[shard].0, record.map(|record| record.bytes.clone()))
+    fn read(&self, Read { shard, key, rows: selection }: &Read) -> Page {
+        let entity = EntityId { key: key.clone(), shard: shard.clone() };
+        let rows = match selection {
+            Selection::One(row) => {
+                let record = self.records.get(&entity).filter(|_| row.is_empty());
+                let bytes =
+                    record.map(|record| &record.bytes).or(self.rows.get(&(entity, row.clone())));
+                Vec::from_iter(bytes.map(|bytes| (row.clone(), bytes.clone())))
+            }
+            Selection::Range { range, is_reversed, .. } => {
+                assert!(!is_reversed, "only a shell reads in reverse");
+                selection.take_page(self.rows_in(&entity, range))
+            }
+        };
+        Page { epoch: self.shards[shard].0, rows }
+    }
+
+    fn rows_in(&self, entity: &EntityId, range: &RowRange) -> impl Iterator<Item = (Blob, Blob)> {
+        let rows = (entity.clone(), range.start.clone())..(entity.clone(), range.end.clone());
+        self.rows.range(rows).map(|((_, row), bytes)| (row.clone(), bytes.clone()))
     }
 
     /// Also checks that each turn continues from the one before, and that the records follow.
@@ -191,28 +273,45 @@ impl ModelStore {
             assert!(turn.before.as_ref().is_none_or(|before| *before == tokens), "{turn:?} forks");
             self.history.entry(turn.entity.clone()).or_default().push(turn);
         }
-        for (key, record) in writes {
-            let entity = EntityId { key: key.clone(), shard: shard.clone() };
-            let decoded =
-                record.as_ref().map(|record| EntityRecord::decode(&record.bytes).unwrap());
-            assert_eq!(
-                unpack(decoded.as_ref().and_then(EntityRecord::state)),
-                self.tokens(&entity)
-            );
+        let entity_of = |id: &RowId| EntityId { key: id.key.clone(), shard: shard.clone() };
+        for (id, row) in writes.iter().filter(|(id, _)| !id.is_record()) {
+            match row {
+                Some(row) => self.rows.insert((entity_of(id), id.row.clone()), row.bytes.clone()),
+                None => self.rows.remove(&(entity_of(id), id.row.clone())),
+            };
+        }
+        for (id, record) in writes.iter().filter(|(id, _)| id.is_record()) {
+            if id.key != shard.own_key() {
+                self.check_record(&entity_of(id), record.as_ref());
+            }
             match record {
-                Some(record) => self.records.insert(entity, record.clone()),
-                None => self.records.remove(&entity),
+                Some(record) => self.records.insert(entity_of(id), record.clone()),
+                None => self.records.remove(&entity_of(id)),
             };
         }
         true
     }
 
-    fn due(&self, query: &DueQuery) -> Vec<(WallTime, Key)> {
+    fn check_record(&self, entity: &EntityId, record: Option<&Row>) {
+        let Some(record) = record.map(|record| EntityRecord::decode(&record.bytes).unwrap()) else {
+            assert!(
+                self.rows.keys().all(|(owner, _)| owner != entity),
+                "rows outlast their record"
+            );
+            return assert_eq!(self.tokens(entity), []);
+        };
+        assert_eq!(unpack(record.state()), self.tokens(entity));
+        let rows = Vec::from_iter(self.rows_in(entity, &mirror(record.generation()).rows()));
+        assert_eq!(tokens_in(&rows), self.tokens(entity), "the rows commit with their record");
+    }
+
+    fn due(&self, query: &DueQuery) -> Vec<DueRow> {
         let records = self.records.iter().filter(|(entity, _)| entity.shard == query.shard);
-        let mut page: Vec<_> = records
-            .filter_map(|(entity, record)| Some((record.due?, entity.key.clone())))
-            .filter(|found| found.0 < query.until && query.after.as_ref() < Some(found))
-            .collect();
+        let due_row = |(entity, record): (&EntityId, &Row)| {
+            Some(DueRow { due: record.due?, key: entity.key.clone(), row: Blob::default() })
+        };
+        let mut page = Vec::from_iter(records.filter_map(due_row));
+        page.retain(|found| found.due < query.until && query.after.as_ref() < Some(found));
         page.sort();
         page.truncate(query.limit);
         page

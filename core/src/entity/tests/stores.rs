@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::api::DiscardCause;
 use crate::entity::request_queue::{Batched, RequestQueue};
-use crate::entity::store::{Failure, Key, Operation, Record, Shard};
+use crate::entity::store::{Failure, Key, Operation, Row, Shard};
 use crate::entity::tests::model::{Do, code, push, read};
 use crate::entity::tests::world::{Fate, World, config, reply};
 use crate::entity::{EntityId, EventKind, Input, Response};
@@ -16,7 +16,7 @@ use crate::types::{Blob, Time};
 fn batches(world: &World) -> Vec<(u64, usize)> {
     let length = |operation: &Operation| match operation {
         Operation::Open(shards) => shards.len(),
-        Operation::Load(keys) => keys.len(),
+        Operation::Read(reads) => reads.len(),
         Operation::Commit(commits) => commits.len(),
         Operation::Due(queries) => queries.len(),
     };
@@ -40,8 +40,8 @@ fn idle_node_makes_as_many_operations_for_thirty_kinds_as_for_one() {
     for kinds in [1, 30] {
         let mut world = World::new(&config(kinds), 1, 4);
         world.pass(31_000);
-        // One open, two pages of timers, and ten checks of the epochs.
-        assert_eq!(world.operations.len(), 13);
+        // One open, the own records, two pages of timers, and ten checks of the epochs.
+        assert_eq!(world.operations.len(), 14);
         assert!(batches(&world).iter().all(|(_, length)| *length == 4 * kinds));
         assert_eq!(world.report().shards, 4 * kinds);
     }
@@ -153,10 +153,15 @@ fn callers_learn_in_time_what_is_wrong_with_the_store() {
 
 #[test]
 fn outage_piles_up_no_loads_and_loses_none_that_is_awaited() {
-    for has_watermark in [true, false] {
+    for has_own_record in [true, false] {
         let mut world = World::simple();
-        if has_watermark {
-            world.call(999, &code([Do::Sleep]));
+        if !has_own_record {
+            world.fate = Box::new(|operation| match operation {
+                Operation::Read(_) => Fate::Refuse(0),
+                Operation::Open(_) | Operation::Commit(_) | Operation::Due(_) => Fate::Answer(0, 0),
+            });
+            world.own(0, &world.shard());
+            world.pass(0);
         }
         world.set_fate(Fate::Refuse(0));
         let awaited = world.begin(0, &read());
@@ -171,7 +176,7 @@ fn outage_piles_up_no_loads_and_loses_none_that_is_awaited() {
         world.set_fate(Fate::Answer(0, 0));
         assert_eq!(world.wait(awaited), reply(&[]));
         let loads: usize = batches(&world).iter().map(|(_, length)| length).sum();
-        assert_eq!(loads, if has_watermark { 1 } else { 2 });
+        assert_eq!(loads, if has_own_record { 1 } else { 2 });
     }
 }
 
@@ -197,8 +202,9 @@ fn damaged_record_fails_the_calls_that_need_it_and_stays() {
         let shard = world.shard();
         let key = if is_own { shard.own_key() } else { world.entity(0).key };
         let damaged = EntityId { key, shard };
-        let record = Record { bytes: "noise".into(), due: None, is_listed: true };
+        let record = Row { bytes: "noise".into(), due: None, is_listed: true };
         world.store.records.insert(damaged.clone(), record.clone());
+        world.own(0, &world.shard());
         let response = world.call(0, &push(1));
         assert!(matches!(response, Response::Discarded(DiscardCause::Undecodable { .. })));
         assert_eq!(world.times(|kind| matches!(kind, EventKind::RecordDamaged(_))).len(), 1);
@@ -257,5 +263,5 @@ fn operation_has_at_most_4096_shards() {
     let mut world = World::new(&config(1), 1, 4_097);
     world.pass(3_000);
     let lengths = Vec::from_iter(batches(&world).into_iter().map(|(_, length)| length));
-    assert_eq!(lengths, [4_096, 1].repeat(3));
+    assert_eq!(lengths, [4_096, 1].repeat(4));
 }

@@ -8,7 +8,7 @@ use core::iter::from_fn;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::entity::store::{DueQuery, Key, Shard};
+use crate::entity::store::{DueQuery, DueRow, Key, Shard};
 use crate::entity::tests::model::{Code, Do, code, push, read};
 use crate::entity::tests::turns::runs_of;
 use crate::entity::tests::world::{Fate, World, config, ms};
@@ -144,9 +144,11 @@ fn queue_remembers_a_bounded_number_of_failures() {
     assert_eq!(queue.overdue(WallTime::default(), "k").unwrap().0, 256);
 }
 
-fn page(stored: &BTreeMap<Key, WallTime>, query: &DueQuery) -> Vec<(WallTime, Key)> {
-    let mut page = Vec::from_iter(stored.iter().map(|(key, due)| (*due, key.clone())));
-    page.retain(|found| found.0 < query.until && query.after.as_ref() < Some(found));
+fn page(stored: &BTreeMap<Key, WallTime>, query: &DueQuery) -> Vec<DueRow> {
+    let page = Vec::from_iter(stored.iter().map(|(key, due)| (*due, key.clone())));
+    let row = |(due, key)| DueRow { due, key, row: Default::default() };
+    let mut page = Vec::from_iter(page.into_iter().map(row));
+    page.retain(|found| found.due < query.until && query.after.as_ref() < Some(found));
     page.sort();
     page.truncate(query.limit);
     page
@@ -196,7 +198,10 @@ fn queue_ignores_keys_that_are_no_entities_of_its_shard() {
     let mut queue = TimerQueue::default();
     queue.poll_query(WallTime::default(), &shard).unwrap();
     let keys = [shard.own_key(), Key::from_parts(u32::MAX, "other".into())];
-    queue.handle_page(keys.map(|key| (WallTime::default(), key)).into(), &shard);
+    queue.handle_page(
+        keys.map(|key| DueRow { due: WallTime::default(), key, row: Default::default() }).into(),
+        &shard,
+    );
     assert_eq!(queue.next_due(), None);
 }
 
@@ -214,6 +219,6 @@ fn queue_keeps_256_entries_and_reads_on_when_a_page_fits() {
         assert_eq!(queue.poll_query(now, &shard), None);
         queue.pop();
     }
-    let (after, _) = queue.poll_query(now, &shard).unwrap().after.unwrap();
+    let after = queue.poll_query(now, &shard).unwrap().after.unwrap().due;
     assert_eq!(after.as_millis(), 255);
 }

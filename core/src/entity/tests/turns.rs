@@ -4,14 +4,12 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use crate::api::DiscardCause;
-use crate::codec::encode;
 use crate::entity::store::Operation;
 use crate::entity::tests::model::{Code, Do, code, failure, push, read, refusal};
-use crate::entity::tests::world::{Fate, STORE_ID, World, action, config, ms, reply};
+use crate::entity::tests::world::{Fate, STORE_ID, World, action, config, keyed, ms, reply};
 use crate::entity::{
     Action, ENTITY_BYTES_MAX, EventKind, Input, Loss, REPLY_BYTES_MAX, Response, Routine,
 };
-use crate::types::Name;
 
 pub(super) fn runs_of(world: &World, wanted: Routine) -> Vec<u64> {
     world.times(|kind| matches!(kind, EventKind::TurnBegan { routine, .. } if *routine == wanted))
@@ -23,7 +21,7 @@ fn commits(world: &World) -> usize {
 }
 
 fn with_key(code: &Code) -> Action {
-    Action::Call { message: encode(code).into(), idempotency_key: Name::new("key").ok() }
+    keyed(code, "key")
 }
 
 #[test]
@@ -34,13 +32,13 @@ fn events_tell_the_way_of_a_call() {
     let lines = Vec::from_iter(world.events.iter().map(ToString::to_string));
     let expected = [
         "k0/shard/0: opened in epoch 1",
-        "k0/shard/0, entity 7: turn 11 runs the start hook",
-        "k0/shard/0, entity 7: turn 11 ends without a write",
-        "k0/shard/0, entity 7: turn 12 runs push",
-        "k0/shard/0, entity 7: turn 12 ends, and waits for commit 1.1",
+        "k0/shard/0, entity 7: turn 10 runs the start hook",
+        "k0/shard/0, entity 7: turn 10 ends without a write",
+        "k0/shard/0, entity 7: turn 11 runs push",
+        "k0/shard/0, entity 7: turn 11 ends, and waits for commit 1.1",
         "k0/shard/0: commit 1.1 is durable",
-        "k0/shard/0, entity 7: turn 17 runs method 1",
-        "k0/shard/0, entity 7: turn 17 ends without a write",
+        "k0/shard/0, entity 7: turn 16 runs method 1",
+        "k0/shard/0, entity 7: turn 16 ends without a write",
     ];
     assert_eq!(lines, expected);
 }

@@ -10,7 +10,9 @@ use core::time::Duration;
 use crate::api::CallError;
 use crate::codec::{decode_state, encode};
 use crate::entity::store::{Attempt, Failure, Key, Operation, Shard};
-use crate::entity::tests::model::{Code, Model, ModelStore, Tokens, Transition, pack, unpack};
+use crate::entity::tests::model::{
+    Code, Model, ModelStore, Tokens, Transition, all_of, mirror, pack, tokens_in, unpack,
+};
 use crate::entity::{
     Action, Arrival, CallIds, Config, Correction, EntityId, Event, EventKind, Input, KindConfig,
     Next, Now, Outcome, Output, Report, Request, Response, Retries, ShardId, Shards, Turn, TurnId,
@@ -26,6 +28,10 @@ pub(super) const fn ms(millis: u64) -> Duration {
 
 pub(super) fn reply(tokens: &[u64]) -> Response {
     Response::Reply(pack(tokens, 0))
+}
+
+pub(super) fn keyed(code: &Code, key: impl ToString) -> Action {
+    Action::Call { message: encode(code).into(), idempotency_key: Name::new(key.to_string()).ok() }
 }
 
 pub(super) fn action(code: &Code) -> Action {
@@ -364,7 +370,11 @@ impl World {
                 if let Some(call) = self.call_of(&turn.work) {
                     self.calls[call].runs += 1;
                 }
-                if self.code_of(&turn.work).calls() {
+                if self.code_of(&turn.work).reads() {
+                    let rows = all_of(mirror(turn.generation).rows());
+                    self.schedule(0, Step::Input(node, Input::Read { turn: id, number: 7, rows }));
+                    self.schedule(self.until(turn.deadline), Step::EndTurn(node, id));
+                } else if self.code_of(&turn.work).calls() {
                     self.schedule(0, Step::Input(node, Input::AskToCall(id)));
                     self.schedule(self.until(turn.deadline), Step::EndTurn(node, id));
                 } else {
@@ -377,6 +387,12 @@ impl World {
                 let Some(turn) = self.running.get(&(node, id)) else { return };
                 let tokens = unpack(turn.state.as_ref());
                 assert!(self.store.has_had(&turn.entity, 0, &tokens), "a call reveals {tokens:?}");
+                self.schedule(0, Step::EndTurn(node, id));
+            }
+            Output::Rows { turn: id, number, rows } => {
+                let turn = &self.running[&(node, id)];
+                assert_eq!((number, rows.rest), (7, None));
+                assert_eq!(tokens_in(&rows.found), unpack(turn.state.as_ref()), "a read differs");
                 self.schedule(0, Step::EndTurn(node, id));
             }
             Output::AwaitReply(turn) => {
@@ -421,7 +437,7 @@ impl World {
 
     fn end_turn(&mut self, node: usize, id: TurnId) {
         let Some(turn) = self.running.remove(&(node, id)) else { return };
-        let Turn { entity, work, value, state, timers, deadline, .. } = *turn;
+        let Turn { entity, work, value, state, timers, generation, deadline, .. } = *turn;
         let before = unpack(state.as_ref());
         if let (Work::Inspect { bytes }, Some(state)) = (&work, &state) {
             assert!(state.len() < *bytes, "a record contains its state");
@@ -435,7 +451,8 @@ impl World {
         }
         self.alive += usize::from(work == Work::Start);
         let mut after = before.clone();
-        let mut outcome = self.code_of(&work).run(self.clock(node).wall(), &mut after, timers);
+        let mut outcome =
+            self.code_of(&work).run(generation, self.clock(node).wall(), &mut after, timers);
         if deadline <= self.now {
             outcome = Outcome::TimedOut;
         }
@@ -499,9 +516,12 @@ impl World {
         let Some(retries) = &mut call.retries else {
             return self.call_ids.close(&call.entity.key, call.request.id);
         };
+        let has_key = matches!(call.request.action, Action::Call { idempotency_key: Some(_), .. });
         if let Response::Reply(reply) = &response {
+            // A key can stand for an earlier call.
+            let turns_before = if has_key { 0 } else { call.turns_before };
             let tokens = unpack(Some(reply));
-            let is_current = self.store.has_had(&call.entity, call.turns_before, &tokens);
+            let is_current = self.store.has_had(&call.entity, turns_before, &tokens);
             assert!(is_current, "call {index} gets {tokens:?}, which is stale or not durable");
         }
         // The network loses some responses.
