@@ -18,6 +18,7 @@ mod documents {
     documents! {
         Readme: "../../README.md",
         Entities: "../../docs/src/entities.md",
+        Collections: "../../docs/src/collections.md",
         OwnDisks: "../../docs/src/own-disks.md",
         Postgres: "../../docs/src/postgres.md",
         GettingStarted: "../../docs/src/getting-started.md",

@@ -1,13 +1,16 @@
-//! The cart. Each call is a transaction: its reply and its publication leave after the commit.
+//! The cart. Each call is a transaction: its reply and its change leave after the commit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ordu::Turn;
+use ordu::{Log, Position, Turn};
 use serde::{Deserialize, Serialize};
 
 /// How long a cart lasts after its last change.
 const EXPIRY: Duration = Duration::from_secs(30 * 60);
+
+/// How many changes a browser can miss before it gets the whole cart again.
+const CHANGES_KEPT: u64 = 100;
 
 /// The quantity of each article.
 pub(crate) type Items = BTreeMap<String, u64>;
@@ -15,26 +18,33 @@ pub(crate) type Items = BTreeMap<String, u64>;
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Cart {
     items: Items,
+    /// Each entry has the new quantities of the articles that have changed.
+    changes: Log<Items>,
 }
 
 #[ordu::entity(kind = "cart")]
 impl Cart {
     /// Returns only the new quantity, because the cart stores a reply for each idempotency key.
-    pub(crate) async fn add(&mut self, article: String, cx: &mut Turn<Self>) -> u64 {
-        let quantity = self.items.entry(article).or_default();
+    pub(crate) fn add(&mut self, article: String, cx: &mut Turn<Self>) -> u64 {
+        let quantity = self.items.entry(article.clone()).or_default();
         *quantity += 1;
+        self.changes.append(Items::from([(article, *quantity)]));
+        self.changes.keep_last(CHANGES_KEPT);
         cx.set_timer("expiry", EXPIRY, cx.handle().expire());
-        announce(cx).await;
         *quantity
     }
 
-    pub(crate) fn items(&self) -> Items {
-        self.items.clone()
+    /// Also returns the position that all later changes follow.
+    pub(crate) fn items(&self) -> (Items, Position) {
+        (self.items.clone(), self.changes.end())
     }
 
-    async fn expire(&mut self, cx: &mut Turn<Self>) {
+    pub(crate) fn changes(&self) -> &Log<Items> {
+        &self.changes
+    }
+
+    fn expire(&mut self, cx: &mut Turn<Self>) {
         cx.delete();
-        announce(cx).await;
     }
 
     /// Lets the console show the cart.
@@ -44,15 +54,9 @@ impl Cart {
     }
 }
 
-/// Tells the subscribers on all nodes that the cart has changed.
-async fn announce(cx: &Turn<Cart>) {
-    if let Err(error) = cx.node().groups("default").publish(cx.key(), &()).await {
-        cx.fail(error.to_string());
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use ordu::collections::PositionError;
     use tokio::time::{sleep, timeout};
 
     use super::*;
@@ -64,9 +68,9 @@ mod tests {
             assert_eq!(cart.add("tea".into()).await, Ok(quantity));
             sleep(EXPIRY * 2 / 3).await;
         }
-        let mut changes =
-            cart.as_handle().node().groups("default").subscribe("test").await.unwrap();
-        assert_eq!(timeout(EXPIRY / 2, changes.next()).await, Ok(Some(Ok(()))));
-        assert_eq!(cart.items().await, Ok(Items::new()));
+        let (_, position) = cart.items().await.unwrap();
+        let end = timeout(EXPIRY / 2, cart.changes().after(position).next()).await;
+        assert_eq!(end, Ok(Some(Err(PositionError::Unknown.into()))));
+        assert_eq!(cart.items().await, Ok((Items::new(), Position::START)));
     }
 }

@@ -7,8 +7,9 @@ use std::env;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use ordu::Node;
+use ordu::{EntityConfig, Node};
 use ordu_console::Console;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
@@ -27,11 +28,12 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let setting = |name, default: &str| env::var(name).unwrap_or_else(|_| default.into());
     let listener = TcpListener::bind(setting("SHOP_HTTP", "127.0.0.1:8080")).await?;
     let name = setting("SHOP_NODE", "a");
+    let retention = Duration::from_secs(setting("SHOP_KEY_SECONDS", "86400").parse()?);
     let builder = Node::builder(&name)
         .cluster("shop")
         .listen(setting("SHOP_LISTEN", "127.0.0.1:4000").parse::<SocketAddr>()?)
         .seeds(setting("SHOP_SEEDS", "").split_terminator(','))
-        .entity::<Cart>(());
+        .entity_with::<Cart>((), EntityConfig::new().idempotency_retention(retention));
     let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
         .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim));
     let builder = match env::var("DATABASE_URL") {

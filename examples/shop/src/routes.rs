@@ -6,10 +6,10 @@ use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::routing::{get, post};
 use axum::{BoxError, Json, Router};
-use futures_util::{StreamExt, stream};
-use ordu::{CallError, Node, RequestError};
+use futures_util::stream;
+use ordu::{CallError, FollowError, Follower, Node, Position, RequestError};
 
-use crate::cart::{Cart, Items};
+use crate::cart::{Cart, CartHandle, Items};
 
 type Failure = (StatusCode, String);
 
@@ -22,7 +22,8 @@ pub(crate) fn router(node: Node) -> Router {
 }
 
 async fn show(State(node): State<Node>, Path(key): Path<String>) -> Result<Json<Items>, Failure> {
-    node.entity::<Cart>(key).items().await.map(Json).map_err(failure)
+    let (items, _) = node.entity::<Cart>(key).items().await.map_err(failure)?;
+    Ok(Json(items))
 }
 
 /// Requests with the same `Idempotency-Key` take effect once, and get the same response.
@@ -38,20 +39,40 @@ async fn add(
     call.await.map(Json).map_err(failure)
 }
 
-/// Sends the items at once, after each change, and after a gap that may hide a change. An error
-/// ends the stream, and a browser's `EventSource` then connects again.
+/// Sends the whole cart, and then each change. An error ends the stream. A browser's `EventSource`
+/// then connects again with the id of its last event, to any process, and misses nothing.
 async fn watch(
     State(node): State<Node>,
     Path(key): Path<String>,
-) -> Result<impl IntoResponse, Failure> {
-    let changes = node.groups("default").subscribe::<()>(&key).await;
-    let changes = changes.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    headers: HeaderMap,
+) -> impl IntoResponse {
     let cart = node.entity::<Cart>(key);
-    let events = stream::iter([Ok(())])
-        .chain(changes)
-        .then(move |_| cart.items().into_future())
-        .map(|items| Ok::<_, BoxError>(Event::default().json_data(items?)?));
-    Ok(Sse::new(events).keep_alive(KeepAlive::default()))
+    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
+    let changes = last.map(|last: Position| cart.changes().after(last));
+    let events = stream::try_unfold(changes, move |changes| next_event(cart.clone(), changes));
+    Sse::new(events).keep_alive(KeepAlive::default())
+}
+
+type Changes = Option<Follower<Items>>;
+
+async fn next_event(
+    cart: CartHandle,
+    changes: Changes,
+) -> Result<Option<(Event, Changes)>, BoxError> {
+    let event = |name, position: Position| Event::default().event(name).id(position.to_string());
+    if let Some(mut changes) = changes {
+        match changes.next().await {
+            Some(Ok((position, change))) => {
+                return Ok(Some((event("change", position).json_data(change)?, Some(changes))));
+            }
+            // The cart has expired, or has dropped the next change.
+            Some(Err(FollowError::Position(_))) => (),
+            Some(Err(error)) => return Err(error.into()),
+            None => return Ok(None),
+        }
+    }
+    let (items, position) = cart.items().await?;
+    Ok(Some((event("cart", position).json_data(items)?, Some(cart.changes().after(position)))))
 }
 
 /// After 503, the request has changed no state. After 504, repeat it only with an idempotency key.

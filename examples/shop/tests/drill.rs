@@ -239,6 +239,21 @@ impl Shop {
         }
     }
 
+    /// Continues a stream of the process 1 on the process 2.
+    fn resume_stream(&self) {
+        let lines = |request: Request| {
+            BufReader::new(request.send_lazy().unwrap()).lines().map(Result::unwrap)
+        };
+        let events = |node| self.request(Get, node, "carts/live0/events");
+        let id = lines(events(1)).find_map(|line| Some(line.strip_prefix("id: ")?.to_owned()));
+        for article in ["milk", "rice"] {
+            self.request(Post, 0, &format!("carts/live0/items/{article}")).send().unwrap();
+        }
+        let resumed = lines(events(2).with_header("Last-Event-ID", id.unwrap()));
+        let data = Vec::from_iter(resumed.filter(|line| line.starts_with("data: ")).take(2));
+        assert_eq!(data, [r#"data: {"milk":1}"#, r#"data: {"rice":1}"#]);
+    }
+
     /// Follows carts on one process, while the others change them and die.
     fn watch_through_kills(&self) {
         let mut streams = Vec::from_iter((0..12).map(|cart| {
@@ -254,6 +269,7 @@ impl Shop {
             }
             self.restart(Kill, &[node]);
         }
+        self.resume_stream();
         // Open streams must not keep a process from ending.
         let _page = self.request(Get, 0, "ordu/api/stream").send_lazy().unwrap();
         self.restart(Terminate, &[0]);
@@ -267,6 +283,8 @@ impl Shop {
                 .envs(self.database.iter().map(|url| ("DATABASE_URL", url)))
                 .env("SHOP_DATA", self.disk(node))
                 .env("SHOP_REPLICAS", "n0,n1,n2")
+                // Otherwise the idempotency keys would pile up for a day.
+                .env("SHOP_KEY_SECONDS", (2 * TIMEOUT_S).to_string())
                 .env("SHOP_NODE", format!("n{node}"))
                 .env("SHOP_HTTP", self.address(node))
                 .env("SHOP_LISTEN", &peers[node])

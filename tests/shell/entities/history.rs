@@ -26,7 +26,8 @@ pub(super) enum Token {
     /// A firing of a periodic timer, with its index. The last one is `Fired`.
     Beat(u64, usize),
     Fired(u64),
-    /// A periodic timer has counted a period twice, or not at all. No history allows this.
+    /// A periodic timer has counted a period twice or not at all, or a follower has met a gap. No
+    /// history allows this.
     Miscounted(u64),
     Sent(u64),
 }
@@ -98,7 +99,7 @@ pub(super) enum Event {
     /// The number pairs it with its `End`.
     Begin(u64, Request),
     End(u64, Outcome),
-    /// A send, a publication or a call of this entity has arrived with its list.
+    /// A send, a publication, a call or the log of this entity has arrived with its list.
     Output(u64, Vec<Token>),
 }
 

@@ -1,4 +1,7 @@
 //! Entities that list unique tokens, and callers that record what they observe.
+//!
+//! An entity has its list three times: in its plain state, in a log and in a map. Each read takes
+//! one of these, and followers report the log.
 
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
@@ -6,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::config::Runtime;
-use ordu::{CallError, EntityConfig, Later, Node, NodeBuilder, Turn};
+use ordu::{CallError, EntityConfig, FollowError, Later, Log, Map, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SetOnce;
 
@@ -21,6 +24,9 @@ pub(super) const RECOVERY: Duration = Duration::from_secs(40);
 #[derive(Default, Deserialize, Serialize)]
 struct List {
     tokens: Vec<Token>,
+    log: Log<Token>,
+    /// The first tokens by their index. Only some turns bring it up to date.
+    map: Map<usize, Token>,
     sleeps: u32,
     /// How many periods each periodic timer has counted.
     periods: BTreeMap<u64, u64>,
@@ -42,6 +48,21 @@ impl List {
         Later::new(std::future::ready(self.read()))
     }
 
+    async fn read_log(&self) -> Outcome {
+        let entries = self.log.latest(usize::MAX).await;
+        Outcome::List(entries.into_iter().map(|(_, token)| token).collect())
+    }
+
+    async fn read_map(&self) -> Outcome {
+        let entries = self.map.iter().rev().take(usize::MAX).await;
+        let first = entries.into_iter().rev().map(|(_, token)| token);
+        Outcome::List(first.chain(self.tokens[self.map.len() as usize..].iter().copied()).collect())
+    }
+
+    fn log(&self) -> &Log<Token> {
+        &self.log
+    }
+
     async fn show(&self, key: u64, cx: &Turn<Self>) -> Outcome {
         let call = list(cx.node(), KEYS).see(key, self.tokens.clone());
         drop(call.timeout(Duration::from_millis(100)).await);
@@ -54,7 +75,13 @@ impl List {
 
     async fn append(&mut self, request: Request, cx: &mut Turn<Self>) -> Outcome {
         let Request { key, number, action } = request;
-        self.tokens.push(request.token());
+        self.push(request.token());
+        if number.is_multiple_of(23) {
+            self.map.clear();
+        } else if number.is_multiple_of(3) {
+            let missing = self.tokens.iter().copied().enumerate().skip(self.map.len() as usize);
+            self.map.extend(missing).await;
+        }
         if matches!(action, Action::Arm | Action::Panic) && number % 2 == 1 {
             let period_ms = 100 + number % 700;
             let beat = cx.handle().beat(number, cx.wall_time().as_millis(), period_ms);
@@ -75,16 +102,16 @@ impl List {
         if number.is_multiple_of(5) {
             cx.go_to_sleep();
         }
-        self.read()
+        if number.is_multiple_of(7) { self.read_log().await } else { self.read() }
     }
 
     fn receive(&mut self, cause: Request, tokens: Vec<Token>, cx: &Turn<Self>) {
         self.see(cause.key, tokens, cx);
-        self.tokens.push(Token::Sent(cause.number));
+        self.push(Token::Sent(cause.number));
     }
 
     fn ring(&mut self, number: u64, fails_until_ms: u64, cx: &Turn<Self>) {
-        self.tokens.push(Token::Fired(number));
+        self.push(Token::Fired(number));
         if cx.wall_time().as_millis() < fails_until_ms {
             cx.fail("on demand");
         }
@@ -97,11 +124,11 @@ impl List {
         let now = cx.wall_time().as_millis();
         // On a real machine, any time can pass between the firing and this line.
         if now < due || cx.env().runtime.is_simulated() && due + period_ms + 1 < now {
-            self.tokens.push(Token::Miscounted(number));
+            self.push(Token::Miscounted(number));
         }
         let is_new = |token: &Token| !self.tokens.contains(token);
         let beat = (0..BEATS).map(|index| Token::Beat(number, index)).find(is_new);
-        self.tokens.push(beat.unwrap_or(Token::Fired(number)));
+        self.push(beat.unwrap_or(Token::Fired(number)));
         if beat.is_none() {
             cx.cancel_timer(&number.to_string());
         }
@@ -113,6 +140,13 @@ impl List {
     fn clear(&mut self, cx: &mut Turn<Self>) -> bool {
         cx.delete();
         !self.tokens.is_empty()
+    }
+}
+
+impl List {
+    fn push(&mut self, token: Token) {
+        self.tokens.push(token);
+        self.log.append(token);
     }
 }
 
@@ -171,7 +205,25 @@ impl Load {
         tokio::select! {
             biased;
             Some(()) = listen => (),
+            Some(()) = self.follow(node, self.host as u64 % KEYS) => (),
             _ = async { tokio::join!(caller(), caller(), caller()) } => (),
+        }
+    }
+
+    /// Reports the list after each entry of its log. A skipped or repeated entry shows as a fork.
+    async fn follow(&self, node: &Node, key: u64) -> Option<()> {
+        loop {
+            let mut follower = list(node, key).log();
+            let mut tokens = Vec::new();
+            loop {
+                match follower.next().await? {
+                    Ok((_, token)) => tokens.push(token),
+                    Err(FollowError::Call(_)) => continue,
+                    Err(FollowError::Position(_)) if key == 0 => break,
+                    Err(_) => tokens.push(Token::Miscounted(key)),
+                }
+                self.record(Event::Output(key, tokens.clone()));
+            }
         }
     }
 
@@ -235,6 +287,8 @@ impl Load {
         let result = match (request.action, request.number % 8) {
             (Action::Read, 0) => list.show(request.key).timeout(timeout).await,
             (Action::Read, 1) => list.read_later().timeout(timeout).await,
+            (Action::Read, 2..4) => list.read_log().timeout(timeout).await,
+            (Action::Read, 4..6) => list.read_map().timeout(timeout).await,
             (Action::Read, _) => list.read().timeout(timeout).await,
             (Action::Delete, 0..4) => list.clear().timeout(timeout).await.map(Outcome::Deleted),
             (Action::Delete, _) => {

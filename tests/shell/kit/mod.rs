@@ -1,6 +1,7 @@
 //! The kit finds what its expectations name, and accuses no correct process.
 
 mod bugs;
+mod rooms;
 
 use std::collections::{BTreeSet, HashSet};
 use std::io::{BufRead, BufReader, Read, Write};
