@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::builder::sandbox::idle_node;
 use crate::call::entity::{KeysQuery, SHARD_METHOD, SHARDS, ShardRequest};
+use crate::collections::value::encode_key;
+use crate::collections::{Cursor, Log, Map};
 use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES};
 use crate::encoding::{Data, encode};
 use crate::entity::{EntityView, shard_kind};
@@ -132,6 +134,10 @@ fn responses_of_shards_match_their_golden_file() {
         DiscardCause::StartFailed { reason: text() },
         DiscardCause::TimedOut { limit: SECOND },
         DiscardCause::StateTooLarge { bytes: 2, limit: 1 },
+        DiscardCause::EntryTooLarge { bytes: 2, limit: 1 },
+        DiscardCause::KeyTooLong { bytes: 2, limit: 1 },
+        DiscardCause::WritesTooLarge { bytes: 2, limit: 1 },
+        DiscardCause::CleanupBehind { ranges: 1 },
         DiscardCause::ReplyTooLarge { bytes: 2, limit: 1 },
         DiscardCause::Backlog { unsent: 1 },
         DiscardCause::Unencodable { reason: text() },
@@ -172,4 +178,21 @@ fn golden_records_are_decoded_and_encoded_again() {
         assert_eq!(*record.encode().bytes, *bytes);
         assert!(EntityRecord::decode(&[&[2], &bytes[1..]].concat()).is_err());
     }
+}
+
+/// The store has the first three for ever, and followers of other releases send the last.
+#[test]
+fn collections_match_their_golden_file() {
+    let id = "0123456789abcdef";
+    let log = serde_json::json!({ "$rows": id, "truncated": 1, "last": 2 });
+    let log: Log<u8> = serde_json::from_value(log).unwrap();
+    let map: Map<u8, u8> = serde_json::from_value(serde_json::json!({ "$rows": id, "len": 3 })).unwrap();
+    let key = (-1_i16, 2_u64, "nine char", Some(true), vec![3_u8], 1.5_f64, Ok::<char, ()>('x'));
+    let samples = [
+        encode(&log).unwrap(),
+        encode(&map).unwrap(),
+        encode_key(&key).unwrap().to_vec(),
+        encode(&Cursor { after: Some(log.end()), waits: true }).unwrap(),
+    ];
+    assert_golden("collections-1.txt", &samples);
 }

@@ -137,7 +137,7 @@ pub(crate) fn decode_followed<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, E
 }
 
 /// Returns bytes that have the order of the keys.
-pub(super) fn encode_key<K: Serialize + ?Sized>(key: &K) -> Result<Blob, DiscardCause> {
+pub(crate) fn encode_key<K: Serialize + ?Sized>(key: &K) -> Result<Blob, DiscardCause> {
     let bytes = memcomparable::to_vec(&key).map_err(|error| DiscardCause::Unencodable {
         reason: format!("a key of a map: {}", EncodingError::of::<K>(error)),
     })?;

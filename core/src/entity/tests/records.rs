@@ -1,12 +1,15 @@
 //! The limits of a record, and of the calls that it remembers.
 
 use alloc::vec;
+use core::time::Duration;
 
 use crate::api::DiscardCause;
 use crate::entity::dedup::{DedupTable, Recall};
-use crate::entity::{CallId, Change, ENTITY_BYTES_MAX, EntityRecord, Generation, Timers};
+use crate::entity::idempotency::IdempotencyKey;
+use crate::entity::shard_record::LiveShardRecord;
+use crate::entity::{FeedReply, ShardRecord, CallId, Change, ENTITY_BYTES_MAX, EntityRecord, Generation, Timers};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, WallTime};
+use crate::types::{Blob, Name, Time, WallTime, hash64};
 
 fn at(millis: u64) -> WallTime {
     WallTime::from_millis(millis)
@@ -65,4 +68,23 @@ fn forgotten_call_is_never_new_again() {
         }
         assert_eq!(replacement.recall(id(numbers.end)), Recall::New);
     }
+}
+
+#[test]
+fn rows_beside_a_record_keep_their_golden_bytes() {
+    let generation = Generation::default().next();
+    assert_eq!(*generation.collection(7).row(b"k"), [2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 7, b'k']);
+
+    let key = IdempotencyKey::new(&Name::new("k").unwrap(), b"ordu");
+    let row = key.handled(at(5), generation, Some("r".into()));
+    let hash = hash64(b"ordu").to_le_bytes();
+    assert_eq!(**key.row(), [1, b'k']);
+    assert_eq!(*row.bytes, [&[1, 0xfd], &hash[..], &[5, 1, 1, 1, b'r']].concat());
+
+    let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default());
+    shard.add_key(Time::ZERO, at(5), Duration::from_millis(19));
+    assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, [1, 8, 5, 0xfb, 0, 4]);
+
+    let reply = FeedReply { head: "h".into(), rows: vec![("k".into(), "v".into())] };
+    assert_eq!(*reply.encode(), [1, b'h', 1, 1, b'k', 1, b'v']);
 }
