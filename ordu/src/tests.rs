@@ -184,9 +184,10 @@ fn golden_records_are_decoded_and_encoded_again() {
 #[test]
 fn collections_match_their_golden_file() {
     let id = "0123456789abcdef";
-    let log = serde_json::json!({ "$rows": id, "truncated": 1, "last": 2 });
+    let log = serde_json::json!({ "$rows": id, "truncated": 2, "last": 2 });
     let log: Log<u8> = serde_json::from_value(log).unwrap();
-    let map: Map<u8, u8> = serde_json::from_value(serde_json::json!({ "$rows": id, "len": 3 })).unwrap();
+    let map: Map<u8, u8> =
+        serde_json::from_value(serde_json::json!({ "$rows": id, "len": 0 })).unwrap();
     let key = (-1_i16, 2_u64, "nine char", Some(true), vec![3_u8], 1.5_f64, Ok::<char, ()>('x'));
     let samples = [
         encode(&log).unwrap(),

@@ -35,6 +35,8 @@ pub(super) struct Cleanup {
     due: Option<WallTime>,
     /// Rows of collections that no turn can reach. The first range goes first.
     garbage: Vec<RowRange>,
+    /// Garbage and a scan take turns, so that neither starves the other.
+    has_scanned_last: bool,
     /// `None` if the entity has no row of an idempotency key.
     keys: Option<KeptKeys>,
     /// The replies of earlier generations go, or are gone.
@@ -54,7 +56,7 @@ struct KeptKeys {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Scan {
-    /// By the clock of the shard.
+    /// It has removed each key that had expired by this time of the shard's clock.
     began: WallTime,
     rest: RowRange,
 }
@@ -123,8 +125,10 @@ impl Cleanup {
             keys.scan = Some(Scan { began: now.shard, rest: idempotency_rows() });
             keys.next_scan = now.shard.saturating_add(retention / 2);
         }
-        // A scan ends, whereas turns can add garbage for ever.
-        let range = self.scan().map(|scan| &scan.rest).or(self.garbage.first())?.clone();
+        let keys = self.scan().map(|scan| &scan.rest);
+        let garbage = self.garbage.first();
+        let range =
+            if self.has_scanned_last { garbage.or(keys) } else { keys.or(garbage) }?.clone();
         Some(Selection::Range { range, is_reversed: false, limit: PAGE })
     }
 
@@ -135,7 +139,8 @@ impl Cleanup {
         range: &RowRange,
         rows: Rows,
     ) -> Vec<(Blob, Option<Row>)> {
-        if self.scan().is_some() {
+        self.has_scanned_last = idempotency_rows().contains(&range.start);
+        if self.has_scanned_last {
             return self.handle_keys(now, rows);
         }
         let first = self.garbage.first_mut().expect("a step has read this range");
@@ -161,7 +166,8 @@ impl Cleanup {
                 writes.push((row, Some(rest)));
             }
         }
-        let Scan { began, .. } = keys.scan.take().expect("a scan runs");
+        // A move sets the clock back to its last save, and a later page then keeps more.
+        let began = keys.scan.take().expect("a scan runs").began.min(now.shard);
         match rows.rest {
             Some(rest) => keys.scan = Some(Scan { began, rest }),
             None if keys.last_expiry <= began => self.keys = None,
@@ -186,7 +192,7 @@ impl Cleanup {
         self.keys.as_ref()?.scan.as_ref()
     }
 
-    fn be_due_by(&mut self, at: WallTime) {
+    pub(super) fn be_due_by(&mut self, at: WallTime) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 }

@@ -8,7 +8,7 @@ use crate::entity::gate::{Held, Waiter};
 use crate::entity::interface::{Shell, TurnId};
 use crate::entity::protocol::Response;
 use crate::entity::rows::FeedReply;
-use crate::entity::store::Key;
+use crate::entity::store::{Key, RowRange};
 use crate::types::{Blob, Map, Time};
 
 /// How many calls wait in one shard. The followers of a log on one node share a call.
@@ -18,8 +18,8 @@ const FOLLOWERS_MAX: usize = 4_096;
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Followers<S: Shell> {
-    /// These wait for a write of their entity.
-    waiting: Map<Key, Vec<Follower<S>>>,
+    /// These wait for a change of some rows of their entity.
+    waiting: Map<Key, Vec<(RowRange, Follower<S>)>>,
     /// These wait for the store.
     reading: Map<TurnId, Follower<S>>,
     count: usize,
@@ -31,6 +31,10 @@ pub(super) struct Follower<S: Shell> {
 }
 
 impl<S: Shell> Follower<S> {
+    fn ends_soon(&self, now: Time) -> bool {
+        self.waiter.deadline <= now + REPLY_MARGIN
+    }
+
     fn reply(self, rows: Vec<(Blob, Blob)>) -> Held<S> {
         let reply = FeedReply { head: self.head, rows };
         Held::Response(self.waiter, Response::Reply(reply.encode()))
@@ -46,9 +50,9 @@ impl<S: Shell> Followers<S> {
         FOLLOWERS_MAX <= self.count
     }
 
-    pub(super) fn wait_for_write(&mut self, key: &Key, follower: Follower<S>) {
+    pub(super) fn wait_for_write(&mut self, key: &Key, rows: RowRange, follower: Follower<S>) {
         self.count += 1;
-        self.waiting.get_or_default(key.clone()).push(follower);
+        self.waiting.get_or_default(key.clone()).push((rows, follower));
     }
 
     pub(super) fn wait_for_rows(&mut self, turn: TurnId, follower: Follower<S>) {
@@ -67,32 +71,46 @@ impl<S: Shell> Followers<S> {
         Some(follower.reply(rows))
     }
 
-    /// Returns the replies that tell the followers of `key` to ask again.
-    pub(super) fn handle_write(&mut self, key: &Key) -> Vec<Held<S>> {
-        let woken = self.waiting.remove(key).unwrap_or_default();
-        self.count -= woken.len();
-        woken.into_iter().map(|follower| follower.reply(Vec::new())).collect()
+    /// Returns the replies that tell the followers of changed rows of `key` to ask again.
+    pub(super) fn handle_change(
+        &mut self,
+        key: &Key,
+        has_changed: impl Fn(&RowRange) -> bool,
+    ) -> Vec<Held<S>> {
+        let Some(waiting) = self.waiting.get_mut(key) else { return Vec::new() };
+        let woken = waiting.extract_if(.., |(rows, _)| has_changed(rows));
+        let replies = Vec::from_iter(woken.map(|(_, follower)| follower.reply(Vec::new())));
+        if waiting.is_empty() {
+            self.waiting.remove(key);
+        }
+        self.count -= replies.len();
+        replies
     }
 
-    /// Returns replies without rows for the calls that are near their deadlines.
-    pub(super) fn take_expired(&mut self, now: Time) -> Vec<Held<S>> {
-        let is_expired = |follower: &Follower<S>| follower.waiter.deadline <= now + REPLY_MARGIN;
-        let mut expired = Vec::new();
-        self.waiting.retain(|_, followers| {
-            expired.extend(followers.extract_if(.., |follower| is_expired(follower)));
-            !followers.is_empty()
+    /// Returns the replies for the calls that have waited for a change until near their deadlines.
+    pub(super) fn take_quiet(&mut self, now: Time) -> Vec<Held<S>> {
+        let mut replies = Vec::new();
+        self.waiting.retain(|_, waiting| {
+            let quiet = waiting.extract_if(.., |(_, follower)| follower.ends_soon(now));
+            replies.extend(quiet.map(|(_, follower)| follower.reply(Vec::new())));
+            !waiting.is_empty()
         });
-        let late = self.reading.iter().filter(|(_, follower)| is_expired(follower));
-        for turn in Vec::from_iter(late.map(|(turn, _)| *turn)) {
-            expired.extend(self.reading.remove(&turn));
-        }
-        self.count -= expired.len();
-        expired.into_iter().map(|follower| follower.reply(Vec::new())).collect()
+        self.count -= replies.len();
+        replies
+    }
+
+    /// Returns the callers that have waited for the store until near their deadlines.
+    pub(super) fn take_late(&mut self, now: Time) -> Vec<S::Caller> {
+        let late = self.reading.iter().filter(|(_, follower)| follower.ends_soon(now));
+        let late = Vec::from_iter(late.map(|(turn, _)| *turn));
+        self.count -= late.len();
+        late.iter().filter_map(|turn| Some(self.reading.remove(turn)?.waiter.caller)).collect()
     }
 
     pub(super) fn take_callers(&mut self) -> impl Iterator<Item = S::Caller> {
         let Self { waiting, reading, .. } = mem::replace(self, Self::new());
-        let waiting = waiting.into_iter().flat_map(|(_, followers)| followers);
+        let waiting =
+            waiting.into_iter().flat_map(|(_, waiting)| waiting).map(|(_, follower)| follower);
         let reading = reading.into_iter().map(|(_, follower)| follower);
         waiting.chain(reading).map(|follower| follower.waiter.caller)
     }

@@ -10,7 +10,7 @@ use crate::api::DiscardCause;
 use crate::entity::event::Event;
 use crate::entity::protocol::{CallId, Request, Response};
 use crate::entity::rows::{Generation, RowChanges, Rows};
-use crate::entity::store::{Answer, Attempt, Failure, Key, Selection, Shard};
+use crate::entity::store::{Answer, Attempt, Failure, Key, RowRange, Selection, Shard};
 use crate::entity::timers::{Firing, Timers};
 use crate::types::{Blob, Time};
 use crate::wire::message::CallFailure;
@@ -336,13 +336,17 @@ pub enum Reply {
     Now(Blob),
     /// The reply follows [`Output::AwaitReply`]. The entity runs other turns meanwhile.
     Later,
-    /// A [`FeedReply`](super::FeedReply) for the follower of a log. The entity runs other turns
-    /// meanwhile, and can sleep. It does not keep this reply, so the turn should only read.
-    Feed {
-        /// A few bytes for the caller.
-        head: Blob,
-        /// The rows that follow them. With `None`, the reply waits until a turn changes rows of the
-        /// entity, or until 5 s before the deadline of the call.
-        rows: Option<Selection>,
-    },
+    /// A [`FeedReply`](super::FeedReply) for the follower of a log: a few bytes, and then rows. The
+    /// entity runs other turns meanwhile, and can sleep. It does not keep this reply.
+    Feed(Blob, Feed),
+}
+
+/// The rows of a [`Reply::Feed`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Feed {
+    /// These rows, as this turn leaves them.
+    Read(Selection),
+    /// None. The reply waits until a turn changes one of these rows or deletes the entity, or until
+    /// 5 s before the deadline of the call.
+    Watch(RowRange),
 }

@@ -20,7 +20,7 @@
 //! 1. **A turn continues from the latest record.** An epoch reads a record only after its open, and
 //!    only while it has no unconfirmed write of that entity. An entity runs one turn at a time. A
 //!    read of other rows counts only if the store still has that epoch. The writes that were
-//!    unconfirmed at its start lie over its result.
+//!    unconfirmed at its start are applied on top of its result.
 //! 2. **Commits form one sequence.** A shard has one commit on its way. The node repeats that
 //!    commit unchanged until it knows the outcome. So the store always has a prefix of the turns.
 //! 3. **Outputs pass the gate.** A reply, a send or an awaited call leaves only after the store has
@@ -77,7 +77,7 @@ pub use crate::driver::Now;
 pub use crate::entity::caller::{CallIds, Correction, Next, Retries};
 pub use crate::entity::event::{Event, EventKind, LargeEntity, Loss, MailboxView, Report, Routine};
 pub use crate::entity::interface::{
-    Arrival, Change, Config, EntityId, Finished, Input, KindConfig, Outcome, Output, Reply,
+    Arrival, Change, Config, EntityId, Feed, Finished, Input, KindConfig, Outcome, Output, Reply,
     ShardId, Shell, Turn, TurnId, Work,
 };
 pub use crate::entity::packed_state::{PACKED_BYTES_MAX, PackedState};

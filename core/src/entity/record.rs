@@ -122,6 +122,11 @@ impl EntityRecord {
         self.next_chore().map(|(due, _)| due)
     }
 
+    /// Returns whether it has no state, no call and no other row.
+    pub(super) fn is_needless(&self) -> bool {
+        !self.exists() && self.due().is_none()
+    }
+
     pub(super) fn next_chore(&self) -> Option<(WallTime, Chore)> {
         let timer = self.timers.next_attempt().map(|due| (due, Chore::Timer));
         let cleanup = self.cleanup.due().map(|due| (due, Chore::Cleanup));

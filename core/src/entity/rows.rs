@@ -32,7 +32,7 @@ pub const TURN_BYTES_MAX: usize = 4 << 20;
 /// What a write costs beside its key and its bytes.
 pub(super) const WRITE_BYTES: usize = 64;
 
-/// Rises with each deletion of an entity. So its next rows lie beside those that are still to go.
+/// Rises with each deletion of an entity. So new rows never collide with those that await removal.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Generation(u64);
 
@@ -49,7 +49,7 @@ impl Generation {
     }
 
     /// Returns the rows of all its collections.
-    pub(super) fn rows(self) -> RowRange {
+    pub fn rows(self) -> RowRange {
         RowRange { start: self.prefix().into(), end: self.next().prefix().into() }
     }
 

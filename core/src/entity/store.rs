@@ -147,6 +147,11 @@ impl RowRange {
         self.end <= self.start
     }
 
+    /// Returns whether a key can lie in both ranges.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.start < other.end && other.start < self.end
+    }
+
     /// Returns whether the key `row` lies in the range.
     pub fn contains(&self, row: &Blob) -> bool {
         self.start <= *row && *row < self.end

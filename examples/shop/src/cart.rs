@@ -19,6 +19,7 @@ pub(crate) type Items = BTreeMap<String, u64>;
 pub(crate) struct Cart {
     items: Items,
     /// Each entry has the new quantities of the articles that have changed.
+    #[serde(default)]
     changes: Log<Items>,
 }
 

@@ -108,6 +108,7 @@ pub(super) async fn request(
     }
     let open = node.open_calls().open();
     let is_admitted = open.is_some() || options.is_admitted;
+    let _open = open.filter(|_| options.delays_leave);
     let once =
         CallOptions { until: Some(AnswerWhen::Handled), fails_fast: true, is_admitted, ..*options };
     node.lifecycle().ready_by(options.deadline).await.ok_or(RequestError::NotReady)?;
@@ -117,10 +118,9 @@ pub(super) async fn request(
     let key = Key::new(name.as_bytes());
     let origin = node.identity().key().0;
     let open_id = |min| OpenId::new(node.call_ids(), origin, &key, runtime.wall(), min);
-    let mut call = Some(open_id(0));
+    let mut call = (!matches!(query, Query::Feed(_))).then(|| open_id(0));
     let id_of = |call: &Option<OpenId<'_>>| call.as_ref().map_or(CallId::FOLLOWER, OpenId::id);
-    let seed = origin ^ id_of(&call).number;
-    call.take_if(|_| matches!(query, Query::Feed(_)));
+    let seed = origin ^ id_of(&call).number ^ options.began.as_micros();
     let mut retries =
         Retries::new(kind.clone(), name.clone(), options.began, options.deadline, seed);
     if options.is_admitted {

@@ -218,26 +218,30 @@ impl Reader {
     }
 
     async fn wait_for_entries(&mut self) -> Result<(), FollowError> {
-        loop {
-            let shown =
-                self.tail.as_ref().zip(self.after).map(|(tail, after)| tail.read(after.place()));
-            let (version, entries) = shown.unzip();
-            match entries.flatten() {
+        while self.page.is_empty() {
+            let Some((tail, after)) = self.tail.clone().zip(self.after) else {
+                let end = self.read_own_page().await?;
+                self.tail = self.page.is_empty().then(|| self.source.join_tail(end));
+                continue;
+            };
+            let (version, entries) = tail.read(after.place());
+            match entries {
                 Some(entries) => self.page = entries,
-                None => {
-                    let (after, entries) = self.source.read(self.after, false).await?;
-                    self.after = Some(after);
-                    self.page = entries;
-                }
+                None => _ = self.read_own_page().await?,
             }
-            if !self.page.is_empty() {
-                return Ok(());
-            }
-            match self.tail.as_ref().zip(version) {
-                Some((tail, version)) => tail.changed(version).await?,
-                None => self.tail = self.after.map(|end| self.source.join_tail(end)),
+            if self.page.is_empty() {
+                tail.changed(version).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Asks the entity, and returns the position that the page follows.
+    async fn read_own_page(&mut self) -> Result<Position, FollowError> {
+        let (after, entries) = self.source.read(self.after, false).await?;
+        self.after = Some(after);
+        self.page = entries;
+        Ok(after)
     }
 }
 
@@ -267,7 +271,7 @@ impl Source {
             if !entries.is_empty() || start == header.end() {
                 return Ok((start, entries));
             }
-            // A truncation has overtaken the read, unless the same entry lacks again.
+            // A truncation has overtaken the read, unless the same entry is missing again.
             if lacking.replace(start) == Some(start) {
                 let reason = format!("the entry after {start}, because the store lacks it");
                 return Err(FollowError::Undecodable {
@@ -281,7 +285,8 @@ impl Source {
         let (key, method) = &self.name;
         let mut message = method.to_vec();
         encode_onto(&cursor, &mut message).map_err(RequestError::from)?;
-        let options = CallOptions::new(self.node.runtime().now(), TIMEOUT);
+        let now = self.node.runtime().now();
+        let options = CallOptions { delays_leave: false, ..CallOptions::new(now, TIMEOUT) };
         let query = Query::Feed(message.into());
         let reply = entity::request(&self.node, self.kind.into(), key, query, &options).await?;
         let malformed = |reason| CallError::MalformedReply { reason: format!("a log: {reason}") };
@@ -327,7 +332,7 @@ impl Source {
     }
 }
 
-/// Ends `work` when the node begins to leave, because a leave waits for all open calls.
+/// Ends `work` when the node stops, or begins to refuse calls for its leave.
 async fn while_running(
     node: &Node,
     work: impl Future<Output = Result<(), FollowError>>,

@@ -22,6 +22,8 @@ pub(crate) struct CallOptions {
     pub(super) fails_fast: bool,
     /// Whether a leave already waits for this message, so that it must not refuse it.
     pub(super) is_admitted: bool,
+    /// Whether a leave waits for its answer. A follower can stop to poll its call.
+    pub(super) delays_leave: bool,
 }
 
 impl CallOptions {
@@ -30,7 +32,16 @@ impl CallOptions {
     pub(crate) fn new(began: Time, timeout: Duration) -> Self {
         let until = Some(AnswerWhen::Handled);
         let deadline = began + timeout;
-        Self { until, began, timeout, deadline, trace: None, fails_fast: true, is_admitted: false }
+        Self {
+            until,
+            began,
+            timeout,
+            deadline,
+            trace: None,
+            fails_fast: true,
+            is_admitted: false,
+            delays_leave: true,
+        }
     }
 
     /// Returns the options of a message that begins now. By default, a call has the trace of the

@@ -167,6 +167,7 @@ impl Route {
         let open = node.open_calls().open();
         let is_admitted =
             open.is_some() || options.is_admitted || matches!(self.find(), Ok(Place::Here(_)));
+        let _open = open.filter(|_| options.delays_leave);
         let was_ready = node.is_ready();
         if !is_admitted || !was_ready && node.lifecycle().ready_by(options.deadline).await.is_none()
         {

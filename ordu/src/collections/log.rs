@@ -3,13 +3,14 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use ordu_core::entity::Feed;
 use ordu_core::entity::store::{RowRange, Selection};
 use ordu_core::{Blob, DiscardCause};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::collections::position::{Position, PositionError};
 use crate::collections::table::{CollectionId, Table, rows_of};
-use crate::collections::turn_rows::{Feed, TurnRows, fail, or_discard};
+use crate::collections::turn_rows::{ReplyKind, TurnRows, fail, or_discard};
 use crate::collections::value;
 use crate::encoding::Data;
 
@@ -130,7 +131,7 @@ impl<T> Log<T> {
     }
 
     /// Returns this log for the previous version of the state, in
-    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is no copy. A turn that leaves both in
+    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves both in
     /// its state is discarded.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
@@ -141,20 +142,30 @@ impl<T> Log<T> {
     pub(crate) fn feed(&self, cursor: Cursor) -> LogHeader {
         let header = self.header();
         let Some(rows) = TurnRows::current() else { return header };
-        match header.continue_after(cursor.after).map(Position::number) {
-            Ok(after) if after < self.last => match self.table.source() {
-                Ok(source) => {
-                    let (_, collection) = source.expect("a log with entries has rows");
-                    let range = rows_of(&collection, &keys(after, self.last));
-                    let selection = Selection::Range { range, is_reversed: false, limit: PAGE };
-                    rows.set_feed(Feed::Rows(selection));
-                }
-                Err(cause) => fail(cause),
-            },
-            Ok(_) if cursor.waits => rows.set_feed(Feed::AfterWrite),
-            Ok(_) | Err(_) => rows.set_feed(Feed::Nothing),
+        match self.reply_for(&rows, cursor) {
+            Ok(reply) => rows.set_reply(reply),
+            Err(cause) => fail(cause),
         }
         header
+    }
+
+    fn reply_for(&self, rows: &TurnRows, cursor: Cursor) -> Result<ReplyKind, DiscardCause> {
+        let header = self.header();
+        let Ok(after) = header.continue_after(cursor.after) else {
+            return Ok(ReplyKind::EmptyFeed);
+        };
+        let feed = if after.number() < self.last {
+            let range = rows_of(&rows.collection(header.id)?, &keys(after.number(), self.last));
+            Feed::Read(Selection::Range { range, is_reversed: false, limit: PAGE })
+        } else if !cursor.waits {
+            return Ok(ReplyKind::EmptyFeed);
+        } else if header.id == CollectionId::NONE {
+            // Any new collection can be this log.
+            Feed::Watch(rows.generation().rows())
+        } else {
+            Feed::Watch(rows.collection(header.id)?.rows())
+        };
+        Ok(ReplyKind::Feed(feed))
     }
 
     fn drop_through(&mut self, number: u64) {

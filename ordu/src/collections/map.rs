@@ -7,6 +7,7 @@ use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
 
 use futures_util::future::try_join_all;
+use ordu_core::entity::TURN_BYTES_MAX;
 use ordu_core::entity::store::RowRange;
 use ordu_core::{Blob, DiscardCause};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
@@ -19,6 +20,9 @@ use crate::encoding::Data;
 /// The entries in the first read of a range. Each further read doubles that, up to the limit.
 const PAGE_MIN: usize = 32;
 const PAGE_MAX: usize = 1_000;
+
+/// How many reads [`Map::extend`] makes at once. More would delay those of other entities.
+const READS_MAX: usize = 128;
 
 /// A sorted map of any size in the state of an entity. [The module](super) has the rules and the
 /// limits.
@@ -97,7 +101,7 @@ impl<K, V> Map<K, V> {
     }
 
     /// Returns this map for the previous version of the state, in
-    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is no copy. A turn that leaves both in
+    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves both in
     /// its state is discarded.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
@@ -155,14 +159,22 @@ impl<K: Data, V: Data> Map<K, V> {
         })
     }
 
-    /// Inserts all `entries`. Their reads share round trips, so this is far faster than a loop.
+    /// Inserts all `entries`. Each 128 share a round trip, so this is far faster than a loop.
     pub async fn extend(&mut self, entries: impl IntoIterator<Item = (K, V)>) {
         let entries = encode_all(entries);
         or_discard(async move {
             let entries = entries?;
-            let olds = try_join_all(entries.keys().map(|key| self.table.get(key))).await?;
-            for ((key, new), old) in entries.into_iter().zip(olds) {
-                self.replace(key, old.as_ref(), Some(new))?;
+            let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+            if TURN_BYTES_MAX < bytes {
+                return Err(DiscardCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
+            }
+            let mut entries = entries.into_iter().peekable();
+            while entries.peek().is_some() {
+                let chunk = Vec::from_iter(entries.by_ref().take(READS_MAX));
+                let olds = try_join_all(chunk.iter().map(|(key, _)| self.table.get(key))).await?;
+                for ((key, new), old) in chunk.into_iter().zip(olds) {
+                    self.replace(key, old.as_ref(), Some(new))?;
+                }
             }
             Ok(())
         })

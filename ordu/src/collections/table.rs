@@ -53,7 +53,7 @@ impl<'de> Deserialize<'de> for CollectionId {
     }
 }
 
-/// Returns the collections in an encoded state. Other bytes can only add to them, which is safe.
+/// Returns the collections in an encoded state. A false match only keeps rows longer.
 pub(super) fn ids_in(state: &[u8]) -> Set<CollectionId> {
     if !state.contains(&b'$') {
         return Set::new();
@@ -84,7 +84,7 @@ impl Table {
         match TurnRows::current().map(|rows| rows.purpose()) {
             None | Some(Purpose::State) => Ok(table),
             Some(Purpose::Copy) => table.into_memory().map_err(E::custom),
-            Some(Purpose::Code | Purpose::Collect | Purpose::List | Purpose::Export) => {
+            Some(Purpose::Code | Purpose::Collect | Purpose::List | Purpose::Inspect) => {
                 Err(E::custom("only the state of an entity can hold a map or a log"))
             }
         }
@@ -123,11 +123,12 @@ impl Table {
         let mut state = lock(&self.0);
         let has_changes = !state.writes.is_empty() || !state.garbage.is_empty();
         let Some(rows) = TurnRows::current() else {
-            let advice = "only an entity stores a map or a log; use those of `std` in a process";
-            return if has_changes { Err(advice.into()) } else { Ok(state.id) };
+            let advice =
+                "only an entity stores the entries of a map or a log, and only in its turns";
+            return if has_changes || state.has_rows { Err(advice.into()) } else { Ok(state.id) };
         };
         match rows.purpose() {
-            Purpose::Code | Purpose::Copy => (),
+            Purpose::Inspect | Purpose::Copy => (),
             Purpose::State => rows.meet(has_changes),
             Purpose::Collect if !has_changes && state.id == CollectionId::NONE => (),
             Purpose::Collect => state.hand_over(&rows)?,
@@ -136,7 +137,7 @@ impl Table {
                 let collection = rows.collection(state.id).map_err(|cause| cause.to_string())?;
                 rows.add_listing(Listing { rows: rows_of(&collection, &keys()), codec });
             }
-            Purpose::Export => {
+            Purpose::Code => {
                 return Err("a map or a log cannot leave its state; pass its entries".into());
             }
         }
@@ -200,7 +201,7 @@ impl Table {
     }
 
     /// Returns the way to the stored rows; `None` if there are none.
-    pub(super) fn source(&self) -> Result<Option<(Arc<TurnRows>, Collection)>, DiscardCause> {
+    fn source(&self) -> Result<Option<(Arc<TurnRows>, Collection)>, DiscardCause> {
         let TableState { id, has_rows, .. } = *lock(&self.0);
         if !has_rows {
             return Ok(None);

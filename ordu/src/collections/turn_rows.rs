@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::Poll;
 
 use ordu_core::entity::store::Selection;
-use ordu_core::entity::{Collection, Generation, RowChanges, Rows};
+use ordu_core::entity::{Collection, Feed, Generation, RowChanges, Rows};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, DiscardCause, Map, Random, Set};
 
@@ -61,22 +61,23 @@ struct Progress {
     changes: RowChanges,
     cache: Map<Blob, Option<Blob>>,
     cache_bytes: usize,
-    feed: Option<Feed>,
+    reply: ReplyKind,
     listings: Vec<Listing>,
 }
 
 /// Why a value is being encoded or decoded.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Purpose {
-    /// The code of the user does it.
+    /// The code of the user does it, or a value leaves the state: as an argument, a reply or an
+    /// entry. A collection refuses, because its rows would stay behind.
     Code,
+    /// An operator looks at the state.
+    Inspect,
     State,
     /// The turn ends, and takes the writes of each collection.
     Collect,
     /// Each collection tells where its stored entries lie.
     List,
-    /// The value leaves the state, as a reply or as an entry of a collection.
-    Export,
     /// A simulation decodes a state, with all entries of its collections.
     Copy,
 }
@@ -88,11 +89,14 @@ enum Met {
     Changes,
 }
 
-/// What the follower of a log gets after the reply of the turn.
-pub(crate) enum Feed {
-    Nothing,
-    Rows(Selection),
-    AfterWrite,
+/// What the caller of the turn gets with the value that its method returns.
+#[derive(Default)]
+pub(crate) enum ReplyKind {
+    #[default]
+    Plain,
+    /// The caller is a follower, and gets no rows.
+    EmptyFeed,
+    Feed(Feed),
 }
 
 impl TurnRows {
@@ -111,7 +115,7 @@ impl TurnRows {
             changes: RowChanges::default(),
             cache: Map::new(),
             cache_bytes: 0,
-            feed: None,
+            reply: ReplyKind::Plain,
             listings: Vec::new(),
         };
         Arc::new(Self {
@@ -168,6 +172,9 @@ impl TurnRows {
 
     /// Ends a turn that can write. `encode` visits the state, and `pack` returns what the store
     /// keeps of it.
+    ///
+    /// `pack` also encodes and decodes copies for its checks, so it cannot collect the writes. It
+    /// shows whether the state has a collection, and only then does `encode` run.
     pub(crate) fn finish(
         &self,
         encode: impl FnOnce() -> Result<(), DiscardCause>,
@@ -178,6 +185,7 @@ impl TurnRows {
         if lock(&self.progress).met != Met::Nothing {
             self.with(Purpose::Collect, encode)?;
         }
+        // A collection that was filled outside the turn has got its id only now.
         if created < lock(&self.progress).created.len() {
             state = self.with(Purpose::State, pack)?;
         }
@@ -223,8 +231,8 @@ impl TurnRows {
         self.stored_state.as_ref()
     }
 
-    pub(crate) fn take_feed(&self) -> Option<Feed> {
-        lock(&self.progress).feed.take()
+    pub(crate) fn take_reply(&self) -> ReplyKind {
+        mem::take(&mut lock(&self.progress).reply)
     }
 
     pub(super) fn current() -> Option<Arc<Self>> {
@@ -239,8 +247,12 @@ impl TurnRows {
         lock(&self.progress).purpose
     }
 
-    pub(super) fn set_feed(&self, feed: Feed) {
-        lock(&self.progress).feed = Some(feed);
+    pub(super) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub(super) fn set_reply(&self, reply: ReplyKind) {
+        lock(&self.progress).reply = reply;
     }
 
     pub(super) fn meet(&self, has_changes: bool) {

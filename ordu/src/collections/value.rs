@@ -24,6 +24,10 @@ pub(super) struct Encoded {
 }
 
 impl Encoded {
+    pub(super) fn len(&self) -> usize {
+        self.compatible.len()
+    }
+
     /// Returns the bytes for a row that has had no value.
     pub(super) fn add(self) -> Blob {
         note_write(Footprint::of_added(&self.current));
@@ -113,7 +117,7 @@ fn read_with_unknown<T: Data>(bytes: &[u8]) -> Result<(T, Unknown), DiscardCause
 /// Lets `code` encode or decode an entry. Its handles get the node of the turn.
 fn as_entry<T>(code: impl FnOnce() -> T) -> T {
     match TurnRows::current() {
-        Some(rows) => rows.with(Purpose::Export, || on_node(rows.node(), code)),
+        Some(rows) => rows.with(Purpose::Code, || on_node(rows.node(), code)),
         None => code(),
     }
 }

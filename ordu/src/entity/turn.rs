@@ -11,7 +11,7 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, NodeId, WallTime, hash64};
 use serde::{Deserialize, Serialize};
 
-use crate::collections::turn_rows::{Feed, Purpose, TurnRows};
+use crate::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
 use crate::encoding::EncodingError;
 use crate::encoding::message::{AnyData, Message};
 use crate::entity::sweep::{Sweep, Tally};
@@ -187,10 +187,7 @@ impl<E: Entity> Awake<E> {
                 }
                 Reply::Now(Blob::default())
             }
-            Ok(Either::Left(reply)) => {
-                let reply = run.rows.with(Purpose::Export, || encode_reply(&*reply))?;
-                run.reply_with(reply)
-            }
+            Ok(Either::Left(reply)) => run.reply_with(encode_reply(&*reply)?),
             Ok(Either::Right(later)) => {
                 run.later = Some(Contained::new(later));
                 Reply::Later
@@ -228,7 +225,7 @@ impl<E: Entity> Awake<E> {
             is_awake,
             bytes,
             timers: run.turn.timers.iter().map(|(due, name)| (due, name.to_owned())).collect(),
-            state: shown_state(|| self.value.inspect()),
+            state: run.rows.with(Purpose::Inspect, || shown_state(|| self.value.inspect())),
         });
         self.finish(run, false, Reply::Now(encode_reply(&view)?))
     }
@@ -309,14 +306,15 @@ impl<'a> TurnRun<'a> {
     }
 
     fn reply_with(&self, reply: Blob) -> Reply {
-        match self.rows.take_feed() {
-            None => {
+        match self.rows.take_reply() {
+            ReplyKind::Plain => {
                 self.watch.note(|| Fact::Reply(reply.clone()));
                 Reply::Now(reply)
             }
-            Some(Feed::Nothing) => Reply::Now(FeedReply { head: reply, rows: Vec::new() }.encode()),
-            Some(Feed::Rows(rows)) => Reply::Feed { head: reply, rows: Some(rows) },
-            Some(Feed::AfterWrite) => Reply::Feed { head: reply, rows: None },
+            ReplyKind::EmptyFeed => {
+                Reply::Now(FeedReply { head: reply, rows: Vec::new() }.encode())
+            }
+            ReplyKind::Feed(feed) => Reply::Feed(reply, feed),
         }
     }
 

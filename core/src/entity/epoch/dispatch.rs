@@ -317,7 +317,9 @@ impl<S: Shell> ShardEpoch<S> {
         record.calls_mut().insert(cx.wall, call, generation, Some(reply));
         record.plan_reply_removal(cx.wall);
         let sequence = self.write(cx, key, Vec::new());
-        self.wake_followers(key);
+        for reply in self.followers.handle_change(key, |_| true) {
+            self.commits.hold(reply);
+        }
         let epoch = self.epoch();
         self.report_step(cx, Some(key), EventKind::DeletionStaged { call, epoch, sequence });
         self.answer(cx, key, waiter, Response::Exists(existed));

@@ -191,7 +191,8 @@ impl<S: Shell> ShardEpoch<S> {
         self.read(cx, key, Selection::One(Blob::default()), Reader::Activation);
     }
 
-    /// Reads rows as all staged turns have left them. The answer can follow at once.
+    /// Reads rows as all staged turns have left them. If the last write of one row is among
+    /// them, its reader continues before this returns.
     fn read(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Selection, reader: Reader) {
         assert!(self.is_open(), "rule 1: a read follows the open");
         let unconfirmed = match reader {
@@ -389,8 +390,13 @@ impl<S: Shell> ShardEpoch<S> {
             }
             OwnRecord::Known(_) | OwnRecord::Unread | OwnRecord::Reading => (),
         }
-        for reply in self.followers.take_expired(cx.now) {
+        for reply in self.followers.take_quiet(cx.now) {
             self.commits.hold(reply);
+        }
+        for caller in self.followers.take_late(cx.now) {
+            let trouble = cx.store.trouble(cx.now);
+            cx.outputs
+                .respond(caller, trouble.map_or(Response::TooLate, Response::StoreUnavailable));
         }
         self.tell_store_trouble(cx);
     }

@@ -9,12 +9,14 @@ use crate::api::DiscardCause;
 use crate::entity::cleanup::{Clocks, GARBAGE_MAX};
 use crate::entity::commit_queue::Write;
 use crate::entity::context::Context;
-use crate::entity::epoch::{Purpose, Running, RunningCall, ShardEpoch};
+use crate::entity::epoch::{HOUSEKEEPING_PERIOD, Purpose, Running, RunningCall, ShardEpoch};
 use crate::entity::event::EventKind;
 use crate::entity::followers::Follower;
 use crate::entity::gate::{Held, Waiter};
 use crate::entity::idempotency::IdempotencyKey;
-use crate::entity::interface::{Arrival, Change, Finished, Outcome, Output, Reply, Shell, TurnId};
+use crate::entity::interface::{
+    Arrival, Change, Feed, Finished, Outcome, Output, Reply, Shell, TurnId,
+};
 use crate::entity::mailboxes::Content;
 use crate::entity::protocol::{CallId, REPLY_BYTES_MAX, Response};
 use crate::entity::record::EntityRecord;
@@ -91,7 +93,6 @@ impl<S: Shell> ShardEpoch<S> {
         if finished.change == Change::Delete {
             finished.rows = RowChanges::default();
         }
-        let changes_rows = finished.change == Change::Delete || !finished.rows.is_empty();
         let writes = match self.update_record(cx, &running, &mut finished) {
             Ok(writes) => writes,
             Err(cause) => {
@@ -107,15 +108,20 @@ impl<S: Shell> ShardEpoch<S> {
         let Running { key, purpose, .. } = running;
         let mut step = EventKind::TurnEnded { turn: turn.number };
         if let Some(writes) = writes {
+            let woken = self.followers.handle_change(&key, |rows| {
+                finished.change == Change::Delete
+                    || finished.rows.garbage.iter().any(|garbage| garbage.overlaps(rows))
+                    || writes.iter().any(|(_, row, _)| rows.contains(row))
+            });
             let sequence = self.write(cx, &key, writes);
+            for reply in woken {
+                self.commits.hold(reply);
+            }
             let exists = self.activation(&key).record().exists();
             step =
                 EventKind::TurnStaged { turn: turn.number, epoch: self.epoch(), sequence, exists };
         }
         self.report_step(cx, Some(&key), step);
-        if changes_rows {
-            self.wake_followers(&key);
-        }
         if is_written || !finished.effects.is_empty() {
             self.commits.hold(Held::Turn(key.clone()));
         }
@@ -149,7 +155,7 @@ impl<S: Shell> ShardEpoch<S> {
     ) -> Result<Option<Vec<Write>>, DiscardCause> {
         let reply = match &finished.reply {
             Reply::Now(reply) => Some(check_reply(reply.clone())?),
-            Reply::Later | Reply::Feed { .. } => None,
+            Reply::Later | Reply::Feed(..) => None,
         };
         let has_effects = !finished.effects.is_empty();
         if has_effects {
@@ -271,22 +277,16 @@ impl<S: Shell> ShardEpoch<S> {
                 self.replying.insert(turn, (key.clone(), waiter));
                 self.commits.hold(Held::LaterReply(turn));
             }
-            Reply::Feed { .. } if self.followers.is_full() => {
+            Reply::Feed(..) if self.followers.is_full() => {
                 cx.outputs.respond(waiter.caller, Response::MailboxFull);
             }
-            Reply::Feed { head, rows: None } => {
-                self.followers.wait_for_write(key, Follower { waiter, head });
+            Reply::Feed(head, Feed::Watch(rows)) => {
+                self.followers.wait_for_write(key, rows, Follower { waiter, head });
             }
-            Reply::Feed { head, rows: Some(rows) } => {
+            Reply::Feed(head, Feed::Read(rows)) => {
                 self.followers.wait_for_rows(turn, Follower { waiter, head });
                 self.read(cx, key, rows, Reader::Follower(turn));
             }
-        }
-    }
-
-    pub(super) fn wake_followers(&mut self, key: &Key) {
-        for reply in self.followers.handle_write(key) {
-            self.commits.hold(reply);
         }
     }
 
@@ -313,15 +313,17 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Stages the record of an entity with `writes`, and returns the sequence of their commit.
+    /// Stages the record of an entity with `writes`, and returns the sequence of their commit. A
+    /// record that has become needless is [removed](Self::remove_record) instead.
     pub(super) fn write(&mut self, cx: &Context<'_, S>, key: &Key, writes: Vec<Write>) -> u64 {
         let record = self.activations[key].record();
         if !record.timers().has_failed() {
             self.timers.clear_failure(key);
         }
         let encoded = record.encode();
+        let is_needless = record.is_needless();
         self.note_size(key, record.size());
-        if !encoded.is_listed && encoded.due.is_none() {
+        if is_needless {
             return self.remove_record(cx, key, writes);
         }
         let bytes = encoded.bytes.len();
@@ -340,6 +342,7 @@ impl<S: Shell> ShardEpoch<S> {
         writes: Vec<Write>,
     ) -> u64 {
         let record = self.activations[key].record();
+        assert!(!self.activations[key].is_running(), "rule 1: a turn keeps its record");
         assert!(!record.exists(), "only a deletion removes a state");
         assert_eq!(record.cleanup().due(), None, "the record outlasts the other rows");
         let high_watermark = record.calls().high_watermark();
@@ -387,7 +390,15 @@ impl<S: Shell> ShardEpoch<S> {
     /// The commit of this step makes the record due again, so a cleanup has the pace of the store.
     fn end_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key, writes: Vec<Write>) {
         let now = self.clocks(cx);
-        self.activation(key).record_mut().cleanup_mut().end_step(now);
+        let entity = self.activation(key);
+        entity.record_mut().cleanup_mut().end_step(now);
+        // The record must not go under a turn, which has its generation and its watermark.
+        if entity.is_running() && entity.record().is_needless() {
+            entity
+                .record_mut()
+                .cleanup_mut()
+                .be_due_by(cx.wall.saturating_add(HOUSEKEEPING_PERIOD));
+        }
         self.write(cx, key, writes);
         self.timers.finish(key, None);
         cx.kind.end_timers(1);

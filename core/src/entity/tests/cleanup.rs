@@ -240,3 +240,47 @@ fn replies_of_a_deleted_entity_go_after_a_minute_and_those_of_its_next_life_stay
     assert_eq!(world.ask(0, keyed(&push(2), "new")), reply(&[2]));
     assert_eq!(world.tokens(0), [2]);
 }
+
+#[test]
+fn last_step_of_a_cleanup_leaves_the_record_to_a_running_turn() {
+    let mut world = World::simple();
+    // No call writes, so the record remembers none.
+    let fill = Do::Fill { id: 0, rows: 1, bytes: 0 };
+    world.start_hook = code([fill, Do::Arm(1, 100, code([Do::Delete]))]);
+    world.call(0, &read());
+    world.start_hook = read();
+    world.set_fate(Fate::Answer(0, 20));
+    world.pass(130);
+    assert_eq!(world.call(0, &push(1).taking(50)), reply(&[1]));
+    assert_eq!(world.store.rows.len(), 1);
+}
+
+#[test]
+fn scan_that_spans_a_move_leaves_no_key_behind() {
+    for pause in [0, 5, 15, 25] {
+        let mut world = with_short_keys();
+        world.pass(1_500);
+        for key in 0..2_500 {
+            world.ask(0, keyed(&read(), key));
+        }
+        world.set_fate(Fate::Answer(5, 5));
+        world.pass(RETENTION_MS + 10 + pause);
+        world.own(0, &world.shard());
+        world.pass(RETENTION_MS);
+        assert_eq!(keys(&world), 0);
+    }
+}
+
+#[test]
+fn long_scan_does_not_starve_the_garbage() {
+    let mut world = with_short_keys();
+    world.call(0, &code([Do::Fill { id: 0, rows: 9, bytes: 0 }]));
+    for key in 0..50 {
+        world.ask(0, keyed(&code([Do::PadReply(300_000)]), key));
+    }
+    world.set_fate(Fate::Answer(5, 5));
+    world.pass(RETENTION_MS + 50);
+    world.call(0, &code([Do::Drop { id: 0 }]));
+    world.pass(80);
+    assert!(world.store.rows.len() == keys(&world) && 30 < keys(&world));
+}

@@ -13,8 +13,8 @@ use crate::entity::store::{
     Answer, Commit, DueQuery, DueRow, Operation, Page, Read, Row, RowId, RowRange, Selection, Shard,
 };
 use crate::entity::{
-    Change, Collection, EntityId, EntityRecord, Finished, Generation, Outcome, Reply, RowChanges,
-    Shell, Timers,
+    Change, Collection, EntityId, EntityRecord, Feed, Finished, Generation, Outcome, Reply,
+    RowChanges, Shell, Timers,
 };
 use crate::types::{Blob, WallTime};
 use crate::wire::message::CallFailure;
@@ -84,6 +84,8 @@ pub(super) enum Do {
     Drop {
         id: u64,
     },
+    /// Drops the rows of the tokens from this index.
+    Truncate(usize),
     /// Replies with the rows of the tokens from this index, or waits for a write.
     Follow(usize),
     Send,
@@ -160,12 +162,21 @@ impl Code {
                     turn.rows.writes.extend((0..*rows).map(|index| (row(index), content.clone())));
                 }
                 Do::Drop { id } => turn.rows.garbage.push(filled(generation, *id).rows()),
+                Do::Truncate(from) => {
+                    let rows = mirror(generation);
+                    let start = rows.row(&from.to_be_bytes());
+                    turn.rows.garbage.push(RowRange { start, ..rows.rows() });
+                }
                 Do::Follow(from) => {
                     let rows = mirror(generation);
                     let key = |index: usize| rows.row(&index.to_be_bytes());
                     let range = RowRange { start: key(*from), end: key(tokens.len()) };
-                    let rows = (!range.is_empty()).then(|| all_of(range));
-                    turn.reply = Reply::Feed { head: pack(tokens, 0), rows };
+                    let feed = if range.is_empty() {
+                        Feed::Watch(rows.rows())
+                    } else {
+                        Feed::Read(all_of(range))
+                    };
+                    turn.reply = Reply::Feed(pack(tokens, 0), feed);
                 }
                 Do::Call | Do::ReadRows => (),
                 Do::ReplyLater => turn.reply = Reply::Later,

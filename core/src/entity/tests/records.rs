@@ -7,7 +7,9 @@ use crate::api::DiscardCause;
 use crate::entity::dedup::{DedupTable, Recall};
 use crate::entity::idempotency::IdempotencyKey;
 use crate::entity::shard_record::LiveShardRecord;
-use crate::entity::{FeedReply, ShardRecord, CallId, Change, ENTITY_BYTES_MAX, EntityRecord, Generation, Timers};
+use crate::entity::{
+    CallId, Change, ENTITY_BYTES_MAX, EntityRecord, FeedReply, Generation, ShardRecord, Timers,
+};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Name, Time, WallTime, hash64};
 

@@ -114,13 +114,14 @@ fn follower_gets_rows_only_after_their_commit_and_blocks_no_turn() {
 }
 
 #[test]
-fn follower_waits_for_a_change_of_rows_while_its_entity_sleeps() {
-    for change in [push(2), code([Do::Delete]), code([Do::Drop { id: 0 }])] {
+fn follower_waits_for_a_change_of_its_rows_while_its_entity_sleeps() {
+    for change in [push(2), code([Do::Delete]), code([Do::Truncate(9)])] {
         let mut world = World::simple();
         world.timeout = 60_000;
         world.call(0, &push(1));
         let follower = follow(&mut world, 1);
-        world.call(0, &code([Do::Pad(9), Do::Sleep]));
+        let other = Do::Fill { id: 0, rows: 1, bytes: 0 };
+        world.call(0, &code([Do::Pad(9), other, Do::Drop { id: 1 }, Do::Sleep]));
         world.call(1, &code([Do::Push(1), Do::Sleep]));
         world.pass(10_000);
         assert_eq!((world.calls[follower].waits_on, world.report().awake), (Some(0), 0));
@@ -144,6 +145,17 @@ fn follower_is_answered_before_its_deadline_and_at_a_release() {
     world.release(0, &world.shard(), 1_000);
     assert_eq!(world.wait(follower), Response::Interrupted);
     assert_eq!(world.millis(), 3_001);
+}
+
+#[test]
+fn follower_learns_that_the_store_does_not_return_its_rows() {
+    let mut world = World::simple();
+    world.call(0, &push(1));
+    world.fate = Box::new(|operation| {
+        if matches!(operation, Operation::Read(_)) { Fate::Refuse(0) } else { Fate::Answer(0, 0) }
+    });
+    let follower = follow(&mut world, 0);
+    assert_eq!(world.wait(follower), Response::StoreUnavailable("refused".into()));
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl EntityConfig {
     }
 
     /// Sets how long an entity keeps each [idempotency key](crate::EntityCall::idempotency_key) at
-    /// least: above zero. The key goes within half as long again. Default: 24 hours.
+    /// least: above zero. It is removed after at most 1.5 times that. Default: 24 hours.
     pub const fn idempotency_retention(mut self, retention: Duration) -> Self {
         self.idempotency_retention = retention;
         self

@@ -102,6 +102,15 @@ async fn followers_continue_through_leaves_and_crashes_and_delay_no_leave() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn follower_that_is_no_longer_polled_delays_no_leave() {
+    let (_world, node, room) = World::with_room().await;
+    room.fill(1, 0).await.unwrap();
+    let mut follower = room.messages();
+    assert_eq!(follower.next().now_or_never(), None);
+    timeout(SECOND, node.leave()).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn gap_is_an_error_and_never_a_skip() {
     let (_world, node, room) = World::with_room().await;
     let first = room.fill(1, 0).await.unwrap();

@@ -2,10 +2,10 @@
 
 use futures_util::FutureExt;
 use ordu::inspect::Problem;
-use ordu::{CallError, DiscardCause, Log, Map};
+use ordu::{CallError, DiscardCause, Log, Map, Turn};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{codes, problems, started};
+use crate::harness::{codes, pass, problems, started};
 use crate::rows::{Room, World};
 
 fn cause<T: std::fmt::Debug>(result: Result<T, CallError>) -> DiscardCause {
@@ -23,9 +23,10 @@ async fn wake_and_append_cost_the_same_at_any_size() {
     let before = world.rows().await;
 
     let node = started(world.node::<Room>("b")).await;
+    pass(1).await;
     let operations = world.operations();
     node.entity::<Room>("7").post("one more".into()).await.unwrap();
-    assert!(world.operations() - operations <= 4);
+    assert_eq!(world.operations() - operations, 2, "one read and one commit");
     let after = world.rows().await;
     assert!(after[1..=10_000] == before[1..] && after.len() == 10_002);
     assert!(after[0].1.bytes.len() < 300);
@@ -83,6 +84,14 @@ impl Page {
         std::mem::take(&mut self.log)
     }
 
+    fn send_away(&mut self, cx: &mut Turn<Self>) {
+        cx.send(cx.entity::<Self>("other").adopt(std::mem::take(&mut self.log)));
+    }
+
+    fn adopt(&mut self, log: Log<u8>) {
+        self.log = log;
+    }
+
     fn double(&mut self) {
         self.twin = Some(self.log.for_downgrade());
     }
@@ -113,6 +122,7 @@ async fn collection_cannot_leave_its_state_or_be_there_twice() {
     page.append().await.unwrap();
     assert!(cause(page.nest().await).to_string().contains("cannot leave its state"));
     assert!(cause(page.give_away().await).to_string().contains("cannot leave its state"));
+    assert!(cause(page.send_away().await).to_string().contains("cannot leave its state"));
     assert!(cause(page.double().await).to_string().contains("twice"));
     assert_eq!(page.append().await, Ok(2));
 
