@@ -41,6 +41,9 @@ pub(crate) trait File: Send {
     /// A power loss can undo any part of the write, until the next sync.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Like a write of zeros. Later writes into them cost no more than their own pages.
+    fn pad(&mut self, range: Range<u64>) -> io::Result<()>;
+
     fn sync(&mut self) -> io::Result<()>;
 }
 

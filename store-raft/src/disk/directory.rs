@@ -1,4 +1,4 @@
-//! The label of a directory says whose data it holds, and which tree has the rows.
+//! The label of a directory names its owner, and the tree with the rows.
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -2,6 +2,7 @@
 
 use std::fs::{self, TryLockError};
 use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
 #[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -108,6 +109,17 @@ impl File for fs::File {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         io::Seek::seek(self, io::SeekFrom::Start(offset))?;
         self.write_all(bytes)
+    }
+
+    /// Linux caches one large write as one large page, which each later write would make dirty.
+    fn pad(&mut self, mut range: Range<u64>) -> io::Result<()> {
+        const PAGE: &[u8] = &[0; 4_096];
+        while !range.is_empty() {
+            let end = range.end.min((range.start + 1).next_multiple_of(PAGE.len() as u64));
+            self.write_at(range.start, &PAGE[..(end - range.start) as usize])?;
+            range.start = end;
+        }
+        Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {

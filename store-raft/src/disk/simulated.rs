@@ -41,7 +41,8 @@ struct StoredFile {
 }
 
 fn overwrite(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
-    file.resize(file.len().max(offset + bytes.len()), 0);
+    let lacking = (offset + bytes.len()).saturating_sub(file.len());
+    file.extend_from_slice(&vec![0; lacking]);
     file[offset..][..bytes.len()].copy_from_slice(bytes);
 }
 
@@ -216,6 +217,10 @@ impl ModelFile {
 impl File for ModelFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.change(|file| file.unsynced.push((offset as usize, bytes.to_vec())))
+    }
+
+    fn pad(&mut self, range: Range<u64>) -> io::Result<()> {
+        self.write_at(range.start, &vec![0; (range.end - range.start) as usize])
     }
 
     fn sync(&mut self) -> io::Result<()> {

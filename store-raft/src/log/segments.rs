@@ -28,7 +28,7 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 /// A sync is about twice as slow if the file has grown. So a small append that reaches the end
 /// also writes zeros for its successors.
 const SMALL_APPEND_BYTES: usize = 32 << 10;
-const PADDING_BYTES: usize = 256 << 10;
+const PADDING_BYTES: u64 = 256 << 10;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Catalog {
@@ -111,8 +111,8 @@ impl Frames {
 
 struct OpenFile {
     file: Box<dyn File>,
-    /// Includes the padding.
-    length: u64,
+    /// The end of the last padding.
+    padded: u64,
 }
 
 pub(crate) struct Segments {
@@ -224,7 +224,7 @@ impl Segments {
             self.begin_segment(volume, first)?;
         }
         let segment = self.catalog.segments.back_mut().expect("a segment is open");
-        let OpenFile { file, length } = self.open.as_mut().expect("a segment is open");
+        let OpenFile { file, padded } = self.open.as_mut().expect("a segment is open");
         let mut bytes = Vec::new();
         for entry in entries {
             assert_eq!(entry.log_id.index, segment.entries.end, "a segment has no gap");
@@ -233,10 +233,10 @@ impl Segments {
         }
         let offset = segment.bytes;
         segment.bytes += bytes.len() as u64;
-        if *length < segment.bytes && bytes.len() < SMALL_APPEND_BYTES {
-            bytes.resize(bytes.len() + PADDING_BYTES, 0);
+        if *padded < segment.bytes && bytes.len() < SMALL_APPEND_BYTES {
+            *padded = segment.bytes + PADDING_BYTES;
+            file.pad(segment.bytes..*padded)?;
         }
-        *length = (*length).max(offset + bytes.len() as u64);
         file.write_at(offset, &bytes)?;
         file.sync()?;
         let entries = segment.entries.end - segment.entries.start;
@@ -251,7 +251,7 @@ impl Segments {
         let segment = Segment { number: self.catalog.next_number, entries: first..first, bytes: 0 };
         let mut file = volume.open_file(&segment.name())?;
         file.sync()?;
-        self.open = Some(OpenFile { file, length: 0 });
+        self.open = Some(OpenFile { file, padded: 0 });
         self.catalog.next_number += 1;
         self.catalog.segments.push_back(segment);
         self.catalog.is_open = true;
