@@ -150,9 +150,8 @@ impl Host {
         let Label { owner, identity, .. } =
             disk.run(Worker::Log, |directory| Ok(directory.label())).await?;
         if let Some((cluster, node)) = owner.filter(|owner| *owner != own) {
-            let reason = format!(
-                "its directory belongs to node {node} of cluster {cluster:?}; give each node its own"
-            );
+            let owner = format!("node {node} of cluster {cluster:?}");
+            let reason = format!("its directory belongs to {owner}; give each node its own");
             return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
         let log = Log::open(disk.clone()).await?;

@@ -145,8 +145,8 @@ impl Raft {
         wait_for_state(&client, &node, None).await
     }
 
-    /// Writes a [`Backup`] to the directory `path` on this machine, while calls are answered. It has all writes
-    /// that were answered before. Returns the number of rows.
+    /// Writes a [`Backup`] to the directory `path` on this machine, while calls are answered. It
+    /// has all writes that were answered before. Returns the number of rows.
     ///
     /// # Errors
     ///

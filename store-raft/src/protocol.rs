@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::runtime::NodeRuntime;
 
 openraft::declare_raft_types!(
-    /// A replica has a random id for the life of its directory. Its address is the name of its node.
+    /// A replica has a random id for the life of its files. Its address is the name of its node.
     pub(crate) Types: D = Command, R = Answer, Node = BasicNode, AsyncRuntime = NodeRuntime,
 );
 

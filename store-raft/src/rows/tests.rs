@@ -31,8 +31,9 @@ fn any_step() -> impl Strategy<Value = Step> {
     let due = prop::option::of((0..3_u64).prop_map(WallTime::from_millis));
     let row = (any_text(), due, any::<bool>());
     let row = row.prop_map(|(bytes, due, is_listed)| Row { bytes, due, is_listed });
+    let write = (any_id(), prop::option::weighted(0.7, row));
     prop_oneof![
-        8 => (any_id(), prop::option::weighted(0.7, row)).prop_map(|(id, row)| Step::Write(id, row)),
+        8 => write.prop_map(|(id, row)| Step::Write(id, row)),
         1 => Just(Step::Checkpoint),
     ]
 }
