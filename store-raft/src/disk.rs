@@ -40,6 +40,7 @@ impl Place {
         directory.join("store")
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "std has dozens of kinds")]
     pub(crate) fn explain(&self, error: io::Error) -> StoreError {
         use StoreErrorKind::{Damaged, Full, InUse, Mismatch, Other};
         let (kind, advice) = match error.kind() {

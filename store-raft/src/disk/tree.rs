@@ -242,6 +242,7 @@ where
     }
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "lsm-tree can add errors")]
 fn convert(error: lsm_tree::Error) -> io::Error {
     match error {
         // A damaged position leads to an invalid seek.
