@@ -83,7 +83,7 @@ impl OldCode {
         let mut random = Random::new(seed);
         let mut value = |_| {
             let name = random.below(1 << 60);
-            let mark = (name % 4 != 0).then_some(name);
+            let mark = (!name.is_multiple_of(4)).then_some(name);
             New { name, count: name % 3, closed: None, mark, is_fresh: false }
         };
         let shelf = Shelf {
