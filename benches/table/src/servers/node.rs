@@ -86,7 +86,10 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
     for (request, caller) in ordu_launcher::requests(address) {
         match request {
             Request::Seed => caller.answer(node.local_addr().to_string()),
-            Request::WaitReady => caller.answer(node.wait_ready().timeout(TIMEOUT).await.unwrap()),
+            Request::WaitReady => {
+                node.wait_ready().timeout(TIMEOUT).await.unwrap();
+                caller.answer(());
+            }
             Request::IsBalanced => caller.answer(is_balanced(&node)),
             Request::Awake => caller.answer(node.stats().entities.awake),
         }
