@@ -5,8 +5,7 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::entity::dedup::Recall;
-use crate::entity::record::{decode_row, encode_row};
-use crate::entity::rows::{Generation, idempotency_row};
+use crate::entity::rows::{Generation, decode_row, encode_row, idempotency_row};
 use crate::entity::store::Row;
 use crate::types::{Blob, Name, WallTime, hash64};
 

@@ -1,23 +1,18 @@
 //! The row that each stored entity has.
 
-use alloc::string::{String, ToString};
+use alloc::string::String;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
-use crate::codec::{decode_state, encode};
 use crate::entity::cleanup::Cleanup;
 use crate::entity::dedup::DedupTable;
 use crate::entity::interface::Change;
 use crate::entity::packed_state::counted_bytes;
-use crate::entity::rows::{Generation, RowChanges};
+use crate::entity::rows::{Generation, RowChanges, decode_row, encode_row};
 use crate::entity::store::Row;
 use crate::entity::timers::Timers;
 use crate::types::{Blob, WallTime};
-
-/// The first byte of each row that the machine encodes.
-const FORMAT: u8 = 1;
 
 /// The limit for the state and the timers of an entity together. A second encoding of the state for
 /// its previous version does not count.
@@ -185,13 +180,4 @@ impl EntityRecord {
         self.timers = timers;
         Ok(true)
     }
-}
-
-pub(super) fn encode_row(content: &impl Serialize) -> Blob {
-    encode(&(FORMAT, content)).into()
-}
-
-pub(super) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let rest = bytes.strip_prefix(&[FORMAT]).ok_or("it has an unknown format; upgrade Ordu")?;
-    decode_state(rest).map_err(|error| error.to_string())
 }

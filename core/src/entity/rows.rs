@@ -10,12 +10,16 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
 use crate::codec::{decode_state, encode};
 use crate::entity::store::{ROW_KEY_BYTES_MAX, RowRange, Selection};
 use crate::types::{Blob, Map, Name};
+
+/// The first byte of each row that the machine encodes.
+const FORMAT: u8 = 1;
 
 const IDEMPOTENCY_KEYS: u8 = 1;
 const COLLECTIONS: u8 = 2;
@@ -99,6 +103,15 @@ pub(super) fn idempotency_row(key: &Name) -> Blob {
 
 pub(super) fn idempotency_rows() -> RowRange {
     RowRange { start: [IDEMPOTENCY_KEYS].into(), end: [COLLECTIONS].into() }
+}
+
+pub(super) fn encode_row(content: &impl Serialize) -> Blob {
+    encode(&(FORMAT, content)).into()
+}
+
+pub(super) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let rest = bytes.strip_prefix(&[FORMAT]).ok_or("it has an unknown format; upgrade Ordu")?;
+    decode_state(rest).map_err(|error| error.to_string())
 }
 
 /// What a turn does to the [collections](Collection) of its generation.

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::entity::record::{decode_row, encode_row};
+use crate::entity::rows::{decode_row, encode_row};
 use crate::entity::store::Row;
 use crate::types::{Time, WallTime};
 

@@ -131,8 +131,8 @@ impl<T> Log<T> {
     }
 
     /// Returns this log for the previous version of the state, in
-    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves both in
-    /// its state is discarded.
+    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves
+    /// both in its state is discarded.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
         Self { table: self.table.alias(), ..*self }

@@ -32,8 +32,8 @@ const READS_MAX: usize = 128;
 ///
 /// A key can be a number, a text, bytes, or a tuple, struct, enum, `Option` or `Vec` of these. Keys
 /// have the order that `#[derive(Ord)]` would give them; an own `Ord` does not count. Their
-/// encoding has no names, so **the type of the keys must never change**, except by a further variant
-/// at the end of an enum. A text takes an eighth more than its bytes.
+/// encoding has no names, so **the type of the keys must never change**, except by a further
+/// variant at the end of an enum. A text takes an eighth more than its bytes.
 ///
 /// ```
 /// use ordu::Map;
@@ -101,8 +101,8 @@ impl<K, V> Map<K, V> {
     }
 
     /// Returns this map for the previous version of the state, in
-    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves both in
-    /// its state is discarded.
+    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves
+    /// both in its state is discarded.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
         Self { table: self.table.alias(), ..*self }

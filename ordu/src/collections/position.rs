@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::collections::table::CollectionId;
 
 /// The place of one entry in one [`Log`](super::Log). It stays valid through moves, crashes and
-/// copies of the store, and no other log accepts it. After the restore of an older backup, a log gives
-/// the numbers of its lost entries to new ones, so followers must start anew.
+/// copies of the store, and no other log accepts it. After the restore of an older backup, a log
+/// gives the numbers of its lost entries to new ones, so followers must start anew.
 ///
 /// Its text, such as `5f3a9c01d2e47b68-17`, serves as the id of a server-sent event. The positions
 /// of one log have the order of its entries.

@@ -231,10 +231,13 @@ proptest! {
     ) {
         let blobs = |(row, value): (Vec<u8>, u8)| (Blob::from(row), Blob::from([value]));
         let stored = BTreeMap::from_iter(stored.into_iter().map(blobs));
-        let write = |(row, value): (Vec<u8>, Option<u8>)| (row.into(), value.map(|value| [value].into()));
+        let write = |(row, value): (Vec<u8>, Option<u8>)| {
+            (row.into(), value.map(|value| [value].into()))
+        };
         let writes: Vec<(Blob, Option<Blob>)> = writes.into_iter().map(write).collect();
         let in_order = |rows: &BTreeMap<Blob, Blob>, range: &RowRange| {
-            let mut rows = Vec::from_iter(rows.clone().into_iter().filter(|(row, _)| range.contains(row)));
+            let mut rows = Vec::from_iter(rows.clone());
+            rows.retain(|(row, _)| range.contains(row));
             if is_reversed {
                 rows.reverse();
             }
@@ -246,7 +249,8 @@ proptest! {
         while let Some(range) = rest {
             let selection = Selection::Range { range: range.clone(), is_reversed, limit };
             let page = Rows::from_page(&selection, selection.take_page(in_order(&stored, &range)));
-            let page = page.after(&selection, writes.iter().filter(|(row, _)| range.contains(row)).cloned());
+            let selected = writes.iter().filter(|(row, _)| range.contains(row));
+            let page = page.after(&selection, selected.cloned());
             assert!(page.found.len() <= limit && page.rest != Some(range));
             found.extend(page.found);
             rest = page.rest;

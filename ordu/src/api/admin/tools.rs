@@ -8,6 +8,7 @@ use ordu_core::{Blob, CallError, Conflict, Map, Mode, Name, NameError, ProcessId
 use serde::Serialize;
 
 use crate::api::admin::Admin;
+use crate::api::admin::versions::{Sweeper, VersionReport};
 use crate::call::entity::{self, Query};
 use crate::call::options::CallOptions;
 use crate::call::recipient::To;
@@ -15,6 +16,7 @@ use crate::call::route::Route;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own};
 use crate::entity::EntityView;
+use crate::entity::sweep::Sweep;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
 use crate::node::decoder::take_with;
 use crate::node::operation::{Operation, TIMEOUT};
@@ -72,6 +74,39 @@ impl Admin {
         key: impl TryInto<Name, Error: Into<NameError>>,
     ) -> Operation<Result<Option<EntityView>, CallError>> {
         entity::operation(&self.node, kind, Name::new(key), Query::Entity(Action::Inspect))
+    }
+
+    /// Counts the stored entities of `kind` by their versions, while the cluster serves.
+    ///
+    /// The operation visits 32 entities at a time. Each runs a turn on its node, and one more for
+    /// each further 1,000 entries or 256 KiB in its maps and logs. Calls run between these turns.
+    /// A sleeping entity wakes, runs its hooks, and sleeps again.
+    ///
+    /// The operation follows moves and failovers. It has no timeout of its own, and ends when its
+    /// future is dropped. It can miss an entity or an entry that begins meanwhile. It does not read
+    /// the arguments that timers keep.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node has stopped, if no node runs the kind, or if the store has been
+    /// unavailable for three minutes. The report names each other failure with its entity.
+    pub async fn count_versions(&self, kind: &str) -> Result<VersionReport, CallError> {
+        Sweeper::new(&self.node, kind, Sweep { rewrites: false, from: None }).run().await
+    }
+
+    /// Like [`count_versions`](Self::count_versions), but each entity first commits its state and
+    /// its entries in the versions of its node's release, and without their removed fields. So run
+    /// this when all nodes have that release.
+    ///
+    /// An entity that has that form already writes nothing, so the operation can be repeated. A
+    /// [`Versioned`](macro@crate::Versioned) value stays in the previous version while its
+    /// `downgrade` loses nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `count_versions`. The entities that it has reached stay rewritten.
+    pub async fn rewrite_entities(&self, kind: &str) -> Result<VersionReport, CallError> {
+        Sweeper::new(&self.node, kind, Sweep { rewrites: true, from: None }).run().await
     }
 
     /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.

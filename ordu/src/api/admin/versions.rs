@@ -8,7 +8,6 @@ use ordu_core::entity::Action;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{CallError, Name};
 
-use crate::api::admin::Admin;
 use crate::call::entity::{self, KeysQuery, Query};
 use crate::encoding::Data;
 use crate::entity::sweep::{Sweep, Tally};
@@ -25,8 +24,9 @@ const ATTEMPTS: usize = 3;
 
 const FAILURES_MAX: usize = 1_000;
 
-/// The versions in the entities of one kind, from [`Admin::count_versions`] and
-/// [`Admin::rewrite_entities`].
+/// The versions in the entities of one kind, from
+/// [`Admin::count_versions`](super::Admin::count_versions) and
+/// [`Admin::rewrite_entities`](super::Admin::rewrite_entities).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct VersionReport {
@@ -60,53 +60,19 @@ impl VersionReport {
     }
 }
 
-impl Admin {
-    /// Counts the stored entities of `kind` by their versions, while the cluster serves.
-    ///
-    /// The operation visits 32 entities at a time. Each runs a turn on its node, and one more for
-    /// each further 1,000 entries or 256 KiB in its maps and logs. Calls run between these turns.
-    /// A sleeping entity wakes, runs its hooks, and sleeps again.
-    ///
-    /// The operation follows moves and failovers. It has no timeout of its own, and ends when its
-    /// future is dropped. It can miss an entity or an entry that begins meanwhile. It does not read
-    /// the arguments that timers keep.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this node has stopped, if no node runs the kind, or if the store has been
-    /// unavailable for three minutes. The report names each other failure with its entity.
-    pub async fn count_versions(&self, kind: &str) -> Result<VersionReport, CallError> {
-        Sweeper::new(self, kind, Sweep { rewrites: false, from: None }).run().await
-    }
-
-    /// Like [`count_versions`](Self::count_versions), but each entity first commits its state and
-    /// its entries in the versions of its node's release, and without their removed fields. So run
-    /// this when all nodes have that release.
-    ///
-    /// An entity that has that form already writes nothing, so the operation can be repeated. A
-    /// [`Versioned`](macro@crate::Versioned) value stays in the previous version while its
-    /// `downgrade` loses nothing.
-    ///
-    /// # Errors
-    ///
-    /// Fails like `count_versions`. The entities that it has reached stay rewritten.
-    pub async fn rewrite_entities(&self, kind: &str) -> Result<VersionReport, CallError> {
-        Sweeper::new(self, kind, Sweep { rewrites: true, from: None }).run().await
-    }
-}
-
-struct Sweeper {
+/// Visits all entities of a kind.
+pub(super) struct Sweeper {
     node: Node,
     kind: String,
     sweep: Sweep,
 }
 
 impl Sweeper {
-    fn new(admin: &Admin, kind: &str, sweep: Sweep) -> Self {
-        Self { node: admin.node.clone(), kind: kind.to_owned(), sweep }
+    pub(super) fn new(node: &Node, kind: &str, sweep: Sweep) -> Self {
+        Self { node: node.clone(), kind: kind.to_owned(), sweep }
     }
 
-    fn run(self) -> BoxFuture<Result<VersionReport, CallError>> {
+    pub(super) fn run(self) -> BoxFuture<Result<VersionReport, CallError>> {
         Box::pin(async move {
             let mut report = VersionReport::default();
             let mut after = None;
