@@ -15,7 +15,7 @@ use tokio_postgres::{Client, Row};
 
 use crate::pool::Pool;
 
-/// A Rust type whose values are parameters of one type in PostgreSQL.
+/// A Rust type that stands for one type of parameter in PostgreSQL.
 pub(crate) trait Parameter: ToSql + Send + Sync {
     const TYPE: Type;
     const ARRAY: Type;
