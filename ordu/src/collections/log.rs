@@ -8,8 +8,9 @@ use ordu_core::entity::store::{RowRange, Selection};
 use ordu_core::{Blob, DiscardCause};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
+use crate::collections::id::CollectionId;
 use crate::collections::position::{Position, PositionError};
-use crate::collections::table::{CollectionId, Table, rows_of};
+use crate::collections::table::{Table, rows_of};
 use crate::collections::turn_rows::{ReplyKind, TurnRows, fail, or_discard};
 use crate::collections::value;
 use crate::encoding::Data;

@@ -12,7 +12,8 @@ use ordu_core::entity::store::RowRange;
 use ordu_core::{Blob, DiscardCause};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
-use crate::collections::table::{CollectionId, Table, end_of_keys};
+use crate::collections::id::CollectionId;
+use crate::collections::table::{Table, end_of_keys};
 use crate::collections::turn_rows::{fail, or_discard};
 use crate::collections::value::{self, Encoded};
 use crate::encoding::Data;

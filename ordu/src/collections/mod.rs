@@ -24,6 +24,7 @@
 //! panics there if it must read.
 
 mod footprints;
+mod id;
 pub(crate) mod listing;
 mod log;
 mod map;

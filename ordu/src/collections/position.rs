@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::collections::table::CollectionId;
+use crate::collections::id::CollectionId;
 
 /// The place of one entry in one [`Log`](super::Log). It stays valid through moves, crashes and
 /// copies of the store, and no other log accepts it. After the restore of an older backup, a log

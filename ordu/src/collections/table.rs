@@ -8,60 +8,13 @@ use std::sync::{Arc, Mutex};
 use futures_util::FutureExt;
 use ordu_core::entity::store::{RowRange, Selection};
 use ordu_core::entity::{Collection, ENTRY_KEY_BYTES_MAX, RowChanges, Rows};
-use ordu_core::{Blob, DiscardCause, Set};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use ordu_core::{Blob, DiscardCause};
+use serde::de;
 
+use crate::collections::id::CollectionId;
 use crate::collections::listing::{EntryCodec, Listing};
 use crate::collections::turn_rows::{Purpose, TurnRows};
 use crate::util::locks::lock;
-
-/// Precedes the digits of each id in an encoded state: the field `$rows`, and the start of a text
-/// of 16 bytes. It is no valid UTF-8, so no text contains it.
-const MARK: &[u8] = b"\xa5$rows\xb0";
-const ID_DIGITS: usize = 16;
-
-/// Names a collection for all time. It is random, and 0 until the first write in a turn.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub(crate) struct CollectionId(u64);
-
-impl CollectionId {
-    pub(crate) const NONE: Self = Self(0);
-
-    pub(super) const fn new(number: u64) -> Self {
-        Self(number)
-    }
-
-    pub(super) fn parse(digits: &str) -> Option<Self> {
-        u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == ID_DIGITS).map(Self)
-    }
-
-    pub(super) const fn get(self) -> u64 {
-        self.0
-    }
-}
-
-impl Serialize for CollectionId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&format!("{:016x}", self.0))
-    }
-}
-
-impl<'de> Deserialize<'de> for CollectionId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse(&String::deserialize(deserializer)?)
-            .ok_or_else(|| de::Error::custom("the id of a map or a log has 16 hexadecimal digits"))
-    }
-}
-
-/// Returns the collections in an encoded state. A false match only keeps rows longer.
-pub(super) fn ids_in(state: &[u8]) -> Set<CollectionId> {
-    if !state.contains(&b'$') {
-        return Set::new();
-    }
-    let marks = state.windows(MARK.len() + ID_DIGITS).filter_map(|bytes| bytes.strip_prefix(MARK));
-    let ids = marks.filter_map(|digits| CollectionId::parse(str::from_utf8(digits).ok()?));
-    ids.filter(|id| *id != CollectionId::NONE).collect()
-}
 
 /// All keys here are those of entries, without the prefix of their collection.
 #[derive(Default)]

@@ -17,8 +17,8 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, DiscardCause, Map, Random, Set};
 
 use crate::collections::footprints::RowFootprints;
+use crate::collections::id::{CollectionId, ids_in};
 use crate::collections::listing::Listing;
-use crate::collections::table::{CollectionId, ids_in};
 use crate::node::Node;
 use crate::util::locks::lock;
 
