@@ -19,8 +19,9 @@ pub(crate) fn all(actor: &Actor) -> TokenStream {
         Flavor::Process => process_impl(actor),
         Flavor::Entity => entity_impl(actor),
     };
-    let messages = methods(actor).map(|method| message(actor, method));
-    let calls = methods(actor)
+    let callable = || methods(actor).chain(jobs(actor));
+    let messages = callable().map(|method| message(actor, method));
+    let calls = callable()
         .filter(|method| method.role != Role::Receive)
         .map(|method| handle_method(actor, method));
     quote! {
@@ -42,10 +43,21 @@ pub(crate) fn all(actor: &Actor) -> TokenStream {
 }
 
 fn methods(actor: &Actor) -> impl Iterator<Item = &Function> {
-    actor
-        .functions
-        .iter()
-        .filter(|function| matches!(function.role, Role::Method(_) | Role::Receive))
+    actor.functions.iter().filter(|function| {
+        matches!(function.role, Role::Method(_) | Role::Reply(_) | Role::Receive)
+    })
+}
+
+fn jobs(actor: &Actor) -> impl Iterator<Item = &Function> {
+    actor.functions.iter().filter(|function| matches!(function.role, Role::Job(_)))
+}
+
+/// Returns the parameters that a handle takes, and the one that a reply fills.
+fn split_parameters(function: &Function) -> (&[Parameter], Option<&Parameter>) {
+    match (&function.role, function.parameters.split_last()) {
+        (Role::Reply(_), Some((reply, given))) => (given, Some(reply)),
+        _ => (&function.parameters, None),
+    }
 }
 
 /// The attribute cannot see whether the type of the actor is public. With a parameter in its
@@ -116,7 +128,11 @@ fn actor_impl(actor: &Actor, handle: &Ident) -> TokenStream {
     let handlers = methods(actor).map(|method| {
         let cfgs = &method.cfgs;
         let message = message_name(method);
-        let constructor = if method.log_entry.is_some() { quote!(of_log) } else { quote!(of) };
+        let constructor = match (&method.role, &method.log_entry) {
+            (Role::Reply(_), _) => quote!(of_reply),
+            (_, Some(_)) => quote!(of_log),
+            (_, None) => quote!(of),
+        };
         quote!(#(#cfgs)* ::ordu::manual::Handler::#constructor::<#message>())
     });
     quote! {
@@ -150,9 +166,15 @@ fn entity_impl(actor: &Actor) -> TokenStream {
     let ty = &actor.ty;
     let has_stop_hook = has_hook(actor, &Role::Stop);
     let hooks = hooks(actor);
+    let jobs = jobs(actor).map(|job| {
+        let cfgs = &job.cfgs;
+        let message = message_name(job);
+        quote!(#(#cfgs)* ::ordu::manual::JobHandler::of::<#message>())
+    });
     quote! {
         impl ::ordu::Entity for #ty {
             const HAS_STOP_HOOK: bool = #has_stop_hook;
+            const JOBS: &'static [::ordu::manual::JobHandler<Self>] = &[#(#jobs),*];
             #(#hooks)*
         }
     }
@@ -240,7 +262,9 @@ fn hook(actor: &Actor, function: &Function) -> Option<TokenStream> {
             }
         },
         Role::Inspect => quote!(fn inspect(&self) -> Option<String> { #call }),
-        Role::Method(_) | Role::Merge | Role::Receive => return None,
+        Role::Method(_) | Role::Merge | Role::Receive | Role::Reply(_) | Role::Job(_) => {
+            return None;
+        }
     })
 }
 
@@ -273,9 +297,10 @@ fn reply_type(Function { output, .. }: &Function) -> TokenStream {
 fn message(actor: &Actor, method: &Function) -> TokenStream {
     let cfgs = &method.cfgs;
     let message = message_name(method);
-    let none = method.parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments));
+    let (given, _) = split_parameters(method);
+    let none = given.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments));
     let transparent = (method.role == Role::Receive || none.is_some()).then(|| quote!(transparent));
-    let fields = method.parameters.iter().map(|Parameter { name, ty, serde }| {
+    let fields = given.iter().map(|Parameter { name, ty, serde }| {
         // A parameter keeps its name in messages when a release stops using it.
         let text = name.unraw().to_string();
         let rename = text.strip_prefix('_').map(|text| quote!(#[serde(rename = #text)]));
@@ -296,8 +321,37 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
 fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     let ty = &actor.ty;
     let message = message_name(method);
-    let name = if let Role::Method(name) = &method.role { name.as_str() } else { "" };
-    let arguments = method.parameters.iter().map(|Parameter { name, .. }| quote!(self.#name));
+    let name = method.role.name().unwrap_or_default();
+    let (given, reply) = split_parameters(method);
+    let arguments = given.iter().map(|Parameter { name, .. }| quote!(self.#name));
+    if let Role::Job(_) = method.role {
+        let output = &method.output;
+        let body = call(actor, method, arguments);
+        return quote_spanned! {place(method)=>
+            impl ::ordu::manual::JobMethod<#ty> for #message {
+                const NAME: &'static str = #name;
+                type Output = #output;
+
+                async fn run(self, cx: &::ordu::Job<#ty>) -> #output {
+                    #body
+                }
+            }
+        };
+    }
+    if let Some(Parameter { ty: value, .. }) = reply {
+        let arguments = [quote!(actor)].into_iter().chain(arguments).chain([quote!(value)]);
+        let body = call(actor, method, arguments);
+        return quote_spanned! {place(method)=>
+            impl ::ordu::manual::ReplyMethod<#ty> for #message {
+                const NAME: &'static str = #name;
+                type Value = #value;
+
+                async fn run(self, value: #value, actor: &mut #ty, cx: &mut ::ordu::Turn<#ty>) {
+                    #body
+                }
+            }
+        };
+    }
     let mut body = call(actor, method, [quote!(actor)].into_iter().chain(arguments));
     if let Some(entry) = &method.log_entry {
         return quote_spanned! {place(method)=>
@@ -335,13 +389,23 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
 }
 
 fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenStream {
-    let Function { name, visibility, docs, cfgs, parameters, .. } = method;
+    let Function { name, visibility, docs, cfgs, output, .. } = method;
+    let (parameters, filled) = split_parameters(method);
     let names = parameters.iter().map(|parameter| &parameter.name);
     let none = parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments {}));
     let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
     let message = message_name(method);
     let reply = reply_type(method);
     let (call, begin) = match (flavor, &method.log_entry) {
+        _ if matches!(method.role, Role::Job(_)) => {
+            let outcome =
+                quote_spanned!(output.span()=> <#output as ::ordu::manual::JobOutput>::Outcome);
+            (quote!(::ordu::JobCall<#ty, #outcome>), quote!(job))
+        }
+        _ if filled.is_some() => {
+            let value = filled.map(|parameter| &parameter.ty);
+            (quote!(::ordu::ReplyTo<#ty, #value>), quote!(reply_to))
+        }
         (Flavor::Process, _) => (quote!(::ordu::Call<#reply>), quote!(call)),
         (Flavor::Entity, None) => (quote!(::ordu::EntityCall<#ty, #reply>), quote!(call)),
         (Flavor::Entity, Some(entry)) => (quote!(::ordu::Follower<#entry>), quote!(follow)),

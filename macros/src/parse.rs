@@ -83,6 +83,21 @@ pub(crate) enum Role {
     Merge,
     Inspect,
     Receive,
+    /// These two contain the name in the store.
+    Reply(String),
+    Job(String),
+}
+
+impl Role {
+    /// Returns the name under which a handle offers the function.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Method(name) | Self::Reply(name) | Self::Job(name) => Some(name),
+            Self::New | Self::Start | Self::Stop | Self::Merge | Self::Inspect | Self::Receive => {
+                None
+            }
+        }
+    }
 }
 
 pub(crate) struct Parameter {
@@ -115,16 +130,17 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
     for item in &block.items {
         let ImplItem::Fn(item) = item else { continue };
         let Some(role) = role(flavor, item)? else { continue };
-        if flavor == Flavor::Entity {
-            check_role_of_entity(&role, &item.sig.ident)?;
-        }
+        check_role(flavor, &role, &item.sig.ident)?;
         let next = function(flavor, role, item.clone(), &ty)?;
-        let collides = |earlier: &&Function| earlier.role == next.role && earlier.cfgs.is_empty();
+        let collides = |earlier: &&Function| {
+            let has_name = earlier.role.name().is_some_and(|name| Some(name) == next.role.name());
+            (has_name || earlier.role == next.role) && earlier.cfgs.is_empty()
+        };
         if let Some(first) = functions.iter().find(collides) {
             let advice = format!("`{}` has the same hook or name; change one of them", first.name);
             return refuse(next.name, &advice);
         }
-        if matches!(next.role, Role::Method(_)) && next.name.unraw() == "as_handle" {
+        if next.role.name().is_some() && next.name.unraw() == "as_handle" {
             return refuse(next.name, "the handle has its own `as_handle`; rename this method");
         }
         if next.role == Role::Merge && options.is_stateless {
@@ -136,12 +152,21 @@ pub(crate) fn actor(flavor: Flavor, arguments: TokenStream, block: &ItemImpl) ->
     Ok(Actor { flavor, ty, name, options, functions })
 }
 
-fn check_role_of_entity(role: &Role, name: &Ident) -> Result<()> {
+fn check_role(flavor: Flavor, role: &Role, name: &Ident) -> Result<()> {
     let advice = match role {
+        Role::Reply(_) | Role::Job(_) if flavor == Flavor::Process => {
+            "only an entity has replies and jobs; use `#[ordu::entity]`, or `cx.spawn`"
+        }
+        _ if flavor == Flavor::Process => return Ok(()),
         Role::New => "an entity begins with its `Default` value; set it up in a method instead",
         Role::Merge => "an entity has one history, and never merges; remove this hook",
         Role::Receive => "an entity joins no group; let a process receive the value, and call it",
-        Role::Method(_) | Role::Start | Role::Stop | Role::Inspect => return Ok(()),
+        Role::Method(_)
+        | Role::Start
+        | Role::Stop
+        | Role::Inspect
+        | Role::Reply(_)
+        | Role::Job(_) => return Ok(()),
     };
     refuse(name, advice)
 }
@@ -185,6 +210,7 @@ fn options(flavor: Flavor, arguments: TokenStream) -> Result<Options> {
 
 /// Returns `None` for a function that the node never calls.
 fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
+    let own_name = item.sig.ident.unraw().to_string();
     let mut role = None;
     for attribute in attributes(&item.attrs, "ordu") {
         attribute.parse_nested_meta(|meta| {
@@ -194,9 +220,13 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
                 "merge" => Role::Merge,
                 "inspect" => Role::Inspect,
                 "receive" => Role::Receive,
+                "reply" => Role::Reply(own_name.clone()),
+                "job" => Role::Job(own_name.clone()),
                 "name" => Role::Method(meta.value()?.parse::<LitStr>()?.value()),
                 _ if flavor == Flavor::Entity => {
-                    return Err(meta.error("use `start`, `stop`, `inspect` or `name`"));
+                    return Err(
+                        meta.error("use `start`, `stop`, `inspect`, `reply`, `job` or `name`")
+                    );
                 }
                 _ => {
                     let advice = "use `start`, `stop`, `merge`, `inspect`, `receive` or `name`";
@@ -206,15 +236,28 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
             if next == Role::Method(String::new()) {
                 return Err(meta.error("give the method a name that is not empty"));
             }
-            role.replace(next).map_or(Ok(()), |_| Err(meta.error("use one function for each hook")))
+            role = Some(match (role.take(), next) {
+                (None, next) => next,
+                (Some(Role::Reply(_)), Role::Method(name))
+                | (Some(Role::Method(name)), Role::Reply(_)) => Role::Reply(name),
+                (Some(Role::Job(_)), Role::Method(name))
+                | (Some(Role::Method(name)), Role::Job(_)) => Role::Job(name),
+                (Some(_), _) => return Err(meta.error("use one function for each hook")),
+            });
+            Ok(())
         })?;
     }
     let name = &item.sig.ident;
+    let is_job = matches!(role, Some(Role::Job(_)));
     match item.sig.receiver() {
+        Some(receiver) if is_job => {
+            refuse(receiver, "a job runs outside the turns; remove `self`, and call `job.handle()`")
+        }
+        None if is_job => Ok(role),
         Some(receiver) if receiver.reference.is_none() => {
             refuse(receiver, "take `&self` or `&mut self`: the value lives on after the method")
         }
-        Some(_) => Ok(role.or_else(|| Some(Role::Method(name.unraw().to_string())))),
+        Some(_) => Ok(role.or(Some(Role::Method(own_name)))),
         None if role.is_some() => {
             refuse(name, "take `&self` or `&mut self` as the first parameter")
         }
@@ -237,7 +280,8 @@ fn function(flavor: Flavor, role: Role, item: ImplItemFn, own: &Type) -> Result<
     });
     let typed = |input| if let FnArg::Typed(input) = input { Some(input) } else { None };
     let mut inputs: Vec<PatType> = sig.inputs.into_iter().filter_map(typed).collect();
-    let takes_context = inputs.pop_if(|input| is_context(flavor, &input.ty)).is_some();
+    let context = if matches!(role, Role::Job(_)) { "Job" } else { flavor.context() };
+    let takes_context = inputs.pop_if(|input| is_reference_to(context, &input.ty)).is_some();
     let parameters = inputs.into_iter().map(|input| parameter(flavor, input, &role));
     let parameters = parameters.collect::<Result<Vec<_>>>()?;
     let mut log_entry = None;
@@ -277,6 +321,18 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
             (is_plain && function.only_reads, "(&self, ..) -> &Log<T>")
         }
         Role::Method(_) => return Ok(()),
+        Role::Reply(_) => {
+            let returns_nothing =
+                matches!(&function.output, Type::Tuple(unit) if unit.elems.is_empty());
+            (1 <= count && returns_nothing, "(&mut self, .., reply: Reply, cx: &mut Turn<Self>)")
+        }
+        Role::Job(_) => {
+            let advice = format!(
+                "write this function as `async fn {}(.., job: &Job<Self>) -> JobResult<T, E>`",
+                function.name
+            );
+            return if function.is_async { Ok(()) } else { refuse(&function.name, &advice) };
+        }
         Role::Start | Role::Stop if flavor == Flavor::Entity => {
             (count == 0, "(&mut self, cx: &mut Turn<Self>)")
         }
@@ -295,6 +351,12 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
 }
 
 fn parameter(flavor: Flavor, input: PatType, role: &Role) -> Result<Parameter> {
+    if matches!(role, Role::Job(_)) && is_context(flavor, &input.ty) {
+        return refuse(input.ty, "a job runs outside the turns; take a `&Job<Self>` instead");
+    }
+    if is_reference_to("Job", &input.ty) && flavor == Flavor::Entity {
+        return refuse(input.ty, "a `Job` is the last parameter of a function with `#[ordu(job)]`");
+    }
     if is_context(flavor, &input.ty) {
         return refuse(input, "make the context the last parameter");
     }
@@ -307,8 +369,8 @@ fn parameter(flavor: Flavor, input: PatType, role: &Role) -> Result<Parameter> {
         return refuse(input.ty, advice);
     }
     let name = match (*input.pat, role) {
-        (Pat::Ident(pattern), Role::Method(_)) => pattern.ident,
-        (pattern, Role::Method(_)) => {
+        (Pat::Ident(pattern), Role::Method(_) | Role::Reply(_) | Role::Job(_)) => pattern.ident,
+        (pattern, Role::Method(_) | Role::Reply(_) | Role::Job(_)) => {
             return refuse(pattern, "give this parameter a name, which messages will contain");
         }
         (_, _) => parse_quote!(value),
@@ -326,8 +388,12 @@ fn owned(ty: Type) -> Result<Type> {
 }
 
 fn is_context(flavor: Flavor, ty: &Type) -> bool {
+    is_reference_to(flavor.context(), ty)
+}
+
+fn is_reference_to(name: &str, ty: &Type) -> bool {
     let Type::Reference(reference) = ty else { return false };
-    last_segment(&reference.elem).is_some_and(|segment| segment.ident == flavor.context())
+    last_segment(&reference.elem).is_some_and(|segment| segment.ident == name)
 }
 
 fn last_segment(ty: &Type) -> Option<&PathSegment> {

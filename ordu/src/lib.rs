@@ -143,6 +143,7 @@ pub mod config {
 
 /// What a node shows: views of the cluster, health, numbers, and the details of events.
 pub mod inspect {
+    pub use ordu_core::entity::JobView;
     pub use ordu_core::resolution::{Origin, Rank};
     pub use ordu_core::{
         BootstrapProgress, CandidateView, ChildMove, ChildView, ClaimKey, ClaimView, Conflict,
@@ -162,6 +163,7 @@ pub mod inspect {
     pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
     pub use crate::telemetry::entity_gauges::EntityStats;
     pub use crate::telemetry::events::{Events, Missed};
+    pub use crate::telemetry::failed_message::FailedMessage;
     pub use crate::telemetry::problem::{Problem, Seed, SeedFailure};
     pub use crate::telemetry::queues::QueueView;
 }
@@ -225,6 +227,9 @@ pub mod manual {
     pub use crate::encoding::versions::{Stored, Versions};
     pub use crate::encoding::{Data, EncodingError};
     pub use crate::process::entity::feed::LogMethod;
+    pub use crate::process::entity::job::{JobHandler, JobMethod};
+    pub use crate::process::entity::job_call::JobOutput;
+    pub use crate::process::entity::reply_method::ReplyMethod;
     pub use crate::process::method::{Handler, Method};
     pub use crate::process::state::State;
     pub use crate::process::{Actor, Termination};
@@ -232,6 +237,7 @@ pub mod manual {
     pub use crate::process::{IntoStart, NoArguments, WithoutNew};
 }
 
+pub use ordu_core::entity::{JobEnd, JobId};
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::{
     Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config,
@@ -436,6 +442,11 @@ pub use crate::process::context::{Clock, Context, Timer};
 pub use crate::process::entity::Entity;
 pub use crate::process::entity::config::EntityConfig;
 pub use crate::process::entity::handle::EntityHandle;
+pub use crate::process::entity::job::Job;
+pub use crate::process::entity::job_call::{JobCall, JobError, JobOutcome, JobResult};
+pub use crate::process::entity::reply::ReplyTo;
+#[cfg(feature = "cron")]
+pub use crate::process::entity::schedule::{Schedule, ScheduleError};
 pub use crate::process::entity::turn::Turn;
 pub use crate::process::handle::Handle;
 pub use crate::process::method::Later;

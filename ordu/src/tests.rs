@@ -12,7 +12,7 @@ use ordu_core::{Blob, CallFailure, DiscardCause, Name, Restart, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::builder::sandbox::idle_node;
-use crate::call::entity::{KeysQuery, SHARD_METHOD, SHARDS, ShardRequest};
+use crate::call::shard::{KeysQuery, SHARD_METHOD, SHARDS, ShardRequest};
 use crate::collections::value::encode_key;
 use crate::collections::{Cursor, Log, Map};
 use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES};

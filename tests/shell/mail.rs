@@ -68,12 +68,16 @@ async fn move_with_unread_messages(log: Log, medium: Medium, count: u32, bytes: 
     let old = cluster.node(source);
     let new = cluster.node(target);
     for number in 0..count {
-        slow_from(&old).add(number, "x".repeat(bytes)).send().await.expect("there is room");
+        slow_from(&old)
+            .add(number, "x".repeat(bytes))
+            .send_at_most_once()
+            .await
+            .expect("there is room");
     }
     let slow = slow_from(&new);
     let sender = spawn(async move {
         for number in count..count + 20 {
-            slow.add(number, String::new()).deliver().await.expect("it arrives");
+            slow.add(number, String::new()).deliver_at_most_once().await.expect("it arrives");
         }
     });
     cluster.leave(source).await;
@@ -103,7 +107,11 @@ fn fast_sender_waits_for_a_slow_process() {
                 // Some messages do not fit into a bundle.
                 let padding = "x".repeat(if number % 500 == 0 { 20_000 } else { 0 });
                 let message = slow_from(&cluster.node(sender)).add(number, padding);
-                message.timeout(Duration::from_secs(60)).send().await.expect("there is room");
+                message
+                    .timeout(Duration::from_secs(60))
+                    .send_at_most_once()
+                    .await
+                    .expect("there is room");
             }
         }
         let list = slow_from(&cluster.node(other)).list().timeout(Duration::from_secs(60));
@@ -117,9 +125,9 @@ fn stuck_process_refuses_only_its_own_senders() {
         let (cluster, host, other) = boot(&log, Medium::Tcp).await;
         let node = cluster.node(other);
         let mut sent = 0;
-        slow_from(&node).sleep(30, String::new()).send().await.unwrap();
+        slow_from(&node).sleep(30, String::new()).send_at_most_once().await.unwrap();
         let refusal = loop {
-            match slow_from(&node).add(sent, String::new()).send().await {
+            match slow_from(&node).add(sent, String::new()).send_at_most_once().await {
                 Ok(()) => sent += 1,
                 Err(error) => break error,
             }
@@ -129,7 +137,7 @@ fn stuck_process_refuses_only_its_own_senders() {
 
         let free = node.supervisor("default").ensure::<Slow>("free", ());
         let free = free.needs_node(host.id()).await.unwrap();
-        free.add(7, String::new()).send().await.unwrap();
+        free.add(7, String::new()).send_at_most_once().await.unwrap();
         assert_eq!(free.list().await, Ok(vec![7]));
         let list = slow_from(&node).list().timeout(Duration::from_secs(60));
         assert_eq!(list.await, Ok(Vec::from_iter(0..sent)));
@@ -142,7 +150,7 @@ fn confirmed_message_to_an_ending_child_is_counted() {
         let (cluster, host, _) = boot(&log, Medium::Tcp).await;
         let slow = slow_from(&cluster.node(host));
         for message in [slow.end(), slow.add(1, String::new())] {
-            message.deliver().await.unwrap();
+            message.deliver_at_most_once().await.unwrap();
         }
         cluster.pass(Duration::from_secs(1)).await;
         assert_eq!(cluster.node(host).dropped_messages(), 1);
@@ -162,7 +170,7 @@ async fn leave_with_large_messages(log: Log, sleeps: Vec<u64>, delay: Option<Dur
         for seconds in sleeps {
             let message = slow.sleep(seconds, "x".repeat(700_000));
             // A refused message is neither handled nor dropped.
-            drop(message.fail_fast().send().await);
+            drop(message.fail_fast().send_at_most_once().await);
         }
     };
     let left = if delay.is_some() {
@@ -205,7 +213,7 @@ fn busy_loser_has_its_whole_grace_period() {
         cluster.pause(first);
         cluster.pass(Duration::from_secs(10)).await;
         slow.add(7, String::new()).await.unwrap();
-        slow.sleep(4, String::new()).send().await.unwrap();
+        slow.sleep(4, String::new()).send_at_most_once().await.unwrap();
         cluster.thaw(first);
         cluster.pass(Duration::from_secs(10)).await;
         assert_eq!(slow.list().await, Ok(vec![7]));

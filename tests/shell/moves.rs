@@ -107,7 +107,14 @@ fn leave_with_many_states() {
 async fn boot_with_busy_child(log: &Log) -> Cluster {
     let cluster = boot(log).await;
     let start = cluster.node(N1).supervisor("default").ensure::<Document>("busy", ());
-    start.pinned().await.expect("the child starts").hang().send().await.expect("there is room");
+    start
+        .pinned()
+        .await
+        .expect("the child starts")
+        .hang()
+        .send_at_most_once()
+        .await
+        .expect("there is room");
     uncordon(&cluster).await;
     cluster
 }

@@ -105,7 +105,7 @@ async fn execute(node: Node, request: Request, caller: Sender<Response>) {
             handle_of(&node, to).take(payload).timeout(timeout).await.map(Into::into),
         ),
         Request::Send { to, payload } => {
-            let sent = handle_of(&node, to).take(payload).send().await;
+            let sent = handle_of(&node, to).take(payload).send_at_most_once().await;
             Response::Sent(sent.map(|()| Published::default()))
         }
         Request::Publish { .. } | Request::Monitor(_) => panic!("the suite sends no {request:?}"),

@@ -77,7 +77,7 @@ async fn call_by_name(supervisor: Supervisor, times: usize) {
 
 async fn send(sum: SumHandle, times: usize) {
     for _ in 0..times {
-        sum.add(1).send().await.expect("the nodes are connected");
+        sum.add(1).send_at_most_once().await.expect("the nodes are connected");
     }
     // The messages of the other senders can fill the mailbox.
     while let Err(error) = sum.add(0).await {

@@ -244,7 +244,7 @@ async fn node_is_not_ready_while_it_joins_or_leaves() {
     let blocker = start(blocker.needs_node(NodeId::new("a").unwrap())).await;
     let id = blocker.as_handle().child_id().unwrap().to_string();
     for _ in 0..3 {
-        blocker.block().deliver().await.unwrap();
+        blocker.block().deliver_at_most_once().await.unwrap();
     }
     let length = async || detail(&http, &id).await.mailbox.map(|mailbox| mailbox.length);
     wait_until("two waiting messages", async || length().await == Some(2)).await;

@@ -151,7 +151,7 @@ impl Brittle {
 async fn drain_fails_if_a_state_is_lost() {
     let a = started(builder("a").kind::<Brittle>(())).await;
     let child = start(a.supervisor("default").start::<Brittle>(())).await;
-    child.fail().deliver().await.unwrap();
+    child.fail().deliver_at_most_once().await.unwrap();
     let b = started(builder("b").kind::<Brittle>(()).seeds([a.local_addr()])).await;
     converge(&b).await;
     let cli = Cli { url: serve(Console::new(b).token(TOKEN)).await.url, token: TOKEN };

@@ -120,7 +120,7 @@ pub(crate) async fn quarantine(node: &Node) -> ChildId {
     let child = node.supervisor("default").ensure::<Counter>("fragile", 0);
     let child = child.needs_node(node.id().clone()).restart(Restart::Permanent).budget(budget);
     let child = start(child).await;
-    child.add(0).deliver().await.expect("the child runs");
+    child.add(0).deliver_at_most_once().await.expect("the child runs");
     wait_until("the quarantine", async || {
         !node.supervisor("default").quarantined().await.is_empty()
     })

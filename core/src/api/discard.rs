@@ -34,10 +34,10 @@ pub enum DiscardCause {
         /// The turn timeout of the kind.
         limit: Duration,
     },
-    /// The turn has left more state and timers than a record holds.
+    /// The turn has left more state, timers and jobs than a record holds.
     #[error(
-        "its state and timers have {bytes} bytes, over the limit of {limit}; keep what grows in a \
-         `Map` or a `Log`"
+        "its state, timers and jobs have {bytes} bytes, over the limit of {limit}; keep what grows \
+         in a `Map` or a `Log`"
     )]
     StateTooLarge {
         /// The encoded size.
@@ -61,13 +61,13 @@ pub enum DiscardCause {
         /// The largest size that commits.
         limit: usize,
     },
-    /// The turn has written more to its maps and logs than one commit holds.
+    /// The turn has written and sent more than one commit holds.
     #[error(
-        "it writes {bytes} bytes to maps and logs, over the limit of {limit}; spread the work over \
-         several turns"
+        "it writes {bytes} bytes to maps, logs and messages, over the limit of {limit}; spread the \
+         work over several turns"
     )]
     WritesTooLarge {
-        /// The encoded keys and values, and about 80 bytes for each entry.
+        /// The encoded keys and values, about 80 bytes for each entry, and 128 for each message.
         bytes: usize,
         /// The largest size that commits.
         limit: usize,
@@ -86,7 +86,7 @@ pub enum DiscardCause {
         /// The largest size that travels.
         limit: usize,
     },
-    /// The turn sends something, but too many messages of earlier turns have not left yet.
+    /// The turn sends to a child or a group, but too many earlier such messages have not left yet.
     #[error("{unsent} of its earlier messages have not left yet; their receivers are too slow")]
     Backlog {
         /// The number of those messages.
@@ -113,5 +113,11 @@ pub enum DiscardCause {
     UnknownField {
         /// The name of the field.
         field: String,
+    },
+    /// The turn has started a job under the name of one that has not ended.
+    #[error("its job {name:?} has not ended; cancel it first, or give the new one another name")]
+    JobExists {
+        /// The name of both jobs.
+        name: String,
     },
 }

@@ -256,7 +256,7 @@ pub enum CallError {
     },
     /// The called entity could never reply, because its turn waits for this call, directly or
     /// through other calls. Nothing was delivered.
-    #[error("entity {key} of kind {kind:?} waits for this call; use `cx.send`, or a task")]
+    #[error("entity {key} of kind {kind:?} waits for this call; use `cx.ask`")]
     EntityWouldDeadlock {
         /// The kind of the called entity.
         kind: String,
@@ -304,6 +304,33 @@ pub enum CallError {
     /// The entity has handled another call with the same idempotency key. This one has not run.
     #[error("another method or other arguments have used this idempotency key; use a new key")]
     IdempotencyKeyReused,
+    /// A turn has awaited a call that can change another entity. That call would stay if the turn
+    /// is discarded, and happen twice if it runs again. Nothing was delivered, and the turn fails.
+    #[error(
+        "a turn cannot await `{method}`, which can change a {kind:?}; use `cx.send` or `cx.ask`"
+    )]
+    WriteInTurn {
+        /// The kind of the called entity.
+        kind: String,
+        /// The called method.
+        method: String,
+    },
+    /// A job has called a method that can change another entity, without an idempotency key. Its next
+    /// attempt would do that again. Nothing was delivered.
+    #[error(
+        "a job can run twice, so `{method}` of a {kind:?} needs a key; add \
+         `.idempotency_key(job.id())`, or let the entity of the job send it"
+    )]
+    WriteWithoutKey {
+        /// The kind of the called entity.
+        kind: String,
+        /// The called method.
+        method: String,
+    },
+    /// An attempt of a job has called its entity, which waits for a later attempt or is deleted.
+    /// The call has not run, and the node drops the attempt.
+    #[error("the entity does not wait for this attempt of its job any more")]
+    JobSuperseded,
 }
 
 impl CallError {
@@ -330,6 +357,9 @@ impl CallError {
             | Self::NoShard { .. }
             | Self::EntityWouldDeadlock { .. }
             | Self::IdempotencyKeyReused
+            | Self::WriteInTurn { .. }
+            | Self::WriteWithoutKey { .. }
+            | Self::JobSuperseded
             | Self::Refused { .. }
             | Self::Discarded { .. }
             | Self::Unreachable { .. }

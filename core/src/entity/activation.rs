@@ -7,11 +7,14 @@
 //! ```
 
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::mem;
+use core::time::Duration;
 
 use crate::entity::idle::{IdleEntities, IdleEntity};
 use crate::entity::kind::ServiceTimes;
 use crate::entity::record::EntityRecord;
+use crate::types::{Blob, WallTime};
 
 /// What an awake entity costs beside its state.
 const AWAKE_BYTES: usize = 768;
@@ -34,6 +37,10 @@ pub(super) struct Activation<V> {
     idle: Option<u64>,
     /// Its own times, so that a slow entity makes no call to another one late.
     service_times: ServiceTimes,
+    /// The rows of the index of its jobs, as they were read or staged last.
+    job_index: Vec<(Blob, WallTime)>,
+    /// How many microseconds its messages may take before the next call, while both wait.
+    message_credit: i32,
 }
 
 enum Value<V> {
@@ -55,6 +62,8 @@ impl<V> Activation<V> {
             is_cleaning: false,
             idle: None,
             service_times: ServiceTimes::default(),
+            job_index: Vec::new(),
+            message_credit: 0,
         }
     }
 
@@ -70,6 +79,7 @@ impl<V> Activation<V> {
 
     pub(super) fn load(&mut self, ticket: u64, record: Result<EntityRecord, String>, bytes: usize) {
         assert!(self.accepts_read(ticket), "rule 1: a read follows all earlier writes");
+        self.job_index = record.as_ref().map(|record| record.jobs().index()).unwrap_or_default();
         self.record = Some(record);
         self.record_bytes = bytes;
         self.read_after = ticket;
@@ -113,6 +123,33 @@ impl<V> Activation<V> {
         assert!(self.last_write <= sequence, "rule 2: writes keep the order of their turns");
         self.last_write = sequence;
         self.record_bytes = bytes;
+    }
+
+    /// Returns the rows that bring the index of its jobs up to date, each with its due time.
+    pub(super) fn update_job_index(&mut self) -> Vec<(Blob, Option<WallTime>)> {
+        let new = self.record().jobs().index();
+        let old = mem::replace(&mut self.job_index, new);
+        let new = &self.job_index;
+        let gone = old.iter().filter(|(row, _)| new.iter().all(|(other, _)| other != row));
+        let changed = new.iter().filter(|entry| !old.contains(entry));
+        let gone = gone.map(|(row, _)| (row.clone(), None));
+        gone.chain(changed.map(|(row, due)| (row.clone(), Some(*due)))).collect()
+    }
+
+    /// Returns whether a message precedes the next call. Each side gets half of the time, so neither
+    /// starves the other (Shreedhar and Varghese, "Deficit Round Robin", 1995).
+    pub(super) fn prefers_message(&self) -> bool {
+        0 < self.message_credit
+    }
+
+    /// Records that a turn has taken `time`, and whether the other side has waited for it.
+    pub(super) fn charge(&mut self, is_message: bool, time: Duration, has_delayed: bool) {
+        let micros = i32::try_from(time.as_micros()).unwrap_or(i32::MAX).max(1);
+        self.message_credit = match (has_delayed, is_message) {
+            (false, _) => 0,
+            (true, true) => self.message_credit.saturating_sub(micros),
+            (true, false) => self.message_credit.saturating_add(micros),
+        };
     }
 
     pub(super) fn is_awake(&self) -> bool {

@@ -108,12 +108,6 @@ impl Retries {
         }
     }
 
-    /// Tries an overloaded entity until the deadline, for a message that no user can repeat.
-    #[must_use]
-    pub fn insistent(self) -> Self {
-        Self { overload_deadline: self.deadline, ..self }
-    }
-
     /// Takes the response to an attempt, or why the way to the shard has failed.
     pub fn handle(&mut self, now: Time, attempt: Result<Response, CallError>) -> Next {
         match attempt {
@@ -144,6 +138,7 @@ impl Retries {
             Response::Discarded(cause) => self.fail(self.discarded(cause)),
             Response::Refused(failure) => self.fail(self.refused(failure)),
             Response::KeyReused => self.fail(CallError::IdempotencyKeyReused),
+            Response::Superseded => self.fail(CallError::JobSuperseded),
             Response::ReplyLost(reason) => self.fail(in_doubt(&reason)),
             Response::TooLate | Response::MailboxFull => {
                 self.wait_for_room(now, self.refused(CallFailure::Overloaded))

@@ -32,12 +32,29 @@ pub(super) struct CommitQueue<T> {
 
 struct Batch<T> {
     writes: Map<(Key, Blob), Option<Row>>,
+    /// No read sees these before the store has them.
+    messages: Vec<(RowId, Row)>,
     bytes: usize,
     held: Vec<T>,
 }
 
 /// The entity, the key of a row, and the row or its removal.
 pub(super) type Write = (Key, Blob, Option<Row>);
+
+/// Rows that commit together.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// The rows of this shard.
+    pub(super) writes: Vec<Write>,
+    /// New messages to entities of any shard.
+    pub(super) messages: Vec<(RowId, Row)>,
+}
+
+impl<const N: usize> From<[Write; N]> for Changes {
+    fn from(writes: [Write; N]) -> Self {
+        Self { writes: writes.into(), messages: Vec::new() }
+    }
+}
 
 /// How far the first batch has come, and since when it is the first.
 #[derive(Clone, Copy)]
@@ -59,8 +76,9 @@ impl<T> CommitQueue<T> {
         }
     }
 
-    /// Stages writes that commit together, and returns the sequence of their commit.
-    pub(super) fn write(&mut self, writes: impl IntoIterator<Item = Write>) -> u64 {
+    /// Stages `changes`, and returns the sequence of their commit.
+    pub(super) fn write(&mut self, changes: impl Into<Changes>) -> u64 {
+        let Changes { writes, messages } = changes.into();
         if BATCH_BYTES <= self.open_batch().bytes {
             self.push_batch();
         }
@@ -71,6 +89,10 @@ impl<T> CommitQueue<T> {
             if let Some(replaced) = batch.writes.insert((key, row), content) {
                 batch.bytes -= bytes_of(key_bytes, replaced.as_ref());
             }
+        }
+        for (id, row) in messages {
+            batch.bytes += bytes_of(id.row.len(), Some(&row));
+            batch.messages.push((id, row));
         }
         self.confirmed.saturating_add(self.batches.len() as u64)
     }
@@ -116,9 +138,10 @@ impl<T> CommitQueue<T> {
             panic!("rule 2: a shard has one commit on its way");
         };
         self.first = Progress::Sent(since);
-        let writes = self.batches[0].writes.iter();
+        let Batch { writes, messages, .. } = &mut self.batches[0];
         let id = |(key, row): &(Key, Blob)| shard.row_id(key.clone(), row.clone());
-        let writes = writes.map(|(row, content)| (id(row), content.clone())).collect();
+        let writes = writes.iter().map(|(row, content)| (id(row), content.clone()));
+        let writes = writes.chain(messages.drain(..).map(|(id, row)| (id, Some(row)))).collect();
         (self.confirmed.saturating_add(1), writes)
     }
 
@@ -191,7 +214,12 @@ impl<T> CommitQueue<T> {
     }
 
     fn push_batch(&mut self) {
-        self.batches.push_back(Batch { writes: Map::new(), bytes: 0, held: Vec::new() });
+        self.batches.push_back(Batch {
+            writes: Map::new(),
+            messages: Vec::new(),
+            bytes: 0,
+            held: Vec::new(),
+        });
     }
 }
 

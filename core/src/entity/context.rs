@@ -3,7 +3,8 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-use crate::entity::event::{Event, EventKind};
+use crate::entity::attempts::Attempts;
+use crate::entity::event::{Event, EventKind, Totals};
 use crate::entity::interface::{Config, EntityId, Output, Shell};
 use crate::entity::kind::KindState;
 use crate::entity::mailboxes::MailboxBudget;
@@ -19,7 +20,12 @@ pub(super) struct Context<'a, S: Shell> {
     pub(super) config: &'a Config,
     pub(super) random: &'a mut Random,
     pub(super) kind: &'a mut KindState,
+    /// The index of that kind.
+    pub(super) kind_index: usize,
     pub(super) budget: &'a mut MailboxBudget,
+    /// The memory that is left for the pages of all inboxes.
+    pub(super) inbox_bytes: &'a mut usize,
+    pub(super) totals: &'a mut Totals,
     pub(super) store: &'a mut StoreClient,
     pub(super) tickets: &'a mut Tickets,
     pub(super) outputs: &'a mut Outputs<S>,
@@ -41,11 +47,12 @@ impl Tickets {
 pub(super) struct Outputs<S: Shell> {
     queue: VecDeque<Output<S>>,
     outboxes: Outboxes<S::Effect>,
+    attempts: Attempts,
 }
 
 impl<S: Shell> Outputs<S> {
     pub(super) fn new() -> Self {
-        Self { queue: VecDeque::new(), outboxes: Outboxes::new() }
+        Self { queue: VecDeque::new(), outboxes: Outboxes::new(), attempts: Attempts::default() }
     }
 
     pub(super) fn push(&mut self, output: Output<S>) {
@@ -77,6 +84,14 @@ impl<S: Shell> Outputs<S> {
 
     pub(super) fn outboxes(&mut self) -> &mut Outboxes<S::Effect> {
         &mut self.outboxes
+    }
+
+    pub(super) fn attempts(&self) -> &Attempts {
+        &self.attempts
+    }
+
+    pub(super) fn attempts_mut(&mut self) -> &mut Attempts {
+        &mut self.attempts
     }
 
     pub(super) fn report(&mut self, at: Time, shard: &Shard, key: Option<&Key>, kind: EventKind) {

@@ -2,12 +2,14 @@
 
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
+use crate::entity::message::FailedMessage;
 use crate::entity::protocol::CallId;
 use crate::entity::store::Shard;
 use crate::types::{Blob, Time};
@@ -117,6 +119,8 @@ pub enum Routine {
     Timer,
     /// The description for operators.
     Inspect,
+    /// Any method, for a message.
+    Message,
 }
 
 impl fmt::Display for Event {
@@ -165,6 +169,7 @@ impl fmt::Display for Routine {
             Self::Method(number) => write!(f, "method {number}"),
             Self::Timer => f.write_str("a timer"),
             Self::Inspect => f.write_str("an inspection"),
+            Self::Message => f.write_str("a message"),
         }
     }
 }
@@ -187,6 +192,31 @@ pub struct Report {
     /// The largest entity with more than three quarters of [the limit](super::ENTITY_BYTES_MAX). A
     /// shard knows only those that it has read or written in its epoch.
     pub largest: Option<LargeEntity>,
+    /// The messages that have failed, and wait for their next attempt: up to 64 of each shard.
+    pub failed_messages: Vec<FailedMessage>,
+    /// The age of the oldest message that is next in its inbox, without the failed ones.
+    pub message_delay: Duration,
+    /// The kinds to which these shards have ever sent a message, in their order.
+    pub receivers: Vec<Arc<str>>,
+    /// The attempts of jobs on this node.
+    pub running_jobs: usize,
+    /// The entities with a job that has failed three times in a row, of those that a shard has
+    /// written in its epoch. A shard counts some hundreds.
+    pub failing_jobs: usize,
+    /// Describes one of these jobs.
+    pub failing_job_reason: Option<String>,
+    /// What has happened since the start of the node.
+    pub totals: Totals,
+}
+
+/// Counts the messages of a node. A node that loses a shard can miscount its last commits.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Totals {
+    /// The messages that were stored, with the replies and the outcomes of jobs.
+    pub sent_messages: u64,
+    /// The messages that have left the store.
+    pub handled_messages: u64,
 }
 
 /// An entity with a state near its limit.

@@ -1,8 +1,11 @@
 //! What waits for a commit, and what becomes of it (rule 3).
 
+use alloc::boxed::Box;
+
 use crate::entity::context::Outputs;
 use crate::entity::event::{EventKind, Loss};
-use crate::entity::interface::{EntityId, Output, Shell, TurnId};
+use crate::entity::interface::{EntityId, JobStep, Output, Shell, TurnId};
+use crate::entity::jobs::{AttemptId, JobRun};
 use crate::entity::protocol::Response;
 use crate::entity::store::{Key, Shard};
 use crate::types::Time;
@@ -24,6 +27,10 @@ pub(super) enum Held<S: Shell> {
     LaterReply(TurnId),
     /// Stands for a turn of this entity, so that its loss is reported.
     Turn(Key),
+    /// The start of an attempt of a job of this entity.
+    Attempt(AttemptId, Key, Box<JobRun>),
+    /// The news that an attempt must stop.
+    Stop(AttemptId),
 }
 
 impl<S: Shell> Held<S> {
@@ -37,13 +44,24 @@ impl<S: Shell> Held<S> {
             Self::Calls(turn) => outputs.push(Output::CallsAllowed(turn)),
             Self::LaterReply(turn) => outputs.push(Output::AwaitReply(turn)),
             Self::Turn(_) => (),
+            Self::Attempt(id, key, run) => {
+                let entity = EntityId { key, shard: shard.clone() };
+                let step = outputs.attempts_mut().begin(id, entity, run);
+                outputs.push(Output::Job(id, step));
+            }
+            // An attempt on another node asks its entity.
+            Self::Stop(id) => {
+                if outputs.attempts().is_running(id) {
+                    outputs.push(Output::Job(id, JobStep::Stop));
+                }
+            }
         }
     }
 
     /// Returns whether it still waits for its commit after the end of its epoch. A caller can ask
     /// the next owner, but if the commit succeeds, no repetition sends an effect again.
     pub(super) fn outlives_epoch(&self) -> bool {
-        matches!(self, Self::Effect(..) | Self::Turn(_))
+        matches!(self, Self::Effect(..) | Self::Turn(_) | Self::Attempt(..))
     }
 
     /// This node never learns that its commit was accepted.
@@ -58,8 +76,13 @@ impl<S: Shell> Held<S> {
                 }
             }
             Self::Turn(key) => outputs.report(now, shard, Some(&key), EventKind::TurnLost(loss)),
-            // The end of the epoch cancels these turns.
-            Self::Calls(_) | Self::LaterReply(_) => (),
+            // The record may name the attempt, and would wait for it while this node is up.
+            Self::Attempt(id, key, _) => {
+                let entity = EntityId { key, shard: shard.clone() };
+                outputs.push(Output::Job(id, JobStep::Withdraw(entity)));
+            }
+            // The end of the epoch cancels these turns, and lets that attempt ask its entity.
+            Self::Calls(_) | Self::LaterReply(_) | Self::Stop(_) => (),
         }
     }
 }

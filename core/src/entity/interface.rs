@@ -8,6 +8,8 @@ use core::time::Duration;
 
 use crate::api::DiscardCause;
 use crate::entity::event::Event;
+use crate::entity::jobs::{AttemptId, JobOrder, JobRun, JobView};
+use crate::entity::message::{Delivery, Message};
 use crate::entity::protocol::{CallId, Request, Response};
 use crate::entity::rows::{Generation, RowChanges, Rows};
 use crate::entity::store::{Answer, Attempt, Failure, Key, RowRange, Selection, Shard};
@@ -24,7 +26,7 @@ pub trait Shell {
     type Context: Clone;
     /// An entity in memory.
     type Value;
-    /// What a turn sends once it has committed.
+    /// What a turn does once it has committed, at most once, such as a message to a child.
     type Effect;
 }
 
@@ -41,6 +43,9 @@ pub struct Config {
     /// The memory for idle entities. Above it, the least recently used ones sleep. An entity counts
     /// as twice its record, and 768 bytes more. Default: 256 MiB.
     pub max_awake_bytes: usize,
+    /// The memory for the messages that entities have read from the store: at least 8 MiB. Default:
+    /// 64 MiB.
+    pub max_inbox_bytes: usize,
     /// Whether each open, turn and commit is an [`Event`]. Default: only what goes wrong is.
     pub reports_steps: bool,
 }
@@ -53,6 +58,7 @@ impl Config {
             mailbox_capacity: 1_024,
             max_queued_bytes: 256 << 20,
             max_awake_bytes: 256 << 20,
+            max_inbox_bytes: 64 << 20,
             reports_steps: false,
         }
     }
@@ -77,6 +83,8 @@ pub struct KindConfig {
     pub turn_timeout: Duration,
     /// How many entities of the kind handle a timer at once on this node. Default: 1,024.
     pub max_concurrent_timers: usize,
+    /// How many jobs of the kind run at once on this node. Default: 1,024.
+    pub max_concurrent_jobs: usize,
     /// How long an entity keeps an idempotency key at least; above zero. Default: 24 hours.
     pub idempotency_retention: Duration,
 }
@@ -92,6 +100,7 @@ impl KindConfig {
             sleep_after: Duration::from_secs(60),
             turn_timeout: Duration::from_secs(60),
             max_concurrent_timers: 1_024,
+            max_concurrent_jobs: 1_024,
             idempotency_retention: Duration::from_secs(86_400),
         }
     }
@@ -141,6 +150,21 @@ pub enum Input<S: Shell> {
     },
     /// A request has reached a shard. It gets exactly one [`Output::Respond`].
     Request(ShardId, Arrival<S>),
+    /// An [`Output::Hint`] of any node has reached a shard.
+    Hint(ShardId, Vec<Key>),
+    /// Tells which members are up. The attempts of all others count as lost, and begin again. No
+    /// job runs before this input. A wrong list can let two attempts overlap, and the entity then
+    /// refuses the older one.
+    Members {
+        /// Identifies this node. It must differ between all nodes, and between the runs of a node.
+        own: u64,
+        /// The same number of each other node.
+        up: Vec<u64>,
+    },
+    /// Answers [`JobStep::Run`] and [`JobStep::Withdraw`], once the entity has the report.
+    JobEnded(AttemptId),
+    /// The node is about to leave, so it begins no further attempt. Its shards serve on.
+    Leave,
     /// A running turn wants to await a call. It must first wait for [`Output::CallsAllowed`].
     AskToCall(TurnId),
     /// A running turn wants rows of its [collections](super::Collection). It gets
@@ -227,6 +251,11 @@ pub enum Output<S: Shell> {
     /// Carry out an effect of a committed turn, and report [`Input::Sent`]. The next effect of the
     /// entity waits for that.
     Send(EntityId, S::Effect),
+    /// These entities have new messages. Pass that to the owner of their shard as [`Input::Hint`].
+    /// The loss of a hint delays the messages by about a second.
+    Hint(Shard, Vec<Key>),
+    /// Do this for an attempt of a job.
+    Job(AttemptId, JobStep),
     /// Run an operation of the store, and report [`Input::Stored`] by its deadline.
     Store(Attempt),
     /// Drop the value of an entity.
@@ -237,6 +266,20 @@ pub enum Output<S: Shell> {
     Released(ShardId),
     /// Show something to operators.
     Event(Box<Event>),
+}
+
+/// What a shell does for an attempt. It sends each [report](super::JobReport) as a request to the
+/// entity, and repeats the last one until it has an answer.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum JobStep {
+    /// Run the job, report its end, and then pass [`Input::JobEnded`].
+    Run(EntityId, Box<JobRun>),
+    /// Report that the attempt is withdrawn, and then pass [`Input::JobEnded`].
+    Withdraw(EntityId),
+    /// Ask the code to stop, and drop it after its grace.
+    Stop,
+    /// Report that the attempt runs, and follow the [verdict](super::JobVerdict).
+    Check,
 }
 
 /// One run of a method or of a hook. It owns the value of its entity meanwhile.
@@ -279,12 +322,16 @@ pub enum Work {
     },
     /// Run a method for a timer.
     Timer(Firing),
+    /// Run a method for a stored message. If the turn fails, the message stays.
+    Message(Box<Delivery>),
     /// Run the stop hook. The value is dropped afterwards.
     Stop,
     /// Reply with a description for operators, and change nothing.
     Inspect {
         /// The size of the record.
         bytes: usize,
+        /// The jobs that have no outcome yet.
+        jobs: Vec<JobView>,
     },
 }
 
@@ -310,7 +357,12 @@ pub struct Finished<S: Shell> {
     pub rows: RowChanges,
     /// The timers after the turn.
     pub timers: Timers,
-    /// Counts only for a call and for an inspection.
+    /// These commit with the turn, and take effect once. Each receiver gets them in their order.
+    pub messages: Vec<Message>,
+    /// What becomes of the jobs, in this order.
+    pub jobs: Vec<JobOrder>,
+    /// Counts for a call, for an inspection, and for a message that wants a reply. That one must
+    /// get [`Reply::Now`].
     pub reply: Reply,
     /// These leave in their order after the commit.
     pub effects: Vec<S::Effect>,

@@ -18,23 +18,23 @@ pub(super) struct KindState {
     config: KindConfig,
     idle: IdleEntities,
     service_times: ServiceTimes,
-    /// How many entities handle a timer.
-    firing: usize,
+    /// The entities that handle a timer.
+    timers: Places,
+    /// The attempts of jobs, and the entities that are about to begin one.
+    jobs: Places,
     /// How many run their stop hook.
     stopping: usize,
-    /// The shards with a due timer. They take turns, so that no backlog starves another shard.
-    due_shards: VecDeque<ShardId>,
 }
 
 impl KindState {
     pub(super) fn new(config: KindConfig) -> Self {
         Self {
-            config,
             idle: IdleEntities::default(),
             service_times: ServiceTimes::default(),
-            firing: 0,
+            timers: Places::new(config.max_concurrent_timers),
+            jobs: Places::new(config.max_concurrent_jobs),
             stopping: 0,
-            due_shards: VecDeque::new(),
+            config,
         }
     }
 
@@ -60,17 +60,12 @@ impl KindState {
         &mut self.service_times
     }
 
-    pub(super) fn push_due_shard(&mut self, shard: ShardId) {
-        self.due_shards.push_back(shard);
+    pub(super) fn timers(&mut self) -> &mut Places {
+        &mut self.timers
     }
 
-    /// Returns the shard that may fire one timer now.
-    pub(super) fn pop_due_shard(&mut self) -> Option<ShardId> {
-        if self.firing < self.config.max_concurrent_timers {
-            self.due_shards.pop_front()
-        } else {
-            None
-        }
+    pub(super) fn jobs(&mut self) -> &mut Places {
+        &mut self.jobs
     }
 
     pub(super) fn begin_stop_hook(&mut self) {
@@ -85,13 +80,39 @@ impl KindState {
     pub(super) fn stopping(&self) -> usize {
         self.stopping
     }
+}
 
-    pub(super) fn begin_timer(&mut self) {
-        self.firing += 1;
+/// Limits how much of some work runs at once.
+pub(super) struct Places {
+    free: usize,
+    /// The shards with such work. They take turns, so that no backlog starves another shard.
+    waiting: VecDeque<ShardId>,
+}
+
+impl Places {
+    fn new(free: usize) -> Self {
+        Self { free, waiting: VecDeque::new() }
     }
 
-    pub(super) fn end_timers(&mut self, count: usize) {
-        self.firing -= count;
+    pub(super) fn push_shard(&mut self, shard: ShardId) {
+        self.waiting.push_back(shard);
+    }
+
+    /// Returns the shard that may take one place now.
+    pub(super) fn pop_shard(&mut self) -> Option<ShardId> {
+        if self.has_room() { self.waiting.pop_front() } else { None }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        0 < self.free
+    }
+
+    pub(super) fn take(&mut self) {
+        self.free -= 1;
+    }
+
+    pub(super) fn give_back(&mut self, count: usize) {
+        self.free += count;
     }
 }
 

@@ -1,4 +1,6 @@
 //! The requests and the timers that wait for the entities of a shard.
+//!
+//! An **errand** needs the record of its entity, but no turn. So it overtakes the other mail.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -26,6 +28,8 @@ pub(super) struct Mailboxes<S: Shell> {
 struct Mailbox<S: Shell> {
     /// In the order of their tickets.
     mail: VecDeque<Mail<S>>,
+    /// The tickets of the errands among that mail.
+    errands: VecDeque<u64>,
     bytes: usize,
 }
 
@@ -40,6 +44,10 @@ pub(super) enum Content<S: Shell> {
     Request(Box<Queued<S>>),
     /// A timer of the entity may be due, or a step of its cleanup.
     Timer,
+    /// A job of the entity may begin. This mail has a place of its kind.
+    JobDue,
+    /// A job of the entity may have lost its node.
+    JobLost,
 }
 
 pub(super) struct Queued<S: Shell> {
@@ -76,18 +84,36 @@ impl<S: Shell> Mailboxes<S> {
     }
 
     pub(super) fn push(&mut self, budget: &mut MailboxBudget, key: &Key, mail: Mail<S>) {
-        let empty = || Mailbox { mail: VecDeque::new(), bytes: 0 };
+        let empty = || Mailbox { mail: VecDeque::new(), errands: VecDeque::new(), bytes: 0 };
         let mailbox = self.by_key.get_or_insert_with(key.clone(), empty);
         if let Content::Request(queued) = &mail.content {
             mailbox.bytes += bytes_of(&queued.arrival);
             budget.free_bytes -= bytes_of(&queued.arrival);
             self.expiries.insert((expiry_of(&queued.arrival), mail.ticket), key.clone());
         }
+        if mail.content.is_errand() {
+            mailbox.errands.push_back(mail.ticket);
+        }
         mailbox.mail.push_back(mail);
     }
 
     pub(super) fn first(&self, key: &Key) -> Option<&Mail<S>> {
         self.by_key.get(key)?.mail.front()
+    }
+
+    pub(super) fn first_errand(&self, key: &Key) -> Option<&Mail<S>> {
+        self.get(key, *self.by_key.get(key)?.errands.front()?)
+    }
+
+    pub(super) fn get(&self, key: &Key, ticket: u64) -> Option<&Mail<S>> {
+        let mailbox = self.by_key.get(key)?;
+        mailbox.mail.get(mailbox.index_of(ticket)?)
+    }
+
+    /// Returns whether the mail with `ticket` is the first one, or the first errand.
+    pub(super) fn is_next(&self, key: &Key, ticket: u64) -> bool {
+        let next = [self.first(key), self.first_errand(key)];
+        next.into_iter().flatten().any(|mail| mail.ticket == ticket)
     }
 
     pub(super) fn contains(&self, key: &Key, ticket: u64) -> bool {
@@ -134,6 +160,9 @@ impl<S: Shell> Mailboxes<S> {
             mailbox.bytes -= bytes_of(&queued.arrival);
             budget.free_bytes += bytes_of(&queued.arrival);
             self.expiries.remove(&(expiry_of(&queued.arrival), ticket));
+        }
+        if let Ok(index) = mailbox.errands.binary_search(&ticket) {
+            mailbox.errands.remove(index);
         }
         if mailbox.mail.is_empty() {
             self.by_key.remove(key);
@@ -184,9 +213,28 @@ impl<S: Shell> Content<S> {
 
     /// Returns the method that it runs, for which the entity must be awake.
     pub(super) fn method(&self) -> Option<Routine> {
-        let Self::Request(queued) = self else { return Some(Routine::Timer) };
-        let is_call = matches!(queued.arrival.request.action, Action::Call { .. });
-        is_call.then_some(Routine::Method(queued.arrival.method))
+        match self {
+            Self::Request(queued) => {
+                let is_call = matches!(queued.arrival.request.action, Action::Call { .. });
+                is_call.then_some(Routine::Method(queued.arrival.method))
+            }
+            Self::Timer => Some(Routine::Timer),
+            Self::JobDue | Self::JobLost => None,
+        }
+    }
+
+    pub(super) fn is_errand(&self) -> bool {
+        match self {
+            Self::Request(queued) => queued.arrival.request.action.is_errand(),
+            Self::Timer => false,
+            Self::JobDue | Self::JobLost => true,
+        }
+    }
+
+    /// Returns the row of its idempotency key, if it has one.
+    pub(super) fn idempotency_row(&self) -> Option<&Blob> {
+        let Self::Request(queued) = self else { return None };
+        queued.idempotency.as_ref().map(|(key, _)| key.row())
     }
 }
 
@@ -195,8 +243,5 @@ fn expiry_of<S: Shell>(arrival: &Arrival<S>) -> Time {
 }
 
 fn bytes_of<S: Shell>(arrival: &Arrival<S>) -> usize {
-    match &arrival.request.action {
-        Action::Call { message, .. } => REQUEST_BYTES + message.len(),
-        Action::Exists | Action::Delete | Action::Inspect => REQUEST_BYTES,
-    }
+    REQUEST_BYTES + arrival.request.action.message().map_or(0, |(message, _)| message.len())
 }

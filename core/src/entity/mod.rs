@@ -7,7 +7,8 @@
 //! ```text
 //!   Request ──▶ mailbox ──▶ turn ──▶ commit queue ──▶ store client ──▶ store
 //!                  ▲                      │
-//!   timer queue ───┘                      └──▶ Respond, Send    once the store has accepted
+//!   timer queue ───┤                      └──▶ Respond, Hint, Job    once the store has accepted
+//!   inbox ─────────┘
 //! ```
 //!
 //! # Why nothing that was answered is lost
@@ -37,25 +38,50 @@
 //! most once. So calls are linearizable. No rule mentions a clock: clocks decide only when a timer
 //! fires, and how long anything waits.
 //!
+//! # Why a message takes effect once
+//!
+//! All shards share one store. So a message is a row of its receiver, and needs no outbox, no
+//! acknowledgement, and no memory of duplicates that could expire. DBOS sends in the same way.
+//!
+//! 6. **The commit of the sending turn inserts the row, and that of the handling turn removes it.**
+//!    The sender's epoch fences the first, and the receiver's epoch the second.
+//! 7. **A repeated commit inserts nothing again**, by rule 2. The row may be gone by then.
+//! 8. **A hint says only "read".** A hint with the message could overtake others, or repeat one.
+//! 9. **A read lacks each row that was handled.** It begins after the last message of the previous
+//!    page is staged, and the unconfirmed removals are applied on top of its result (rule 1).
+//! 10. **Stamps order the messages of a sender.** A stamp has the era of its shard, which rises with
+//!     each epoch that sends, and a counter. No clock takes part.
+//!
+//! A job is a part of the record, as a timer is. The commit that removes it inserts its outcome as
+//! a message, so the entity learns that outcome once.
+//!
 //! The epochs follow Temporal's history shards, and the gate follows Cloudflare's Durable Objects.
 //! The dedup table follows RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low
 //! Latency", 2015), with the low watermark in place of its leases.
 
 mod activation;
+mod attempts;
+mod backoff;
 mod caller;
 mod cleanup;
 mod commit_queue;
 mod context;
+mod crash_scan;
 mod dedup;
+mod due_index;
 mod epoch;
 mod event;
 mod followers;
 mod gate;
 mod idempotency;
 mod idle;
+mod inbox;
+mod inboxes;
 mod interface;
+mod jobs;
 mod kind;
 mod mailboxes;
+mod message;
 mod outboxes;
 mod owned_shard;
 mod packed_state;
@@ -74,11 +100,21 @@ mod timer_queue;
 mod timers;
 
 pub use crate::driver::Now;
+pub use crate::entity::backoff::Backoff;
 pub use crate::entity::caller::{CallIds, Correction, Next, Retries};
-pub use crate::entity::event::{Event, EventKind, LargeEntity, Loss, MailboxView, Report, Routine};
+pub use crate::entity::event::{
+    Event, EventKind, LargeEntity, Loss, MailboxView, Report, Routine, Totals,
+};
 pub use crate::entity::interface::{
-    Arrival, Change, Config, EntityId, Feed, Finished, Input, KindConfig, Outcome, Output, Reply,
-    ShardId, Shell, Turn, TurnId, Work,
+    Arrival, Change, Config, EntityId, Feed, Finished, Input, JobStep, KindConfig, Outcome, Output,
+    Reply, ShardId, Shell, Turn, TurnId, Work,
+};
+pub use crate::entity::jobs::{
+    AttemptId, JobEnd, JobId, JobOrder, JobPolicy, JobReport, JobRun, JobVerdict, JobView,
+    UnfinishedJob,
+};
+pub use crate::entity::message::{
+    Argument, Delivery, EntityName, FailedMessage, Message, StoredCall,
 };
 pub use crate::entity::packed_state::{PACKED_BYTES_MAX, PackedState};
 pub use crate::entity::protocol::{Action, CallId, REPLY_BYTES_MAX, Request, Response};

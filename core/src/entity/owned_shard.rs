@@ -29,14 +29,23 @@ pub(super) struct OwnedShard<S: Shell> {
     store_id: u64,
     epoch_began: Time,
     backoff: Duration,
-    /// Whether it waits among the due shards of its kind.
-    is_due: bool,
+    /// Whether it waits for a place of its kind.
+    has_due_timer: bool,
+    has_due_job: bool,
 }
 
 impl<S: Shell> OwnedShard<S> {
     pub(super) fn new(now: Time, id: EpochId, shard: Shard, kind: usize, store_id: u64) -> Self {
         let epoch = ShardEpoch::new(id, shard, now);
-        Self { epoch, kind, store_id, epoch_began: now, backoff: Duration::ZERO, is_due: false }
+        Self {
+            epoch,
+            kind,
+            store_id,
+            epoch_began: now,
+            backoff: Duration::ZERO,
+            has_due_timer: false,
+            has_due_job: false,
+        }
     }
 
     pub(super) fn kind(&self) -> usize {
@@ -63,19 +72,31 @@ impl<S: Shell> OwnedShard<S> {
         }
     }
 
-    /// Joins the due shards of its kind, if a timer is due.
-    pub(super) fn poll_timers(&mut self, cx: &mut Context<'_, S>) {
-        if !self.is_due && self.epoch.has_due_timer(cx) {
-            self.is_due = true;
-            cx.kind.push_due_shard(self.epoch.id().shard);
+    /// Joins the shards that wait for a place of its kind, if a timer or a job is due.
+    pub(super) fn poll_due(&mut self, cx: &mut Context<'_, S>) {
+        if !self.has_due_timer && self.epoch.has_due_timer(cx) {
+            self.has_due_timer = true;
+            cx.kind.timers().push_shard(self.epoch.id().shard);
+        }
+        if !self.has_due_job && self.epoch.has_due_job(cx) {
+            self.has_due_job = true;
+            cx.kind.jobs().push_shard(self.epoch.id().shard);
         }
     }
 
-    /// Takes its turn among the due shards.
+    /// Takes its turn among the shards with a due timer.
     pub(super) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
-        self.is_due = false;
+        self.has_due_timer = false;
         if self.epoch.has_due_timer(cx) {
             self.epoch.fire_timer(cx);
+        }
+    }
+
+    /// Takes its turn among the shards with a due job.
+    pub(super) fn fire_job(&mut self, cx: &mut Context<'_, S>) {
+        self.has_due_job = false;
+        if self.epoch.has_due_job(cx) {
+            self.epoch.fire_job(cx);
         }
     }
 

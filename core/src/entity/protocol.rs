@@ -5,6 +5,8 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
+use crate::entity::jobs::{AttemptId, JobReport};
+use crate::entity::message::StoredCall;
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Name};
 use crate::wire::message::CallFailure;
@@ -24,8 +26,8 @@ pub struct Request {
     pub id: CallId,
     /// What the entity must do.
     pub action: Action,
-    /// Whether a committed turn of an entity sends the request.
-    pub is_from_turn: bool,
+    /// The attempt of a job of this entity that makes the request. The entity refuses a former one.
+    pub attempt: Option<AttemptId>,
 }
 
 /// What a [`Request`] asks of an entity.
@@ -44,6 +46,49 @@ pub enum Action {
     Delete,
     /// Show the entity to an operator, without waking it.
     Inspect,
+    /// Store a message. No code of the entity runs before the empty reply.
+    Send {
+        /// What the entity runs later.
+        call: StoredCall,
+        /// A later message with this key is not stored.
+        idempotency_key: Option<Name>,
+    },
+    /// Take news of an attempt of a job. The reply is a [`JobVerdict`](super::JobVerdict).
+    Report(AttemptId, JobReport),
+    /// Cancel the jobs with this name, for an operator. [Tell](Response::Exists) whether there is one.
+    CancelJob(String),
+    /// Retry or discard a [failed message](super::FailedMessage), for an operator.
+    /// [Tell](Response::Exists) whether it still waits.
+    Repair {
+        /// The id of the message.
+        message: Blob,
+        /// Whether the message goes. Otherwise its pause ends.
+        discards: bool,
+    },
+}
+
+impl Action {
+    /// Returns whether it needs only the record, so that it need not wait for a turn.
+    pub(super) fn is_errand(&self) -> bool {
+        matches!(self, Self::Send { .. } | Self::Report(..) | Self::CancelJob(_))
+    }
+
+    /// Returns the bytes of a user that it carries, with their idempotency key.
+    pub(super) fn message(&self) -> Option<(&Blob, Option<&Name>)> {
+        match self {
+            Self::Call { message, idempotency_key }
+            | Self::Send { call: StoredCall { message, .. }, idempotency_key } => {
+                Some((message, idempotency_key.as_ref()))
+            }
+            Self::Report(_, JobReport::Finished(result)) => Some((result, None)),
+            Self::Exists
+            | Self::Delete
+            | Self::Inspect
+            | Self::Report(..)
+            | Self::CancelJob(_)
+            | Self::Repair { .. } => None,
+        }
+    }
 }
 
 /// Identifies a call in all its attempts. [`CallIds`](super::CallIds) creates it.
@@ -68,7 +113,7 @@ impl CallId {
 pub enum Response {
     /// The method has replied this, and its turn is durable.
     Reply(Blob),
-    /// The answer to [`Action::Exists`] and to [`Action::Delete`].
+    /// Whether the entity, the job or the message of the request exists.
     Exists(bool),
     /// The turn was discarded.
     Discarded(DiscardCause),
@@ -94,4 +139,6 @@ pub enum Response {
     StoreUnavailable(String),
     /// The turn has committed, but there is no reply, for this reason.
     ReplyLost(String),
+    /// The entity does not wait for the [attempt](Request::attempt) any more. Nothing has run.
+    Superseded,
 }

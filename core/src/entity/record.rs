@@ -7,20 +7,23 @@ use serde::{Deserialize, Serialize};
 use crate::api::DiscardCause;
 use crate::entity::cleanup::Cleanup;
 use crate::entity::dedup::DedupTable;
+use crate::entity::due_index::Band;
 use crate::entity::interface::Change;
+use crate::entity::jobs::Jobs;
+use crate::entity::message::Stamp;
 use crate::entity::packed_state::counted_bytes;
 use crate::entity::rows::{Generation, RowChanges, decode_row, encode_row};
 use crate::entity::store::Row;
 use crate::entity::timers::Timers;
 use crate::types::{Blob, WallTime};
 
-/// The limit for the state and the timers of an entity together. A second encoding of the state for
-/// its previous version does not count.
+/// The limit for the state, the timers and the jobs of an entity together. A second encoding of the
+/// state for its previous version does not count.
 pub const ENTITY_BYTES_MAX: usize = 2 << 20;
 
-/// The content of a record: the state of an entity, its timers, and its recent calls.
+/// The content of a record: the state of an entity, its timers, its jobs, and its recent calls.
 ///
-/// A record without a state only remembers calls, and rows that are still to go. After that, it is
+/// A record without a state only has calls, jobs, and rows that are still to go. After that, it is
 /// removed. The [`ShardRecord`](super::ShardRecord) then has the low watermark of its calls.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EntityRecord {
@@ -31,6 +34,10 @@ pub struct EntityRecord {
     /// Whether a turn of this generation has written to a collection.
     has_rows: bool,
     cleanup: Cleanup,
+    jobs: Jobs,
+    /// Names the entity from its first request for a reply to its deletion. The generation cannot,
+    /// because it begins again when the record is removed.
+    life: Option<Stamp>,
 }
 
 /// Why a record has a due time.
@@ -38,6 +45,8 @@ pub struct EntityRecord {
 pub(super) enum Chore {
     Timer,
     Cleanup,
+    /// A job has reached its deadline.
+    Deadline,
     /// The record has only calls that it can forget.
     Removal,
 }
@@ -52,6 +61,8 @@ impl EntityRecord {
             generation: Generation::default(),
             has_rows: false,
             cleanup: Cleanup::default(),
+            jobs: Jobs::default(),
+            life: None,
         }
     }
 
@@ -66,7 +77,8 @@ impl EntityRecord {
 
     /// Returns the record as the store keeps it.
     pub fn encode(&self) -> Row {
-        Row { bytes: encode_row(self), due: self.due(), is_listed: self.exists() }
+        let due = self.due().map(|due| Band::Timers.due(due));
+        Row { bytes: encode_row(self), due, is_listed: self.exists() }
     }
 
     /// Returns the encoded state; `None` if the entity is deleted, or has never existed.
@@ -91,6 +103,24 @@ impl EntityRecord {
         &mut self.timers
     }
 
+    pub(super) fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
+    pub(super) fn jobs_mut(&mut self) -> &mut Jobs {
+        &mut self.jobs
+    }
+
+    pub(super) fn life(&self) -> Option<Stamp> {
+        self.life
+    }
+
+    /// An entity that waits for a reply exists, so that a deletion ends its life.
+    pub(super) fn begin_life(&mut self, life: Stamp, initial_state: &Blob) {
+        self.life = Some(life);
+        self.state.get_or_insert_with(|| initial_state.clone());
+    }
+
     pub(super) fn calls(&self) -> &DedupTable {
         &self.calls
     }
@@ -109,7 +139,9 @@ impl EntityRecord {
 
     /// Returns what counts against [`ENTITY_BYTES_MAX`].
     pub(super) fn size(&self) -> usize {
-        self.state.as_ref().map_or(0, |state| counted_bytes(state)) + self.timers.bytes()
+        self.state.as_ref().map_or(0, |state| counted_bytes(state))
+            + self.timers.bytes()
+            + self.jobs.bytes()
     }
 
     /// Returns when [the next chore](Self::next_chore) is due.
@@ -117,21 +149,25 @@ impl EntityRecord {
         self.next_chore().map(|(due, _)| due)
     }
 
-    /// Returns whether it has no state, no call and no other row.
+    /// Returns whether it has no state, no call, no job and no other row.
     pub(super) fn is_needless(&self) -> bool {
-        !self.exists() && self.due().is_none()
+        !self.exists() && self.jobs.is_empty() && self.due().is_none()
     }
 
     pub(super) fn next_chore(&self) -> Option<(WallTime, Chore)> {
         let timer = self.timers.next_attempt().map(|due| (due, Chore::Timer));
         let cleanup = self.cleanup.due().map(|due| (due, Chore::Cleanup));
-        let removal = || Some((self.calls.expiry().filter(|_| !self.exists())?, Chore::Removal));
-        timer.into_iter().chain(cleanup).min().or_else(removal)
+        let deadline = self.jobs.next_deadline().map(|due| (due, Chore::Deadline));
+        let is_empty = !self.exists() && self.jobs.is_empty();
+        let removal = || Some((self.calls.expiry().filter(|_| is_empty)?, Chore::Removal));
+        [timer, cleanup, deadline].into_iter().flatten().min().or_else(removal)
     }
 
-    /// Returns whether the entity existed. Its rows go later.
+    /// Returns whether the entity existed. Its rows go later, and its jobs run on.
     pub(super) fn delete(&mut self, wall: WallTime) -> bool {
         self.timers = Timers::default();
+        self.jobs.detach();
+        self.life = None;
         if core::mem::take(&mut self.has_rows) {
             self.cleanup.add_garbage(wall, self.generation.rows());
         }
@@ -157,26 +193,38 @@ impl EntityRecord {
         }
     }
 
-    /// Takes what a turn has left, and returns whether that differs. A failure changes nothing.
+    /// Takes what a turn has left, and returns whether that differs. `jobs` is `None` if they stay
+    /// as they are. A failure changes nothing.
     pub(super) fn apply(
         &mut self,
         wall: WallTime,
         change: Change,
         timers: Timers,
+        jobs: Option<Jobs>,
         initial_state: &Blob,
     ) -> Result<bool, DiscardCause> {
         let old_state = self.state.as_ref().unwrap_or(initial_state);
         let new_state = match change {
-            Change::Delete => return Ok(self.delete(wall)),
-            Change::State(state) if state != *old_state => state,
-            Change::State(_) | Change::None if timers == self.timers => return Ok(false),
-            Change::State(_) | Change::None => old_state.clone(),
+            Change::Delete => None,
+            Change::State(state) if state != *old_state => Some(state),
+            Change::State(_) | Change::None if timers == self.timers && jobs.is_none() => {
+                return Ok(false);
+            }
+            Change::State(_) | Change::None => Some(old_state.clone()),
         };
-        let bytes = counted_bytes(&new_state) + timers.bytes();
+        let kept = new_state.as_ref().map_or(0, |state| counted_bytes(state) + timers.bytes());
+        let bytes = kept + jobs.as_ref().unwrap_or(&self.jobs).bytes();
         if ENTITY_BYTES_MAX < bytes {
             return Err(DiscardCause::StateTooLarge { bytes, limit: ENTITY_BYTES_MAX });
         }
-        self.state = Some(new_state);
+        let has_other_jobs = jobs.is_some();
+        if let Some(jobs) = jobs {
+            self.jobs = jobs;
+        }
+        if new_state.is_none() {
+            return Ok(self.delete(wall) || has_other_jobs);
+        }
+        self.state = new_state;
         self.timers = timers;
         Ok(true)
     }

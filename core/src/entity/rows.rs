@@ -5,6 +5,9 @@
 //! | empty | the record |
 //! | 1, an idempotency key | the call that had this key |
 //! | 2, a generation, the id of a collection, a key | an entry of a map or a log |
+//! | 3, a sender, a stamp | a message |
+//! | 4 | nothing; it is due when a job may begin |
+//! | 5, a member | nothing; that member runs a job |
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -23,6 +26,9 @@ const FORMAT: u8 = 1;
 
 const IDEMPOTENCY_KEYS: u8 = 1;
 const COLLECTIONS: u8 = 2;
+pub(super) const MESSAGES: u8 = 3;
+pub(super) const WAITING_JOBS: u8 = 4;
+pub(super) const ATTEMPTS: u8 = 5;
 
 /// The longest key within a [`Collection`].
 pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;
@@ -30,7 +36,8 @@ pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;
 /// The largest value in a [`Collection`]. With a full page before it, it fits into a reply.
 pub const ENTRY_BYTES_MAX: usize = 512 << 10;
 
-/// The most that one turn writes to its collections. A write counts its key and 64 bytes more.
+/// The most that one turn writes to its collections, and sends. Each row counts its key and 64 bytes
+/// more.
 pub const TURN_BYTES_MAX: usize = 4 << 20;
 
 /// What a write costs beside its key and its bytes.
@@ -129,8 +136,8 @@ impl RowChanges {
         self.writes.is_empty() && self.garbage.is_empty()
     }
 
-    /// Fails if one commit cannot take the writes.
-    pub(super) fn check(&self, generation: Generation) -> Result<(), DiscardCause> {
+    /// Returns what the writes count against [`TURN_BYTES_MAX`]. Fails if no row holds one of them.
+    pub(super) fn check(&self, generation: Generation) -> Result<usize, DiscardCause> {
         let own = generation.rows();
         for range in &self.garbage {
             assert!(own.start <= range.start && range.end <= own.end, "a turn drops its own rows");
@@ -145,10 +152,7 @@ impl RowChanges {
             }
             bytes += WRITE_BYTES + row.len() + length;
         }
-        if TURN_BYTES_MAX < bytes {
-            return Err(DiscardCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
-        }
-        Ok(())
+        Ok(bytes)
     }
 }
 

@@ -1,14 +1,17 @@
-//! The record that a shard keeps for itself: its low watermark, and its clock.
+//! The record that a shard keeps for itself: its low watermark, its clock, and its era.
 //!
 //! Idempotency keys expire by the **clock of the shard**. While a key is kept, that clock advances
 //! only by time that an owner has measured on its monotonic clock. So no wall clock shortens the
 //! life of a key. The clock stands still without an owner, and a move loses its unsaved part.
 
 use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::entity::message::Stamp;
 use crate::entity::rows::{decode_row, encode_row};
 use crate::entity::store::Row;
 use crate::types::{Time, WallTime};
@@ -25,6 +28,10 @@ pub struct ShardRecord {
     clock: WallTime,
     /// No idempotency key of the shard expires later, by its clock.
     keys_until: WallTime,
+    /// That of the last [`Stamp`]. Unlike an epoch, it survives a copy into another store.
+    era: u64,
+    /// The kinds to which its entities have sent messages, in their order.
+    receivers: Vec<Arc<str>>,
 }
 
 impl ShardRecord {
@@ -48,10 +55,15 @@ impl ShardRecord {
     pub fn merge(&self, other: &Self) -> Self {
         let clocks = [self, other].into_iter().filter(|record| record.has_keys());
         let slowest = clocks.map(|record| record.clock).min();
+        let mut receivers = [&self.receivers[..], &other.receivers].concat();
+        receivers.sort();
+        receivers.dedup();
         Self {
             low_watermark: self.low_watermark.max(other.low_watermark),
             clock: slowest.unwrap_or(self.clock.max(other.clock)),
             keys_until: self.keys_until.max(other.keys_until),
+            era: self.era.max(other.era),
+            receivers,
         }
     }
 
@@ -66,11 +78,13 @@ pub(super) struct LiveShardRecord {
     saved: ShardRecord,
     /// When the clock has shown the saved time.
     saved_at: Time,
+    /// How many stamps this epoch has used.
+    stamps: u64,
 }
 
 impl LiveShardRecord {
     pub(super) fn new(now: Time, saved: ShardRecord) -> Self {
-        Self { saved, saved_at: now }
+        Self { saved, saved_at: now, stamps: 0 }
     }
 
     pub(super) fn low_watermark(&self) -> u64 {
@@ -85,6 +99,26 @@ impl LiveShardRecord {
     pub(super) fn raise_watermark(&mut self, now: Time, high_watermark: u64) -> Row {
         self.saved.low_watermark = self.saved.low_watermark.max(high_watermark);
         self.save(now)
+    }
+
+    /// Returns the next stamp, for a message to the kind `receiver`. A returned row must commit no
+    /// later than that stamp.
+    pub(super) fn stamp(&mut self, now: Time, receiver: &Arc<str>) -> (Stamp, Option<Row>) {
+        let mut has_changed = self.stamps == 0;
+        if has_changed {
+            self.saved.era = self.saved.era.saturating_add(1);
+        }
+        if let Err(index) = self.saved.receivers.binary_search(receiver) {
+            self.saved.receivers.insert(index, Arc::clone(receiver));
+            has_changed = true;
+        }
+        self.stamps = self.stamps.saturating_add(1);
+        let stamp = Stamp { era: self.saved.era, number: self.stamps };
+        (stamp, has_changed.then(|| self.save(now)))
+    }
+
+    pub(super) fn receivers(&self) -> &[Arc<str>] {
+        &self.saved.receivers
     }
 
     /// Returns when a new key expires. A returned row must commit with that key.

@@ -8,17 +8,18 @@ use core::time::Duration;
 
 use crate::driver::Now;
 use crate::entity::context::{Context, Outputs, Tickets};
+use crate::entity::due_index::Band;
 use crate::entity::epoch::{HOUSEKEEPING_PERIOD, ShardEpoch};
-use crate::entity::event::{Loss, MailboxView, Report};
+use crate::entity::event::{Loss, MailboxView, Report, Totals};
 use crate::entity::gate::{Abandoned, Held};
 use crate::entity::idle::IdleEntity;
-use crate::entity::interface::{Config, Input, Outcome, Output, ShardId, Shell, TurnId};
+use crate::entity::interface::{Config, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
 use crate::entity::kind::KindState;
 use crate::entity::mailboxes::MailboxBudget;
 use crate::entity::owned_shard::OwnedShard;
 use crate::entity::protocol::Response;
 use crate::entity::release::Release;
-use crate::entity::store::Shard;
+use crate::entity::store::{Commit, Key, Shard};
 use crate::entity::store_client::{Completion, EpochId, StoreClient};
 use crate::types::{Map, Random, Set, Time};
 
@@ -53,6 +54,8 @@ pub struct Shards<S: Shell> {
     is_stopped: bool,
     kinds: Vec<KindState>,
     budget: MailboxBudget,
+    inbox_bytes: usize,
+    totals: Totals,
     store: StoreClient,
     tickets: Tickets,
     outputs: Outputs<S>,
@@ -74,6 +77,8 @@ impl<S: Shell> Shards<S> {
             is_stopped: false,
             kinds: config.kinds.iter().cloned().map(KindState::new).collect(),
             budget: MailboxBudget::new(&config),
+            inbox_bytes: config.max_inbox_bytes,
+            totals: Totals::default(),
             store: StoreClient::new(),
             tickets: Tickets::default(),
             outputs: Outputs::new(),
@@ -100,6 +105,18 @@ impl<S: Shell> Shards<S> {
             Input::Request(id, arrival) => {
                 self.with_shard(id, |owned, cx| owned.handle_request(cx, arrival));
             }
+            Input::Hint(id, keys) => self.with_epoch(id, |epoch, _| epoch.handle_hint(&keys)),
+            Input::Members { own, up } => {
+                if self.outputs.attempts_mut().set_members(own, up) {
+                    self.with_all_epochs(|epoch, _| epoch.handle_lost_member());
+                }
+            }
+            Input::JobEnded(id) => {
+                if let Some(kind) = self.outputs.attempts_mut().end(id) {
+                    self.kinds[kind].jobs().give_back(1);
+                }
+            }
+            Input::Leave => self.outputs.attempts_mut().leave(),
             Input::AskToCall(turn) => {
                 self.with_epoch(turn.shard, |epoch, _| epoch.handle_ask_to_call(turn));
             }
@@ -127,7 +144,7 @@ impl<S: Shell> Shards<S> {
             Input::Tick => self.tick(),
             Input::Stop => self.stop(),
         }
-        self.fire_timers();
+        self.fire_due();
         self.evict_excess();
     }
 
@@ -158,13 +175,26 @@ impl<S: Shell> Shards<S> {
         self.owned.values().flat_map(move |owned| owned.epoch().mailboxes(now))
     }
 
+    /// Returns how many attempts of jobs have not [ended](Input::JobEnded), also those that still
+    /// wait for their commit.
+    pub fn attempts(&self) -> usize {
+        self.outputs.attempts().len()
+    }
+
     /// Returns numbers for operators. Visits all shards.
     pub fn report(&self, now: Now) -> Report {
-        let mut report =
-            Report { shards: self.owned.len(), idle_bytes: self.idle_bytes(), ..Report::default() };
+        let mut report = Report {
+            shards: self.owned.len(),
+            idle_bytes: self.idle_bytes(),
+            running_jobs: self.attempts(),
+            totals: self.totals,
+            ..Report::default()
+        };
         for owned in self.owned.values() {
             owned.epoch().add_to(&mut report, now.wall());
         }
+        report.receivers.sort();
+        report.receivers.dedup();
         report
     }
 
@@ -200,6 +230,9 @@ impl<S: Shell> Shards<S> {
     }
 
     fn complete(&mut self, id: EpochId, completion: Completion) {
+        if let Completion::Accepted(commit) = &completion {
+            self.hint_receivers(commit);
+        }
         if current(&self.owned, id).is_some() {
             return self.with_epoch(id.shard, |epoch, cx| epoch.handle_completion(cx, completion));
         }
@@ -214,7 +247,27 @@ impl<S: Shell> Shards<S> {
                 let Some((shard, outputs)) = self.unsettled.remove(&id) else { return };
                 self.abandon(&shard, outputs, Loss::Fenced, is_in_doubt);
             }
-            Completion::Opened { .. } | Completion::Read { .. } | Completion::Due(_) => (),
+            Completion::Opened { .. } | Completion::Read { .. } | Completion::Due(..) => (),
+        }
+    }
+
+    /// Tells the receivers of the messages in `commit` to read, and nothing more (rule 8).
+    fn hint_receivers(&mut self, commit: &Commit) {
+        let count = commit.shard.count();
+        let mut receivers = Map::<(&str, u32), Vec<Key>>::new();
+        for (id, row) in &commit.writes {
+            if row.as_ref().is_some_and(|row| row.due == Some(Band::Messages.start())) {
+                receivers.get_or_default((&id.kind, id.key.shard(count))).push(id.key.clone());
+            }
+        }
+        for ((kind, number), mut keys) in receivers {
+            keys.sort();
+            keys.dedup();
+            let shard = Shard::new(kind, number, count);
+            match self.ids.get(&shard) {
+                Some(id) => self.with_epoch(*id, |epoch, _| epoch.handle_hint(&keys)),
+                None => self.outputs.push(Output::Hint(shard, keys)),
+            }
         }
     }
 
@@ -247,6 +300,10 @@ impl<S: Shell> Shards<S> {
             self.store.retain_reads(|id, query| {
                 current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
             });
+            let is_current = |id| current(&self.owned, id).is_some();
+            for id in self.outputs.attempts_mut().take_checks(is_current) {
+                self.outputs.push(Output::Job(id, JobStep::Check));
+            }
         }
         if self.next_epoch_check <= now {
             self.next_epoch_check = now + EPOCH_CHECK_PERIOD;
@@ -276,9 +333,17 @@ impl<S: Shell> Shards<S> {
         }
     }
 
-    fn fire_timers(&mut self) {
-        while let Some(id) = self.kinds.iter_mut().find_map(KindState::pop_due_shard) {
-            self.with_shard(id, OwnedShard::fire_timer);
+    /// Gives the free places to the timers and the jobs that are due.
+    fn fire_due(&mut self) {
+        loop {
+            if let Some(id) = self.kinds.iter_mut().find_map(|kind| kind.timers().pop_shard()) {
+                self.with_shard(id, OwnedShard::fire_timer);
+            } else if let Some(id) = self.kinds.iter_mut().find_map(|kind| kind.jobs().pop_shard())
+            {
+                self.with_shard(id, OwnedShard::fire_job);
+            } else {
+                return;
+            }
         }
     }
 
@@ -289,7 +354,7 @@ impl<S: Shell> Shards<S> {
             let oldest = candidates.min_by_key(|entity| entity.since);
             self.evict(oldest.expect("idle entities take the memory").clone());
             // The visit to its shard can have found a due timer.
-            self.fire_timers();
+            self.fire_due();
         }
     }
 
@@ -350,7 +415,7 @@ impl<S: Shell> Shards<S> {
             return self.end_epoch(id, loss);
         }
         owned.epoch_mut().poll_store(&mut cx);
-        owned.poll_timers(&mut cx);
+        owned.poll_due(&mut cx);
         if let Some(at) = owned.epoch().poll_timeout(cx.now, cx.wall) {
             self.timeouts.wake_by(id, at);
         }
@@ -383,7 +448,10 @@ impl<S: Shell> Shards<S> {
             config: &self.config,
             random: &mut self.random,
             kind: &mut self.kinds[owned.kind()],
+            kind_index: owned.kind(),
             budget: &mut self.budget,
+            inbox_bytes: &mut self.inbox_bytes,
+            totals: &mut self.totals,
             store: &mut self.store,
             tickets: &mut self.tickets,
             outputs: &mut self.outputs,

@@ -223,6 +223,10 @@ impl Shard {
         &self.kind
     }
 
+    pub(super) fn shared_kind(&self) -> Arc<str> {
+        Arc::clone(&self.kind)
+    }
+
     /// Returns the number within the kind, from 0.
     pub fn number(&self) -> u32 {
         self.number

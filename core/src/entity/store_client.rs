@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::entity::commit_queue::{BATCH_BYTES, bytes_of};
+use crate::entity::due_index::Band;
 use crate::entity::interface::{ShardId, TurnId};
 use crate::entity::request_queue::{Batched, Outgoing, RequestQueue};
 use crate::entity::store::{
@@ -41,7 +42,7 @@ pub(super) enum Completion {
     Refused {
         is_in_doubt: bool,
     },
-    Due(Vec<DueRow>),
+    Due(Band, Vec<DueRow>),
 }
 
 /// A read, and what its epoch needs with the answer.
@@ -66,13 +67,14 @@ pub(super) enum Reader {
     /// The caller of this turn, which has ended.
     Follower(TurnId),
     Cleanup,
+    Inbox,
 }
 
 pub(super) struct StoreClient {
     opens: RequestQueue<Pending<Shard>>,
     reads: RequestQueue<Pending<Query>>,
     commits: RequestQueue<Pending<Commit>>,
-    due: RequestQueue<Pending<DueQuery>>,
+    due: RequestQueue<Pending<(Band, DueQuery)>>,
     /// The epochs with a batch to commit. That batch grows until there is room for it.
     announced: VecDeque<EpochId>,
 }
@@ -102,15 +104,15 @@ impl StoreClient {
         self.reads.push(Pending::new(epoch, query));
     }
 
-    pub(super) fn find_due(&mut self, epoch: EpochId, query: DueQuery) {
-        self.due.push(Pending::new(epoch, query));
+    pub(super) fn find_due(&mut self, epoch: EpochId, band: Band, query: DueQuery) {
+        self.due.push(Pending::new(epoch, (band, query)));
     }
 
     pub(super) fn announce_commit(&mut self, epoch: EpochId) {
         self.announced.push_back(epoch);
     }
 
-    /// Drops the opens and the queries for timers of ended epochs. Such an open would fence the
+    /// Drops the opens and the queries for due rows of ended epochs. Such an open would fence the
     /// next owner.
     pub(super) fn retain_epochs(&mut self, is_current: impl Fn(EpochId) -> bool) {
         self.opens.retain(|open| is_current(open.epoch));
@@ -145,12 +147,13 @@ impl StoreClient {
             announced.find_map(|epoch| Some(Pending::new(epoch, seal(epoch)?)))
         };
         let read = |query: &Query| query.read.clone();
+        let due = |(_, query): &(Band, DueQuery)| query.clone();
         attempt(id, self.commits.send(now, id, next_commit), Clone::clone, Operation::Commit)
             .or_else(|| {
                 attempt(id, self.opens.send(now, id, || None), Clone::clone, Operation::Open)
             })
             .or_else(|| attempt(id, self.reads.send(now, id, || None), read, Operation::Read))
-            .or_else(|| attempt(id, self.due.send(now, id, || None), Clone::clone, Operation::Due))
+            .or_else(|| attempt(id, self.due.send(now, id, || None), due, Operation::Due))
     }
 
     pub(super) fn handle_answer(
@@ -182,7 +185,9 @@ impl StoreClient {
                 })
             }
             Answer::Due(pages) => {
-                complete(self.due.handle_answer(now, id, pages), |_, page| Completion::Due(page))
+                complete(self.due.handle_answer(now, id, pages), |query, page| {
+                    Completion::Due(query.request.0, page)
+                })
             }
         }
     }
@@ -237,7 +242,7 @@ impl Batched for Pending<Shard> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 }
 
-impl Batched for Pending<DueQuery> {
+impl Batched for Pending<(Band, DueQuery)> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 }
 

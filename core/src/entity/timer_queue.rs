@@ -1,4 +1,4 @@
-//! When a shard wakes its entities for their timers.
+//! When a shard wakes its entities for their timers. A second queue does that for waiting jobs.
 //!
 //! The store has all timers. The queue has the first few hundred that are due within a minute. An
 //! entry can be too early, because the record tells what is due. None is missing or late: a timer
@@ -10,10 +10,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use crate::entity::due_index::{Band, PAGE, is_entity_of, lowest_key};
 use crate::entity::store::{DueQuery, DueRow, Key, Shard};
 use crate::types::{Blob, Map, Set, WallTime};
-
-const PAGE: usize = 128;
 
 /// With more entries, the queue drops the last ones, and draws its horizon in.
 const ENTRIES_MAX: usize = 256;
@@ -30,8 +29,10 @@ const OVERDUE: Duration = Duration::from_secs(10);
 /// A place in the order of all timers of a shard.
 type Position = (WallTime, Key);
 
-#[derive(Default)]
 pub(super) struct TimerQueue {
+    band: Band,
+    /// The key of the row that each entity has in that band.
+    row: Blob,
     by_time: BTreeSet<Position>,
     by_key: Map<Key, WallTime>,
     /// `None` before the first page, which sorts before all positions.
@@ -47,6 +48,20 @@ pub(super) struct TimerQueue {
 }
 
 impl TimerQueue {
+    pub(super) fn new(band: Band, row: Blob) -> Self {
+        Self {
+            band,
+            row,
+            by_time: BTreeSet::new(),
+            by_key: Map::new(),
+            horizon: None,
+            next_horizon: None,
+            firing: Map::new(),
+            failures: Map::new(),
+            reread_at: None,
+        }
+    }
+
     /// Returns the page that the shard must read now.
     pub(super) fn poll_query(&mut self, now: WallTime, shard: &Shard) -> Option<DueQuery> {
         if self.next_horizon.is_some() {
@@ -63,33 +78,35 @@ impl TimerQueue {
         if is_complete || ENTRIES_MAX < self.by_time.len() + PAGE {
             return None;
         }
-        // No entity has a key as low as this one.
-        self.next_horizon = Some((until, Key::from_parts(0, Blob::default())));
-        let after =
-            self.horizon.clone().map(|(due, key)| DueRow { due, key, row: Blob::default() });
-        Some(DueQuery { shard: shard.clone(), after, until, limit: PAGE })
+        self.next_horizon = Some((until, lowest_key()));
+        let row = |(time, key)| DueRow { due: self.band.due(time), key, row: self.row.clone() };
+        Some(self.band.query(shard, self.horizon.clone().map(row), until))
     }
 
     pub(super) fn handle_page(&mut self, page: Vec<DueRow>, shard: &Shard) {
-        // The machine gives a due time only to records.
-        let page = Vec::from_iter(page.into_iter().map(|record| (record.due, record.key)));
+        let page = Vec::from_iter(page.into_iter().map(|row| (self.band.time(row.due), row.key)));
         let reach = self.next_horizon.take().expect("a page follows its query");
         self.horizon = Some(match page.get(PAGE - 1) {
             Some(last) => reach.min(last.clone()),
             None => reach,
         });
         self.trim();
-        // The epoch of this shard does not cover a key that a faulty store adds.
-        let is_entity = |key: &Key| shard.hashes().contains(&key.hash()) && *key != shard.own_key();
-        for (due, key) in page.into_iter().filter(|(_, key)| is_entity(key)) {
+        for (due, key) in page.into_iter().filter(|(_, key)| is_entity_of(shard, key)) {
             // The page can be older than the entry, or newer. The earlier time is safe.
             let earliest = self.by_key.get(&key).map_or(due, |known| due.min(*known));
             self.set(&key, Some(earliest));
         }
     }
 
+    /// Follows a write that the store has confirmed.
+    pub(super) fn handle_write(&mut self, key: &Key, row: &Blob, due: Option<WallTime>) {
+        if *row == self.row {
+            self.set(key, due.map(|due| self.band.time(due)));
+        }
+    }
+
     /// Records when the entity `key` is due.
-    pub(super) fn set(&mut self, key: &Key, due: Option<WallTime>) {
+    fn set(&mut self, key: &Key, due: Option<WallTime>) {
         if let Some(old) = self.by_key.remove(key) {
             self.by_time.remove(&(old, key.clone()));
         }
@@ -154,6 +171,12 @@ impl TimerQueue {
 
     pub(super) fn clear_failure(&mut self, key: &Key) {
         self.failures.remove(key);
+    }
+
+    /// Returns the number of entities with a failure, and the reason for one.
+    pub(super) fn failures(&self, kind: &str) -> Option<(usize, String)> {
+        let (key, reason) = self.failures.iter().next()?;
+        Some((self.failures.len(), format!("entity {} of kind {kind:?}: {reason}", key.bytes())))
     }
 
     /// Returns the number of entities with a failed or late timer, and the reason for one.

@@ -27,10 +27,20 @@ pub struct Timers(Arc<Vec<Timer>>);
 struct Timer {
     name: String,
     due: WallTime,
-    period_ms: Option<NonZeroU64>,
+    repeat: Repeat,
     message: Blob,
     /// Set while its turns fail. It is stored, so that failed timers take no memory.
     retry: Option<Retry>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+enum Repeat {
+    Never,
+    Every {
+        millis: NonZeroU64,
+    },
+    /// Only the shell reads this rule.
+    By(String),
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -51,25 +61,35 @@ pub struct Firing {
     pub message: Blob,
     /// How many periods it has skipped.
     pub missed_periods: u64,
+    /// Its [rule](Timers::set_scheduled), by which the turn must set the timer again.
+    pub schedule: Option<String>,
 }
 
 impl Timers {
     /// Runs `message` once at `due`. Replaces an earlier timer called `name`.
     pub fn set(&mut self, name: &str, due: WallTime, message: Blob) {
-        self.insert(Timer { name: name.into(), due, period_ms: None, message, retry: None });
+        self.insert(Timer { name: name.into(), due, repeat: Repeat::Never, message, retry: None });
     }
 
     /// Runs `message` once in every `period` from `now`. A period is at least 1 ms. If the timer
     /// exists with this period, it keeps its schedule.
     pub fn set_periodic(&mut self, name: &str, now: WallTime, period: Duration, message: Blob) {
-        let period = period.max(Duration::from_millis(1));
-        let period_ms = NonZeroU64::new(millis(period));
-        if let Some(timer) = self.get_mut(name).filter(|timer| timer.period_ms == period_ms) {
-            timer.message = message;
-            return;
+        let millis = NonZeroU64::new(millis(period)).unwrap_or(NonZeroU64::MIN);
+        let due = now.saturating_add(Duration::from_millis(millis.get()));
+        self.set_repeating(name, due, Repeat::Every { millis }, message);
+    }
+
+    /// Runs `message` at `due`, and hands `schedule` to that turn. If the timer exists with this
+    /// schedule, it keeps its time.
+    pub fn set_scheduled(&mut self, name: &str, due: WallTime, schedule: String, message: Blob) {
+        self.set_repeating(name, due, Repeat::By(schedule), message);
+    }
+
+    fn set_repeating(&mut self, name: &str, due: WallTime, repeat: Repeat, message: Blob) {
+        match self.get_mut(name).filter(|timer| timer.repeat == repeat) {
+            Some(timer) => timer.message = message,
+            None => self.insert(Timer { name: name.into(), due, repeat, message, retry: None }),
         }
-        let due = now.saturating_add(period);
-        self.insert(Timer { name: name.into(), due, period_ms, message, retry: None });
     }
 
     /// Removes the timer `name`, if it exists.
@@ -104,8 +124,9 @@ impl Timers {
             due: timer.due,
             message: timer.message.clone(),
             missed_periods: 0,
+            schedule: if let Repeat::By(rule) = &timer.repeat { Some(rule.clone()) } else { None },
         };
-        let Some(period) = timer.period_ms else {
+        let Repeat::Every { millis: period } = timer.repeat else {
             self.cancel(&firing.name);
             return firing;
         };

@@ -55,7 +55,7 @@ impl Health {
             problems.push(Problem::SharedConnection { peer, reason });
         }
         problems.extend(found);
-        problems.extend(node.entity_store().problems(now));
+        problems.extend(node.entity_store().problems(now, node.runtime().wall()));
         let mut queues = node.queues().into_longest();
         queues.retain(QueueView::is_slow);
         problems.extend((!queues.is_empty()).then_some(Problem::SlowQueues { queues }));

@@ -2,13 +2,14 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
     Blob, CallError, CausalToken, Command, ExitReason, LeaveError, Name, NameError, ProcessId,
-    Reply, RequestError, WaitError,
+    Reply, RequestError, Time, WaitError,
 };
 use tokio::select;
 
@@ -17,9 +18,10 @@ use crate::api::groups::Groups;
 use crate::api::health::Health;
 use crate::api::registry::Registry;
 use crate::api::stats::Stats;
-use crate::call::entity::{self, KeysQuery, Query};
+use crate::call::entity::{self, Query};
 use crate::call::monitor::ProcessEnd;
 use crate::call::recipient::Recipient;
+use crate::call::shard::KeysQuery;
 use crate::encoding::encode;
 use crate::engine::lifecycle::Phase;
 use crate::entity::placement::wait_for_first_round;
@@ -35,6 +37,9 @@ use crate::process::spawn::{ProcessFnOnce, Spawn};
 use crate::process::supervisor::Supervisor;
 use crate::process::{Process, Termination, kind_of};
 use crate::util::panics::Contained;
+
+/// How often a leave looks whether the jobs have ended.
+const JOB_CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Returns the supervisor called `name`. Supervisors need no declaration, and exist on every
@@ -251,6 +256,10 @@ impl Node {
     /// state is lost, even on the last member of a cluster. A voter also waits until the other
     /// voters can renew the leases without it.
     ///
+    /// Before that, the node begins no further [job](crate::Job), tells the running ones, and waits
+    /// for them while it serves. After half of the timeout it drops them, and they begin again on
+    /// other nodes. The rest of the leave has the time that remains.
+    ///
     /// A shard moves once its running turns and its stop hooks have committed. After three quarters
     /// of the timeout it cuts them off, and the leave returns [`LeaveError::CutOff`].
     ///
@@ -266,18 +275,42 @@ impl Node {
     pub fn leave(&self) -> Operation<Result<(), LeaveError>> {
         let node = self.clone();
         Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
-            node.entity_store().begin_leave(timeout);
-            let reply = node.requests().execute(Command::Leave, None, timeout).await;
-            let is_aborted = node.lifecycle().stopped().await.is_none();
-            match reply {
-                Ok(Reply::Leave(result)) => result.and(node.lifecycle().check_leave()),
-                Err(RequestError::Interrupted) if is_aborted => {
-                    Err(LeaveError::Stopped { reason: None })
-                }
-                // The node had already stopped.
-                Ok(_) | Err(_) => node.lifecycle().check_leave(),
+            let began = node.runtime().now();
+            node.entity_store().stop_jobs(began + timeout / 2);
+            if !node.entity_store().has_jobs() {
+                return node.hand_over_and_leave(timeout).await;
             }
+            // A task of its own continues the leave if this future is dropped.
+            let (done, result) = oneshot::async_channel();
+            Arc::clone(node.runtime()).spawn(Box::pin(async move {
+                node.until_stopped(node.wait_for_jobs(began + timeout / 8 * 5)).await;
+                let rest = (began + timeout).since(node.runtime().now());
+                done.send(node.hand_over_and_leave(rest).await).ok();
+            }));
+            result.await.unwrap_or(Err(LeaveError::Stopped { reason: None }))
         })
+    }
+
+    /// Waits until all attempts of jobs have reported their ends, or until `deadline`.
+    async fn wait_for_jobs(&self, deadline: Time) {
+        let runtime = self.runtime();
+        while self.entity_store().has_jobs() && runtime.now() < deadline {
+            runtime.sleep_until(runtime.now() + JOB_CHECK_PERIOD).await;
+        }
+    }
+
+    async fn hand_over_and_leave(&self, timeout: Duration) -> Result<(), LeaveError> {
+        self.entity_store().begin_leave(timeout);
+        let reply = self.requests().execute(Command::Leave, None, timeout).await;
+        let is_aborted = self.lifecycle().stopped().await.is_none();
+        match reply {
+            Ok(Reply::Leave(result)) => result.and(self.lifecycle().check_leave()),
+            Err(RequestError::Interrupted) if is_aborted => {
+                Err(LeaveError::Stopped { reason: None })
+            }
+            // The node had already stopped.
+            Ok(_) | Err(_) => self.lifecycle().check_leave(),
+        }
     }
 
     /// Returns a future that waits for SIGTERM or SIGINT, and then [leaves](Node::leave). On

@@ -4,64 +4,56 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Action, CallId, Correction, Next, Request, Response, Retries};
+use ordu_core::entity::{
+    Action, AttemptId, CallId, Correction, JobReport, JobVerdict, Next, Request, Retries,
+};
 use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, Name, NameError, RequestError};
-use serde::{Deserialize, Serialize};
+use ordu_core::{Blob, CallError, Name, NameError, RequestError, wire};
+use tokio::select;
 
+use crate::call::deadlock;
+use crate::call::fence::{JobFence, check_write};
 use crate::call::options::CallOptions;
-use crate::call::recipient::To;
-use crate::call::route::Route;
-use crate::encoding::message::Message;
-use crate::encoding::{Data, EncodingError, decode_own, encode};
-use crate::instance::current::is_entity_waiting;
+use crate::call::shard::{self, KeysQuery, ShardRequest, malformed};
+use crate::encoding::{Data, encode};
+use crate::instance::current::{current_gate, current_process, is_entity_waiting};
 use crate::node::Node;
 use crate::node::call_ids::OpenId;
-use crate::node::decoder::{decode_on, take_with};
+use crate::node::decoder::decode_on;
 use crate::node::operation::{Operation, TIMEOUT};
-use crate::store::{Key, Shard};
+use crate::store::Key;
 use crate::telemetry::observer::Fact;
-
-/// The supervisor of all shards.
-pub(crate) const SHARDS: &str = "shards";
-
-/// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`Response`].
-pub(crate) const SHARD_METHOD: &str = "entity";
 
 /// What a caller wants from a shard.
 #[derive(Clone)]
 pub(crate) enum Query {
     Entity(Action),
+    /// What a job wants from its own entity.
+    Fenced(Action, Arc<JobFence>),
     /// The message of the follower of a log.
     Feed(Blob),
     /// The key of the call only selects the node that reads the page.
     Keys(KeysQuery),
 }
 
-/// Asks for a page of the keys of a kind.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct KeysQuery {
-    pub(crate) after: Option<Name>,
-    pub(crate) limit: usize,
-}
-
-/// One attempt at a [`Query`].
-#[derive(Serialize, Deserialize)]
-pub(crate) enum ShardRequest {
-    Entity(Request),
-    Keys { store_id: Option<u64>, query: KeysQuery },
-}
-
 impl Query {
-    fn into_request(self, node: &Node, key: &Name, id: CallId, is_from_turn: bool) -> ShardRequest {
+    pub(crate) fn new(action: Action, fence: Option<Arc<JobFence>>) -> Self {
+        match fence {
+            Some(fence) => Self::Fenced(action, fence),
+            None => Self::Entity(action),
+        }
+    }
+
+    fn into_request(self, node: &Node, key: &Name, id: CallId) -> ShardRequest {
         let store_id = node.entity_store().id();
-        let action = match self {
-            Self::Entity(action) => action,
-            Self::Feed(message) => Action::Call { message, idempotency_key: None },
+        let (action, attempt) = match self {
+            Self::Entity(action) => (action, None),
+            Self::Fenced(action, fence) => (action, Some(fence.attempt())),
+            Self::Feed(message) => (Action::Call { message, idempotency_key: None }, None),
             Self::Keys(query) => return ShardRequest::Keys { store_id, query },
         };
-        ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, is_from_turn })
+        ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, attempt })
     }
 }
 
@@ -75,6 +67,9 @@ pub(crate) fn operation<T: Data>(
     let kind = kind.to_owned();
     Operation::new((), TIMEOUT, |(), timeout| async move {
         let key = key.map_err(RequestError::from)?;
+        if let Query::Entity(Action::Delete) | Query::Fenced(Action::Delete, _) = query {
+            check_write(&kind, "delete", matches!(query, Query::Fenced(..)))?;
+        }
         decode_on(&node, &perform(&node, kind, key, query, timeout).await?).map_err(malformed)
     })
 }
@@ -90,9 +85,48 @@ fn perform(
     let node = node.clone();
     Box::pin(scheduler.on_machine(async move {
         let options = CallOptions::new(node.runtime().now(), timeout);
-        options.wait_for_earlier_turns(&node).await?;
-        request(&node, kind.into(), &key, query, &options).await
+        request_as_caller(&node, kind.into(), &key, query, &options).await
     }))
+}
+
+/// Tells the entity `key` of `kind` about an attempt of its job. Returns `None` if that has failed.
+pub(crate) async fn report(
+    node: &Node,
+    kind: &'static str,
+    key: &Name,
+    attempt: AttemptId,
+    report: JobReport,
+) -> Option<JobVerdict> {
+    let options = CallOptions::new(node.runtime().now(), TIMEOUT);
+    let options = CallOptions { is_admitted: true, delays_leave: false, ..options };
+    let query = Query::Entity(Action::Report(attempt, report));
+    wire::decode(&request(node, kind.into(), key, query, &options).await.ok()?).ok()
+}
+
+/// Like [`request`], for code of a user. A turn first waits for the earlier turns, and gives up if the
+/// entity waits for it in turn.
+pub(super) async fn request_as_caller(
+    node: &Node,
+    kind: Cow<'static, str>,
+    name: &Name,
+    query: Query,
+    options: &CallOptions,
+) -> Result<Blob, CallError> {
+    let is_read = !matches!(query, Query::Keys(_));
+    let Some(reader) = current_gate().and_then(|_| current_process()).filter(|_| is_read) else {
+        return request(node, kind, name, query, options).await;
+    };
+    Box::pin(async {
+        options.wait_for_earlier_turns(node).await?;
+        select! {
+            biased;
+            reply = request(node, kind.clone(), name, query, options) => reply,
+            () = deadlock::found(node, reader, (&kind, name)) => {
+                Err(CallError::EntityWouldDeadlock { kind: kind.to_string(), key: name.clone() })
+            }
+        }
+    })
+    .await
 }
 
 /// Repeats `query` under one id until the entity has answered, or the deadline has passed.
@@ -123,20 +157,22 @@ pub(super) async fn request(
     let seed = origin ^ id_of(&call).number ^ options.began.as_micros();
     let mut retries =
         Retries::new(kind.clone(), name.clone(), options.began, options.deadline, seed);
-    if options.is_admitted {
-        retries = retries.insistent();
-    }
     loop {
         node.note(|| Fact::Request(Some((origin, id_of(&call).number))));
-        let request = query.clone().into_request(node, name, id_of(&call), options.is_admitted);
-        let response = attempt(&shard_route(node, &kind, &key), request, &once).await;
+        let request = query.clone().into_request(node, name, id_of(&call));
+        let response = shard::attempt(&shard::route_of(node, &kind, &key), request, &once).await;
         match retries.handle(runtime.now(), response) {
             Next::Reply(reply) => {
                 node.note(|| Fact::Reply(reply.clone()));
                 return Ok(reply);
             }
             Next::Exists(exists) => return encode(&exists).map(Blob::from).map_err(malformed),
-            Next::Fail(error) => return Err(explain(node, error)),
+            Next::Fail(error) => {
+                if let Query::Fenced(_, fence) = &query {
+                    fence.note(&error);
+                }
+                return Err(explain(node, error));
+            }
             Next::Repeat { at, correction } => {
                 match correction {
                     Some(Correction::Renumber(min)) => call = Some(open_id(min)),
@@ -152,16 +188,6 @@ pub(super) async fn request(
     }
 }
 
-async fn attempt(
-    route: &Route,
-    request: ShardRequest,
-    options: &CallOptions,
-) -> Result<Response, CallError> {
-    let mut message = Some(Message::Moved(&("", SHARD_METHOD), Box::new(request)));
-    let response = route.transmit(&mut message, options).await.map_err(|error| *error)?;
-    take_with(route.node(), response, decode_own).map_err(malformed)
-}
-
 /// Names the store as the cause of a vague error, if this node has trouble with it too.
 fn explain(node: &Node, error: CallError) -> CallError {
     let store = node.entity_store();
@@ -174,16 +200,4 @@ fn explain(node: &Node, error: CallError) -> CallError {
         None
     };
     trouble.map_or(error, |reason| CallError::StoreUnavailable { reason })
-}
-
-fn shard_route(node: &Node, kind: &str, key: &Key) -> Arc<Route> {
-    let count = node.entity_store().shards();
-    let name = Name::new(Shard::new(kind, key.shard(count), count).to_string());
-    let scope = node.domains().supervisor(SHARDS);
-    let to = name.map_or_else(To::invalid, |name| To::NamedChild(scope, name));
-    Route::new(node.clone(), to, None)
-}
-
-fn malformed(error: EncodingError) -> CallError {
-    CallError::MalformedReply { reason: format!("a reply of a shard: {error}") }
 }

@@ -2,26 +2,34 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::Action;
+use ordu_core::entity::{self as machine, Action, EntityName, StoredCall};
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, Name, NameError, RequestError};
 
 use crate::call::entity::{self, Query};
+use crate::call::fence::{JobFence, check_write};
 use crate::call::options::CallOptions;
 use crate::call::simulate;
 use crate::collections::value::note_sent;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
-use crate::instance::gate::Effect;
+use crate::instance::current::{current_trace, is_job};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
+use crate::store::Key;
 use crate::telemetry::observer::{Activity, Fact, Watch};
 
-/// A call of a method of the entity `E`, with the reply `R`. Await it for the reply. A turn can
-/// also [send](crate::Turn::send) it, or [set a timer](crate::Turn::set_timer) for it.
+/// The default timeout in a job. It outlasts a failover, because an error begins the job anew.
+const JOB_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A call of a method of the entity `E`, with the reply `R`. Await it for the reply, or
+/// [`send`](Self::send) it. A turn can await only a method that reads. It passes the others to
+/// [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask) or a
+/// [timer](crate::Turn::set_timer).
 ///
 /// A reply means that the turn has committed. The method's own `Err` is an ordinary reply. The call
 /// outlives a crash of the entity's node: the caller's node repeats it until the timeout, and it
@@ -44,6 +52,8 @@ struct UntypedEntityCall {
     timeout: Option<Duration>,
     trace: Option<TraceContext>,
     idempotency_key: Option<Result<Name, NameError>>,
+    only_reads: bool,
+    fence: Option<Arc<JobFence>>,
 }
 
 impl<E, R> EntityCall<E, R> {
@@ -61,19 +71,29 @@ impl<E, R> EntityCall<E, R> {
             timeout: None,
             trace: None,
             idempotency_key: None,
+            only_reads: false,
+            fence: None,
         };
         Self { untyped, types: PhantomData }
     }
 
-    /// Sets the maximum time to wait. Default: 5 s. If a method calls while it handles a call, the
-    /// default ends at the [deadline](crate::Turn::deadline) of that call at the latest.
+    /// Records why code that can run twice may make this call.
+    pub(crate) fn with_guards(mut self, only_reads: bool, fence: Option<Arc<JobFence>>) -> Self {
+        self.untyped.only_reads = only_reads;
+        self.untyped.fence = fence;
+        self
+    }
+
+    /// Sets the maximum time to wait. Default: 5 s, and 60 s in a job. If a method calls while it
+    /// handles a call, the default ends at the [deadline](crate::Turn::deadline) of that call at the
+    /// latest. A stored message has no timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.untyped.timeout = Some(timeout);
         self
     }
 
     /// Makes the call a part of a distributed trace. The entity reads the position in the trace
-    /// with [`Turn::trace`](crate::Turn::trace), and the calls that it awaits continue the trace.
+    /// with [`Turn::trace`](crate::Turn::trace), and its calls, messages and jobs continue it.
     pub fn trace(mut self, trace: TraceContext) -> Self {
         self.untyped.trace = Some(trace);
         self
@@ -96,6 +116,20 @@ impl<E, R> EntityCall<E, R> {
         self
     }
 
+    /// Stores the call as a message, and does not wait for its turn. After `Ok`, **it takes effect
+    /// exactly once**, as a message of [`Turn::send`](crate::Turn::send) does. All code outside
+    /// entities counts as one sender, so a message follows all that had returned `Ok` before it.
+    ///
+    /// This waits for one commit, however busy the entity is. It fails as an awaited call does, and
+    /// an [idempotency key](Self::idempotency_key) lets you repeat it.
+    pub fn send(self) -> BoxFuture<Result<(), CallError>> {
+        let call = self.untyped;
+        if !call.node.runtime().is_simulated() {
+            return Box::pin(call.store());
+        }
+        Box::pin(simulate(call.node.clone(), call.watch(true), Box::pin(call.store())))
+    }
+
     pub(crate) fn into_message(self) -> Message {
         self.untyped.message
     }
@@ -111,43 +145,62 @@ impl<E, R> EntityCall<E, R> {
         Ok(message)
     }
 
-    /// Returns the future that makes the call for a committed turn.
-    pub(crate) fn into_output(self) -> Result<Effect, RequestError> {
-        self.untyped.into_output()
+    /// Returns the message that a turn commits.
+    pub(crate) fn into_stored(self) -> Result<machine::Message, String> {
+        self.untyped.into_stored()
     }
 }
 
 impl UntypedEntityCall {
-    fn query(&self) -> Result<Query, RequestError> {
-        let message = self.message.encode()?;
-        let idempotency_key = self.idempotency_key.clone().transpose()?;
-        Ok(Query::Entity(Action::Call { message: Blob::from(&*message), idempotency_key }))
+    fn stored_call(&self) -> Result<StoredCall, RequestError> {
+        let message = Blob::from(&*self.message.encode()?);
+        let trace = self.trace.or_else(current_trace);
+        Ok(StoredCall { method: self.message.method().into(), message, trace })
     }
 
     /// Returns the encoded reply. The borrow is exclusive because the arguments are not `Sync`.
-    async fn request(&mut self, options: &CallOptions) -> Result<Blob, CallError> {
+    async fn request(&mut self, is_send: bool, options: &CallOptions) -> Result<Blob, CallError> {
         let key = self.key.clone().map_err(RequestError::from)?;
-        let query = self.query()?;
-        options.wait_for_earlier_turns(&self.node).await?;
-        entity::request(&self.node, self.kind.into(), &key, query, options).await
+        let idempotency_key =
+            self.idempotency_key.clone().transpose().map_err(RequestError::from)?;
+        if is_send || !self.only_reads {
+            let is_guarded = idempotency_key.is_some() || self.fence.is_some();
+            check_write(self.kind, self.message.method(), is_guarded)?;
+        }
+        let action = if is_send {
+            Action::Send { call: self.stored_call()?, idempotency_key }
+        } else {
+            Action::Call { message: Blob::from(&*self.message.encode()?), idempotency_key }
+        };
+        let query = Query::new(action, self.fence.clone());
+        entity::request_as_caller(&self.node, self.kind.into(), &key, query, options).await
     }
 
-    fn into_output(self) -> Result<Effect, RequestError> {
-        let key = self.key.clone()?;
-        let query = self.query()?;
-        if let Query::Entity(Action::Call { message, .. }) = &query {
-            note_sent(message);
+    fn options(&self) -> CallOptions {
+        let timeout = self.timeout.or_else(|| is_job().then_some(JOB_TIMEOUT));
+        CallOptions::for_message(&self.node, Some(AnswerWhen::Handled), timeout, self.trace)
+    }
+
+    async fn store(mut self) -> Result<(), CallError> {
+        let options = self.options();
+        let stored = self.request(true, &options).await.map(drop);
+        options.count_call(&self.node, stored.as_ref().err());
+        stored
+    }
+
+    fn into_stored(self) -> Result<machine::Message, String> {
+        if self.idempotency_key.is_some() {
+            return Err("a message takes effect once; remove its idempotency key".into());
         }
+        let key = self.key.as_ref().map_err(ToString::to_string)?;
+        let call = self.stored_call().map_err(|error| error.to_string())?;
+        note_sent(&call.message);
         // A simulation has one outcome for each call of a turn, also when it repeats the turn.
         let watch = self.watch(true);
         drop(watch.substitute());
         watch.note(|| Fact::Outcome(Ok(encode(&()).unwrap_or_default().into())));
-        let Self { node, kind, timeout, trace, .. } = self;
-        Ok(Box::pin(async move {
-            let options = CallOptions::for_output(&node, timeout, trace);
-            let sent = entity::request(&node, kind.into(), &key, query, &options).await;
-            sent.map(drop).map_err(|error| format!("it was for {kind} {key}: {error}"))
-        }))
+        let to = EntityName { kind: self.kind.into(), key: Key::new(key.as_bytes()) };
+        Ok(machine::Message { to, call, reply_to: None })
     }
 
     fn describe(&self) -> String {
@@ -175,9 +228,8 @@ impl UntypedEntityCall {
     }
 
     async fn reply<R: Data>(mut self) -> Result<R, CallError> {
-        let until = Some(AnswerWhen::Handled);
-        let options = CallOptions::for_message(&self.node, until, self.timeout, self.trace);
-        let reply = self.request(&options).await.and_then(|reply| {
+        let options = self.options();
+        let reply = self.request(false, &options).await.and_then(|reply| {
             decode_on(&self.node, &reply).map_err(|error| self.report_malformed_reply(&error))
         });
         options.count_call(&self.node, reply.as_ref().err());

@@ -1,13 +1,16 @@
 //! Calls of methods on any node.
 
+pub(crate) mod deadlock;
 pub(crate) mod entity;
 pub(crate) mod entity_call;
+pub(crate) mod fence;
 pub(crate) mod follow;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod recipient;
 mod remote;
 pub(crate) mod route;
+pub(crate) mod shard;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -34,7 +37,8 @@ use crate::telemetry::observer::{Activity, Fact, Watch};
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// A call of a method of a process, with the reply `R`. Await it for the reply, or
-/// [`send`](Self::send) it. The methods of an entity return an [`EntityCall`](crate::EntityCall).
+/// [send](Self::send_at_most_once) it. The methods of an entity return an
+/// [`EntityCall`](crate::EntityCall).
 ///
 /// A call to a child waits while the child moves, fails over or restarts. The node repeats only a
 /// call that no process has received, so a call is never handled twice. Concurrent calls that wait
@@ -92,13 +96,14 @@ impl<R: Data> Call<R> {
     /// A [turn](crate::Turn) of an entity keeps the message until its commit, and then hands it
     /// over with a default timeout of 60 s. A crash, a move or a leave in between loses it, and
     /// [`Node::dropped_messages`] counts a failure.
-    pub fn send(self) -> BoxFuture<Result<(), CallError>> {
+    pub fn send_at_most_once(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(None)
     }
 
-    /// Like [`send`](Self::send), but `Ok` means that the message is in the mailbox, on any node.
-    /// This takes a round trip. Nothing leaves a turn before its commit, so there it equals `send`.
-    pub fn deliver(self) -> BoxFuture<Result<(), CallError>> {
+    /// Like [`send_at_most_once`](Self::send_at_most_once), but `Ok` means that the message is in
+    /// the mailbox, on any node. This takes a round trip. Nothing leaves a turn before its commit,
+    /// so there the two are the same.
+    pub fn deliver_at_most_once(self) -> BoxFuture<Result<(), CallError>> {
         self.untyped().send_until(Some(AnswerWhen::Delivered))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::{CallError, RequestError, Time};
 
-use crate::instance::current::{current_call, current_gate};
+use crate::instance::current::{current_call, current_gate, current_trace};
 use crate::node::Node;
 use crate::node::operation::TIMEOUT;
 
@@ -55,10 +55,8 @@ impl CallOptions {
     ) -> Self {
         let began = node.runtime().now();
         if until == Some(AnswerWhen::Handled) {
-            current_call(|outer| {
-                timeout.get_or_insert(TIMEOUT.min(outer.until.since(began)));
-                trace = trace.or(outer.trace());
-            });
+            current_call(|outer| *timeout.get_or_insert(TIMEOUT.min(outer.until.since(began))));
+            trace = trace.or_else(current_trace);
         }
         Self { until, trace, fails_fast: false, ..Self::new(began, timeout.unwrap_or(TIMEOUT)) }
     }

@@ -16,6 +16,9 @@ use crate::encoding::{Data, EncodingError, encode_onto};
 /// The bytes of a publication before its value: two empty names, and six numbers.
 pub(crate) const PUBLICATION_HEADER_BYTES: usize = 2 + 6 * 8;
 
+/// Begins a MessagePack array of two values.
+const PAIR: u8 = 0x92;
+
 /// [`Data`] without its type.
 pub(crate) trait AnyData: Any + Send {
     /// Returns `prefix`, followed by the encoded value.
@@ -72,6 +75,11 @@ impl Message {
         (offset <= bytes.len()).then_some(((kind, method), offset))
     }
 
+    /// Returns the name of the method; empty if the message has none.
+    pub(crate) fn method(&self) -> &str {
+        self.header().map_or("", |((_, method), _)| method)
+    }
+
     /// `offset` comes from [`Message::header`].
     #[inline]
     pub(crate) fn into_arguments(self, offset: usize) -> Value {
@@ -110,6 +118,14 @@ pub fn parts_of(message: &Blob) -> Option<(String, Blob)> {
     let encoded = Message::Encoded(message.clone().into());
     let ((_, method), offset) = encoded.header()?;
     Some((method.to_owned(), Blob::from(&message[offset..])))
+}
+
+/// Encodes a message whose arguments are a pair, up to the second value of that pair.
+pub(crate) fn open_pair(names: Names<'_>, first: &impl Data) -> Result<Blob, RequestError> {
+    let mut bytes = wire::encode(&names);
+    bytes.push(PAIR);
+    encode_onto(first, &mut bytes)?;
+    check_length(&bytes).map(|()| bytes.into())
 }
 
 pub(crate) fn check_length(message: &[u8]) -> Result<(), RequestError> {

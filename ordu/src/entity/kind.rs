@@ -8,6 +8,7 @@ use ordu_core::entity::{Action, KindConfig};
 
 use crate::encoding::EncodingError;
 use crate::encoding::message::Message;
+use crate::entity::job::{self, JobFn};
 use crate::entity::turn::{self, TurnFn};
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -21,6 +22,7 @@ pub(super) struct EntityKind {
     methods: Arc<Kind>,
     config: EntityConfig,
     run: TurnFn,
+    run_job: JobFn,
     /// The encoding of the default value.
     default: Vec<u8>,
     machine_config: fn(&Self, &Node) -> KindConfig,
@@ -34,6 +36,7 @@ impl EntityKind {
             methods: kind_of::<E>(env),
             config,
             run: turn::run::<E>,
+            run_job: job::run::<E>,
             default: E::STATE.ok_or_else(advice)?.encode(&E::default())?,
             machine_config: Self::machine_config_of::<E>,
         })
@@ -49,6 +52,10 @@ impl EntityKind {
 
     pub(super) fn run(&self) -> TurnFn {
         self.run
+    }
+
+    pub(super) fn run_job(&self) -> JobFn {
+        self.run_job
     }
 
     pub(super) fn turn_timeout(&self) -> Duration {
@@ -75,6 +82,7 @@ impl EntityKind {
         config.sleep_after = self.config.sleep_after;
         config.turn_timeout = self.config.turn_timeout;
         config.max_concurrent_timers = self.config.max_concurrent_timers;
+        config.max_concurrent_jobs = self.config.max_concurrent_jobs;
         config.idempotency_retention = self.config.idempotency_retention;
         config
     }

@@ -5,11 +5,13 @@
 pub(crate) mod copy;
 mod driver;
 mod events;
+mod job;
 mod kind;
 mod peers;
 pub(crate) mod placement;
 mod shard;
 mod store_calls;
+mod stranded;
 pub(crate) mod sweep;
 mod turn;
 
@@ -22,7 +24,7 @@ use ordu_core::entity::{Config, Input};
 use ordu_core::transport::Runtime;
 use tokio::sync::SetOnce;
 
-use crate::call::entity::SHARD_METHOD;
+use crate::call::shard::SHARD_METHOD;
 use crate::encoding::EncodingError;
 use crate::entity::copy::is_unfinished_copy;
 use crate::entity::driver::ShardDriver;
@@ -164,12 +166,12 @@ impl EntitySetup {
             Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
         config.mailbox_capacity = node.mailbox_capacity();
         config.max_awake_bytes = self.settings.max_awake_bytes;
-        let driver = ShardDriver::new(node, store, config, trace);
+        let driver = ShardDriver::new(node, store, &self.kinds, config, trace);
         self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
         node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);
         let own = node.clone();
         node.runtime().spawn(Box::pin(async move {
-            own.until_stopped(driver.run()).await;
+            own.until_stopped(join(driver.run(), stranded::watch(&own, &**driver.store()))).await;
             // A node that has panicked has not done this yet.
             driver.handle(Input::Stop);
         }));

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use ordu_core::placement::Placement;
 use ordu_core::{Map, MemberStatus, Scope, Set, Time};
 
-use crate::call::entity::SHARDS;
+use crate::call::shard::SHARDS;
 use crate::node::Node;
 use crate::process::supervisor::Supervisor;
 use crate::store::Shard;

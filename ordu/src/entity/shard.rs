@@ -5,17 +5,19 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use ordu_core::entity::{Arrival, Input, Response};
-use ordu_core::{CallFailure, Name, ProcessEvent, StopReason};
+use ordu_core::{Blob, CallFailure, Name, ProcessEvent, StopReason};
 use tokio::select;
 use tokio::sync::Semaphore;
 
-use crate::call::entity::{KeysQuery, ShardRequest};
+use crate::call::deadlock::VISITS_MAX;
+use crate::call::shard::{KeysQuery, ShardRequest};
 use crate::encoding::decode_own;
 use crate::entity::driver::{Ownership, ShardDriver};
 use crate::entity::kind::EntityKind;
 use crate::entity::store_calls;
 use crate::entity::turn::encode_reply;
 use crate::instance::Incoming;
+use crate::instance::current::entity_entry;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::node::decoder::take_with;
 use crate::node::local::LocalProcess;
@@ -155,6 +157,17 @@ impl ShardChild {
             Ok(ShardRequest::Entity(request)) => request,
             Ok(ShardRequest::Keys { store_id, query }) => {
                 return self.list(store_id, query, caller);
+            }
+            Ok(ShardRequest::Hint(keys)) => {
+                self.driver.handle(Input::Hint(ownership.id(), keys));
+                return caller.reply(Box::new(Response::Reply(Blob::default())));
+            }
+            Ok(ShardRequest::AwaitedReads(key)) => {
+                let reader = entity_entry(self.kind.name(), &key);
+                let awaited = node.entity_store().awaited_reads().of(reader, VISITS_MAX);
+                let reply =
+                    encode_reply(&awaited).map_or_else(Response::Discarded, Response::Reply);
+                return caller.reply(Box::new(reply));
             }
             Err(error) => return caller.fail(CallFailure::Malformed { reason: error.to_string() }),
         };

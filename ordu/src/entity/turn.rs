@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use futures_util::future::{self, Either};
 use ordu_core::entity::{
-    self as machine, Change, FeedReply, Finished, Outcome, Reply, RowChanges, Shell, Work,
+    self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobView, Outcome,
+    Reply, RowChanges, Shell, Work,
 };
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, NodeId, WallTime, hash64};
 use serde::{Deserialize, Serialize};
 
 use crate::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
-use crate::encoding::EncodingError;
 use crate::encoding::message::{AnyData, Message};
+use crate::encoding::{EncodingError, encode};
 use crate::entity::sweep::{Sweep, Tally};
 use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::delivery::ReplyCell;
@@ -23,6 +24,9 @@ use crate::instance::kind::Kind;
 use crate::node::local::LocalProcess;
 use crate::process::entity::Entity;
 use crate::process::entity::commit;
+use crate::process::entity::job_call::JobOutcome;
+#[cfg(feature = "cron")]
+use crate::process::entity::schedule::Schedule;
 use crate::process::entity::turn::{Turn, TurnEnd};
 use crate::process::state::StateOwner;
 use crate::telemetry::observer::{self, Activity, Fact, Watch};
@@ -57,6 +61,8 @@ pub struct EntityView {
     pub bytes: usize,
     /// The due time and the name of each durable timer.
     pub timers: Vec<(WallTime, String)>,
+    /// The jobs that have no outcome yet.
+    pub jobs: Vec<JobView>,
     /// The result of [`Entity::inspect`].
     pub state: Result<String, NoState>,
 }
@@ -100,9 +106,11 @@ pub(super) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<
             Work::Start | Work::Stop => entity.run_hook(run).await?,
             Work::Call { message, .. } => entity.run_method(run, message, 0).await?,
             Work::Timer(timer) => {
-                entity.run_method(run, timer.message, timer.missed_periods).await?
+                let missed = run.continue_schedule(&timer)?;
+                entity.run_method(run, timer.message, missed).await?
             }
-            Work::Inspect { bytes } => entity.inspect(run, bytes, is_awake)?,
+            Work::Message(delivery) => entity.run_method(run, complete(&delivery), 0).await?,
+            Work::Inspect { bytes, jobs } => entity.inspect(run, bytes, jobs, is_awake)?,
         };
         // A value that was decoded only for an inspection has not run its start hook.
         if is_awake || run.turn.work == Work::Start {
@@ -173,19 +181,21 @@ impl<E: Entity> Awake<E> {
             Ok(method) => Ok(run_as(caller, run.watch.around(method).as_mut()).await),
             Err(error) => Err(error),
         };
-        let is_timer = matches!(run.turn.work, Work::Timer(_));
+        let has_caller = matches!(run.turn.work, Work::Call { .. });
+        let wants_reply = matches!(&run.turn.work, Work::Message(sent) if sent.wants_reply);
         let reply = match reply.map(|reply| reply.into_inner()) {
             Err(error) => {
                 let what = format!("the arguments for the method {:?}", handler.name);
                 let reason = self.cx.report_undecodable(&what, &error);
                 return Ok(Outcome::Refused(CallFailure::Malformed { reason }));
             }
-            Ok(reply) if is_timer => {
-                // No caller would wait for this work, so it belongs to the turn.
-                if let Either::Right(mut later) = reply {
-                    run_as(self.caller(run), later.as_mut()).await;
-                }
-                Reply::Now(Blob::default())
+            Ok(reply) if !has_caller => {
+                let reply = match reply {
+                    Either::Left(reply) => reply,
+                    // No caller would wait for this work, so it belongs to the turn.
+                    Either::Right(mut later) => run_as(self.caller(run), later.as_mut()).await,
+                };
+                Reply::Now(if wants_reply { encode_reply(&*reply)? } else { Blob::default() })
             }
             Ok(Either::Left(reply)) => run.reply_with(encode_reply(&*reply)?),
             Ok(Either::Right(later)) => {
@@ -217,7 +227,13 @@ impl<E: Entity> Awake<E> {
         self.finish(run, has_changed, Reply::Now(encode_reply(&tally)?))
     }
 
-    fn inspect(&mut self, run: &mut TurnRun<'_>, bytes: usize, is_awake: bool) -> TurnResult {
+    fn inspect(
+        &mut self,
+        run: &mut TurnRun<'_>,
+        bytes: usize,
+        jobs: Vec<JobView>,
+        is_awake: bool,
+    ) -> TurnResult {
         self.begin(run, 0);
         let view = run.turn.state.is_some().then(|| EntityView {
             node: run.shard.node().id().clone(),
@@ -225,6 +241,7 @@ impl<E: Entity> Awake<E> {
             is_awake,
             bytes,
             timers: run.turn.timers.iter().map(|(due, name)| (due, name.to_owned())).collect(),
+            jobs,
             state: run.rows.with(Purpose::Inspect, || shown_state(|| self.value.inspect())),
         });
         self.finish(run, false, Reply::Now(encode_reply(&view)?))
@@ -232,12 +249,14 @@ impl<E: Entity> Awake<E> {
 
     fn begin(&mut self, run: &mut TurnRun<'_>, missed_periods: u64) -> Caller {
         self.cx.begin(run.turn.timers.clone(), missed_periods);
-        run.watch = run.shard.node().watch(|| run.activity(E::KIND, self.cx.key()));
+        run.watch = run.shard.node().watch(|| run.activity(E::KIND, self.cx.key(), missed_periods));
         self.caller(run)
     }
 
     fn caller(&self, run: &TurnRun<'_>) -> Caller {
-        Caller::of_entity(E::KIND, self.cx.key(), run.turn.context.clone(), Arc::clone(&run.gate))
+        let trace = if let Work::Message(sent) = &run.turn.work { sent.call.trace } else { None };
+        let waiting = run.turn.context.clone();
+        Caller::of_entity(E::KIND, self.cx.key(), waiting, Arc::clone(&run.gate)).with_trace(trace)
     }
 
     /// Collects what the code has done, and what it has asked of its context.
@@ -247,7 +266,11 @@ impl<E: Entity> Awake<E> {
         may_have_changed: bool,
         reply: Reply,
     ) -> TurnResult {
+        if let Some(reason) = run.gate.failure() {
+            self.cx.fail(reason);
+        }
         let end = self.cx.take_end();
+        let (messages, jobs) = self.cx.take_stored_calls();
         let mut rows = RowChanges::default();
         let change = match &end {
             Some(TurnEnd::Fail(reason)) => {
@@ -276,6 +299,8 @@ impl<E: Entity> Awake<E> {
             change,
             rows,
             timers: self.cx.timers().clone(),
+            messages,
+            jobs,
             reply,
             effects: run.gate.take(),
             sleeps: end == Some(TurnEnd::Sleep),
@@ -305,6 +330,17 @@ impl<'a> TurnRun<'a> {
         (self.later, self.watch)
     }
 
+    /// Sets a timer with a schedule again. Returns how many of its moments the timer has missed.
+    fn continue_schedule(&mut self, timer: &Firing) -> Result<u64, DiscardCause> {
+        let Some(rule) = timer.schedule.clone() else { return Ok(timer.missed_periods) };
+        let now = self.shard.node().runtime().wall().max(timer.due);
+        let (next, missed) = follow_schedule(rule.clone(), timer.due, now).map_err(|reason| {
+            DiscardCause::Undecodable { reason: format!("a schedule: {reason}") }
+        })?;
+        self.turn.timers.set_scheduled(&timer.name, next, rule, timer.message.clone());
+        Ok(missed)
+    }
+
     fn reply_with(&self, reply: Blob) -> Reply {
         match self.rows.take_reply() {
             ReplyKind::Plain => {
@@ -318,17 +354,17 @@ impl<'a> TurnRun<'a> {
         }
     }
 
-    fn activity(&self, kind: &'static str, key: &Name) -> Option<Activity> {
-        let method =
-            |message: &Blob, missed| observer::Work::Method { message: message.clone(), missed };
+    fn activity(&self, kind: &'static str, key: &Name, missed: u64) -> Option<Activity> {
+        let method = |message: &Blob| observer::Work::Method { message: message.clone(), missed };
         let (work, cause) = match &self.turn.work {
             Work::Start => (observer::Work::Start { is_new: self.turn.state.is_none() }, None),
             Work::Stop => (observer::Work::Stop, None),
-            Work::Call { id, message, .. } => (method(message, 0), Some((id.origin, id.number))),
+            Work::Call { id, message, .. } => (method(message), Some((id.origin, id.number))),
             Work::Timer(timer) => {
                 let firing = (hash64(timer.name.as_bytes()), timer.due.as_millis());
-                (method(&timer.message, timer.missed_periods), Some(firing))
+                (method(&timer.message), Some(firing))
             }
+            Work::Message(sent) => (method(&complete(sent)), Some((hash64(&sent.id), 0))),
             Work::Inspect { .. } => return None,
         };
         let process = self.shard.instance().id().clone();
@@ -343,6 +379,31 @@ impl<'a> TurnRun<'a> {
     }
 }
 
+/// Returns the moment of the schedule `rule` after `now`, and how many lie between `due` and `now`.
+#[cfg(feature = "cron")]
+fn follow_schedule(rule: String, due: WallTime, now: WallTime) -> Result<(WallTime, u64), String> {
+    let schedule = Schedule::try_from(rule).map_err(|error| error.to_string())?;
+    Ok((schedule.next_after(now).unwrap_or(WallTime::MAX), schedule.missed(due, now)))
+}
+
+#[cfg(not(feature = "cron"))]
+fn follow_schedule(_: String, _: WallTime, _: WallTime) -> Result<(WallTime, u64), String> {
+    Err("this release lacks the feature `cron` of Ordu".into())
+}
+
+/// Returns the message of a delivery with all its arguments.
+fn complete(Delivery { call, argument, .. }: &Delivery) -> Blob {
+    let last = match argument {
+        None => return call.message.clone(),
+        Some(Argument::Encoded(bytes)) => bytes.to_vec(),
+        // These variants are encoded alike for all types.
+        Some(Argument::Unfinished(job)) => {
+            encode(&JobOutcome::<(), ()>::from(job.clone())).expect("it has only plain fields")
+        }
+    };
+    [&call.message, &last[..]].concat().into()
+}
+
 pub(super) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, DiscardCause> {
     reply.encode_after(Vec::new()).map(Blob::from).map_err(unencodable)
 }
@@ -355,6 +416,6 @@ fn unencodable(error: EncodingError) -> DiscardCause {
     DiscardCause::Unencodable { reason: shortened(&error.to_string()) }
 }
 
-fn shortened(text: &str) -> String {
+pub(super) fn shortened(text: &str) -> String {
     text.chars().take(TEXT_MAX).collect()
 }

@@ -12,6 +12,7 @@ use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use ordu_core::entity::AttemptId;
 use ordu_core::messages::TraceContext;
 use ordu_core::{CallError, MemberKey, Name, ProcessId, Time, hash64};
 
@@ -23,7 +24,8 @@ thread_local! {
     static CURRENT: RefCell<Option<Caller>> = const { RefCell::new(None) };
 }
 
-type PathEntry = (MemberKey, u64);
+/// Identifies a process, an entity or an attempt of a job.
+pub(crate) type PathEntry = (MemberKey, u64);
 
 /// A process that runs one of its methods, and can make calls there.
 pub(crate) struct Caller {
@@ -32,6 +34,9 @@ pub(crate) struct Caller {
     waiting: Option<Waiting>,
     /// Set in a turn of an entity.
     gate: Option<Arc<Gate>>,
+    /// The trace of a stored message or a job, for which nothing waits.
+    trace: Option<Box<TraceContext>>,
+    is_job: bool,
 }
 
 /// What waits for the reply to a call.
@@ -57,7 +62,7 @@ impl Waiting {
 
 impl Caller {
     pub(crate) fn new(process: &ProcessId, waiting: Option<Waiting>) -> Self {
-        Self { process: entry(process), waiting, gate: None }
+        Self { process: entry(process), waiting, gate: None, trace: None, is_job: false }
     }
 
     pub(crate) fn of_entity(
@@ -66,7 +71,23 @@ impl Caller {
         waiting: Option<Waiting>,
         gate: Arc<Gate>,
     ) -> Self {
-        Self { process: entity_entry(kind, key), waiting, gate: Some(gate) }
+        Self {
+            process: entity_entry(kind, key),
+            waiting,
+            gate: Some(gate),
+            trace: None,
+            is_job: false,
+        }
+    }
+
+    pub(crate) fn of_job(attempt: AttemptId, trace: Option<TraceContext>) -> Self {
+        // The entity does not wait for its job, and no member has this key.
+        let process = (MemberKey(0), attempt.number);
+        Self { process, waiting: None, gate: None, trace: trace.map(Box::new), is_job: true }
+    }
+
+    pub(crate) fn with_trace(self, trace: Option<TraceContext>) -> Self {
+        Self { trace: trace.map(Box::new), ..self }
     }
 
     /// Returns the processes that wait for a call of this process at `now`.
@@ -96,6 +117,18 @@ pub(crate) fn run_as<F: Future + ?Sized>(
 /// of a process, or if the method handles no call.
 pub(crate) fn current_call<T>(read: impl FnOnce(&Waiting) -> T) -> Option<T> {
     CURRENT.with_borrow(|caller| Some(read(caller.as_ref()?.waiting.as_ref()?)))
+}
+
+/// Returns the trace of the call, the message or the job that the current task handles.
+pub(crate) fn current_trace() -> Option<TraceContext> {
+    CURRENT.with_borrow(|caller| {
+        let caller = caller.as_ref()?;
+        caller.waiting.as_ref().map_or(caller.trace.as_deref().copied(), Waiting::trace)
+    })
+}
+
+pub(crate) fn is_job() -> bool {
+    CURRENT.with_borrow(|caller| caller.as_ref().is_some_and(|caller| caller.is_job))
 }
 
 pub(crate) fn current_process() -> Option<PathEntry> {
@@ -130,7 +163,7 @@ pub(crate) fn is_entity_waiting(kind: &str, key: &Name, now: Time) -> bool {
     CURRENT.with_borrow(|caller| caller.as_ref().is_some_and(waits))
 }
 
-fn entity_entry(kind: &str, key: &Name) -> PathEntry {
+pub(crate) fn entity_entry(kind: &str, key: &Name) -> PathEntry {
     (MemberKey(hash64(kind.as_bytes())), hash64(key.as_bytes()))
 }
 

@@ -1,13 +1,13 @@
 //! Collects what a turn of an entity sends. The machine of its shard lets it pass after the commit.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ordu_core::transport::BoxFuture;
 
 use crate::links::publications::Author;
 use crate::util::locks::lock;
 
-/// A send, a publication, or the start of a task. Its error says why it is lost.
+/// A message to a child, or a publication. Its error says why it is lost.
 pub(crate) type Effect = BoxFuture<Result<(), String>>;
 
 /// The shard in which a turn runs.
@@ -21,11 +21,13 @@ pub(crate) trait Barrier: Send + Sync {
 pub(crate) struct Gate {
     barrier: Arc<dyn Barrier>,
     held: Mutex<Vec<Effect>>,
+    /// Why the turn must not commit.
+    failure: OnceLock<String>,
 }
 
 impl Gate {
     pub(crate) fn new(barrier: Arc<dyn Barrier>) -> Arc<Self> {
-        Arc::new(Self { barrier, held: Mutex::default() })
+        Arc::new(Self { barrier, held: Mutex::default(), failure: OnceLock::new() })
     }
 
     /// Runs `effect` after the commit of the turn, and after the entity's earlier effects.
@@ -35,6 +37,14 @@ impl Gate {
 
     pub(crate) fn take(&self) -> Vec<Effect> {
         std::mem::take(&mut lock(&self.held))
+    }
+
+    pub(crate) fn fail(&self, reason: String) {
+        self.failure.get_or_init(|| reason);
+    }
+
+    pub(crate) fn failure(&self) -> Option<&String> {
+        self.failure.get()
     }
 
     /// Completes when the turn may make a call.

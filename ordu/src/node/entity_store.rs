@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use ordu_core::entity::{ENTITY_BYTES_MAX, Report};
-use ordu_core::{LeaveError, Time};
+use ordu_core::entity::{self, ENTITY_BYTES_MAX, Report};
+use ordu_core::{LeaveError, Time, WallTime};
 use tokio::sync::SetOnce;
 
+use crate::node::awaited_reads::AwaitedReads;
 use crate::store::Embedded;
 use crate::telemetry::entity_gauges::{EntityGauges, EntityStats};
+use crate::telemetry::failed_message::FailedMessage;
 use crate::telemetry::problem::Problem;
 use crate::telemetry::queues::Queues;
 
@@ -21,6 +23,12 @@ pub(crate) trait LocalShards: Send + Sync {
     fn queues(&self, now: Time) -> Queues;
 
     fn store_trouble(&self, now: Time) -> Option<String>;
+
+    /// Begins no further job, and lets the running ones stop by `end`.
+    fn stop_jobs(self: Arc<Self>, end: Time);
+
+    /// Returns whether an attempt of a job runs, or has not reported its end.
+    fn has_jobs(&self) -> bool;
 
     /// Lets the shards that already move away end within `grace`.
     fn shorten_releases(self: Arc<Self>, grace: Duration);
@@ -38,6 +46,7 @@ pub(crate) struct EntityStore {
     has_entities: bool,
     embedded: Option<Arc<dyn Embedded>>,
     gauges: EntityGauges,
+    awaited_reads: AwaitedReads,
     local_shards: OnceLock<Weak<dyn LocalShards>>,
 }
 
@@ -54,6 +63,7 @@ impl EntityStore {
             has_entities,
             embedded,
             gauges: EntityGauges::default(),
+            awaited_reads: AwaitedReads::default(),
             local_shards: OnceLock::new(),
         }
     }
@@ -93,6 +103,10 @@ impl EntityStore {
         &self.gauges
     }
 
+    pub(crate) fn awaited_reads(&self) -> &AwaitedReads {
+        &self.awaited_reads
+    }
+
     /// Returns why the embedded store keeps this node from being ready.
     pub(crate) fn delay(&self, now: Time) -> Option<String> {
         self.embedded()?.delay().or_else(|| {
@@ -116,15 +130,45 @@ impl EntityStore {
         self.gauges.check_failure().or_else(|| self.local_shards()?.store_trouble(now))
     }
 
-    pub(crate) fn problems(&self, now: Time) -> impl Iterator<Item = Problem> {
+    /// Returns the kinds to which the shards of this node have sent messages.
+    pub(crate) fn receivers(&self) -> Vec<Arc<str>> {
+        self.report().receivers
+    }
+
+    /// The oldest message is first.
+    pub(crate) fn failed_messages(&self, wall: WallTime) -> Vec<FailedMessage> {
+        self.with_stranded(self.report().failed_messages, wall)
+    }
+
+    fn with_stranded(
+        &self,
+        mut failed: Vec<entity::FailedMessage>,
+        wall: WallTime,
+    ) -> Vec<FailedMessage> {
+        failed.extend(self.gauges.stranded());
+        failed.sort_by_key(|message| message.sent_at);
+        failed.into_iter().map(|message| FailedMessage::new(message, wall)).collect()
+    }
+
+    pub(crate) fn problems(&self, now: Time, wall: WallTime) -> impl Iterator<Item = Problem> {
         let trouble = self.store_trouble(now).or_else(|| self.gauges.store_mismatch());
-        let Report { overdue_timers: count, overdue_reason, largest, .. } = self.report();
+        let report = self.report();
+        let failed = self.with_stranded(report.failed_messages, wall);
         let degradation =
             self.embedded().and_then(|store| store.problem().or_else(|| store.delay()));
         let problems = [
             trouble.map(|reason| Problem::StoreUnavailable { reason }),
-            overdue_reason.map(|reason| Problem::TimersOverdue { count, reason }),
-            largest.map(|entity| Problem::EntityNearLimit {
+            report
+                .overdue_reason
+                .map(|reason| Problem::TimersOverdue { count: report.overdue_timers, reason }),
+            failed.first().map(|oldest| Problem::MessagesFail {
+                count: failed.len(),
+                oldest: Box::new(oldest.clone()),
+            }),
+            report
+                .failing_job_reason
+                .map(|reason| Problem::JobsFail { count: report.failing_jobs, reason }),
+            report.largest.map(|entity| Problem::EntityNearLimit {
                 kind: entity.shard.kind().to_owned(),
                 key: entity.key.to_string(),
                 bytes: entity.bytes,
@@ -137,6 +181,17 @@ impl EntityStore {
 
     pub(crate) fn set_local_shards(&self, shards: Weak<dyn LocalShards>) {
         self.local_shards.get_or_init(|| shards);
+    }
+
+    /// See [`LocalShards::stop_jobs`].
+    pub(crate) fn stop_jobs(&self, end: Time) {
+        if let Some(shards) = self.local_shards() {
+            shards.stop_jobs(end);
+        }
+    }
+
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.local_shards().is_some_and(|shards| shards.has_jobs())
     }
 
     pub(crate) fn begin_leave(&self, timeout: Duration) {

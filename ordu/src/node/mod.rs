@@ -1,5 +1,6 @@
 //! The handle of a running node, and its parts.
 
+pub(crate) mod awaited_reads;
 pub(crate) mod call_ids;
 pub(crate) mod decoder;
 pub(crate) mod dispatch;

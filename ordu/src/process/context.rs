@@ -18,7 +18,7 @@ use crate::call::route::Route;
 use crate::encoding::unknown::Unknown;
 use crate::encoding::unknown::footprint::Footprint;
 use crate::encoding::{Data, EncodingError};
-use crate::instance::current::current_call;
+use crate::instance::current::{current_call, current_trace};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
@@ -53,7 +53,7 @@ impl<P: Process> Context<P> {
     }
 
     /// Returns a handle to this child, or to this process if it is unsupervised. A method
-    /// cannot await a call to its own process, but it can [send](Call::send) one.
+    /// cannot await a call to its own process, but it can [send](Call::send_at_most_once) one.
     pub fn handle(&self) -> P::Handle {
         Handle::new(Route::of_process(&self.local), None).into()
     }
@@ -192,7 +192,7 @@ impl<P> Context<P> {
     /// Returns the position of the current call in a distributed trace, if the caller has set it
     /// ([`Call::trace`](crate::Call::trace)). Returns `None` outside a method.
     pub fn trace(&self) -> Option<TraceContext> {
-        current_call(|call| call.trace()).flatten()
+        current_trace()
     }
 
     /// Runs `task` concurrently with the process. The task is dropped when the process ends. If the
@@ -201,7 +201,7 @@ impl<P> Context<P> {
         self.local.spawn(Box::pin(task), Dropped::BoundTask);
     }
 
-    /// [Delivers](Call::deliver) `call` after `delay`. The timer ends with the process, also in a
+    /// [Delivers](Call::deliver_at_most_once) `call` after `delay`. The timer ends with the process, also in a
     /// move, so set it again in the start hook. To reach an entity on a timer, let the timer call a
     /// method of this process, and await the call to the entity there.
     ///
@@ -229,7 +229,7 @@ impl<P> Context<P> {
         let expiry = self.sleep(delay);
         self.spawn_timer(async move {
             expiry.await;
-            call.timeout(TIMER_TIMEOUT).deliver().await
+            call.timeout(TIMER_TIMEOUT).deliver_at_most_once().await
         })
     }
 

@@ -17,7 +17,7 @@ use crate::process::{Actor, Process};
 /// A method of the process or entity `P`. The implementing type contains the arguments.
 pub trait Method<P: Actor>: Data {
     /// The name in messages, which must differ from those of the other methods. The method with the
-    /// empty name receives what is [published](crate::Groups::publish) to the groups of the
+    /// empty name receives what is [published](crate::Groups::publish_at_most_once) to the groups of the
     /// process.
     const NAME: &'static str;
 

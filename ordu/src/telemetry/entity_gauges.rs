@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use ordu_core::LeaveError;
-use ordu_core::entity::Report;
+use ordu_core::entity::{FailedMessage, Report};
 
 use crate::telemetry::counters::Histogram;
 use crate::util::locks::lock;
@@ -27,6 +27,17 @@ pub struct EntityStats {
     pub awake_bytes: usize,
     /// The entities with a timer that has failed, or is more than 10 s late.
     pub overdue_timers: usize,
+    /// The messages that the shards of this node have stored, with replies and outcomes of jobs.
+    pub sent_messages: u64,
+    /// The messages that have left the store through these shards. In the whole cluster, the
+    /// difference of the two rates is the growth of the backlog.
+    pub handled_messages: u64,
+    /// The age of the oldest message that is next for its entity, without the failed ones.
+    pub message_delay: Duration,
+    /// The length of [`Admin::failed_messages`](crate::admin::Admin::failed_messages).
+    pub failed_messages: usize,
+    /// The attempts of jobs that run on this node.
+    pub running_jobs: usize,
     /// The duration of each batch with writes, including repetitions.
     pub commit_latency: Histogram,
     /// The records in these batches.
@@ -46,6 +57,8 @@ struct Readings {
     /// Why the first check of an embedded store keeps failing.
     check_failure: Option<String>,
     leave: Option<Leave>,
+    /// The first message to each kind that no member has.
+    stranded: Vec<FailedMessage>,
 }
 
 /// What entities get from a leave, and what they have lost since it began.
@@ -72,6 +85,14 @@ impl EntityGauges {
 
     pub(crate) fn check_failure(&self) -> Option<String> {
         lock(&self.0).check_failure.clone()
+    }
+
+    pub(crate) fn set_stranded(&self, messages: Vec<FailedMessage>) {
+        lock(&self.0).stranded = messages;
+    }
+
+    pub(crate) fn stranded(&self) -> Vec<FailedMessage> {
+        lock(&self.0).stranded.clone()
     }
 
     pub(crate) fn count_commit(&self, latency: Duration, records: usize) {
@@ -119,12 +140,18 @@ impl EntityGauges {
     }
 
     pub(crate) fn stats(&self, report: &Report) -> EntityStats {
+        let readings = lock(&self.0);
         EntityStats {
             shards: report.shards,
             awake: report.awake,
             awake_bytes: report.idle_bytes,
             overdue_timers: report.overdue_timers,
-            ..lock(&self.0).totals.clone()
+            sent_messages: report.totals.sent_messages,
+            handled_messages: report.totals.handled_messages,
+            message_delay: report.message_delay,
+            failed_messages: report.failed_messages.len() + readings.stranded.len(),
+            running_jobs: report.running_jobs,
+            ..readings.totals.clone()
         }
     }
 }

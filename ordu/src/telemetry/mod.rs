@@ -6,6 +6,7 @@ pub(crate) mod drops;
 pub(crate) mod entity_gauges;
 pub(crate) mod entity_trace;
 pub(crate) mod events;
+pub(crate) mod failed_message;
 #[cfg(feature = "flight")]
 pub(crate) mod flight;
 #[cfg(not(feature = "flight"))]

@@ -5,6 +5,7 @@ use std::fmt;
 use ordu_core::{Address, BootstrapProgress, ChildId, Delay, ExitReason, NodeId};
 use serde::Serialize;
 
+use crate::telemetry::failed_message::FailedMessage;
 use crate::telemetry::queues::QueueView;
 
 /// Something that needs the attention of an operator, from [`Node::health`](crate::Node::health).
@@ -289,6 +290,25 @@ pub enum Problem {
         /// Why one of these timers is overdue.
         reason: String,
     },
+    /// Messages to entities have failed, and wait for their next attempt.
+    #[error(
+        "messages fail ({count} in all): {oldest}; remove the cause, or discard the message {}",
+        .oldest.id
+    )]
+    MessagesFail {
+        /// The length of [`Admin::failed_messages`](crate::admin::Admin::failed_messages).
+        count: usize,
+        /// The first of these.
+        oldest: Box<FailedMessage>,
+    },
+    /// Jobs of entities on this node have failed at least three times in a row.
+    #[error("jobs keep failing ({count} in all): {reason}; remove the cause, or cancel the job")]
+    JobsFail {
+        /// The number of entities with such a job.
+        count: usize,
+        /// The entity, the name and the last error of one job.
+        reason: String,
+    },
     /// The plain state of an entity on this node has more than three quarters of its limit. At the
     /// limit, each turn that adds to it is discarded.
     #[error(
@@ -376,6 +396,8 @@ impl Problem {
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
             Self::TimersOverdue { .. } => "timers-overdue",
+            Self::MessagesFail { .. } => "messages-fail",
+            Self::JobsFail { .. } => "jobs-fail",
             Self::EntityNearLimit { .. } => "entity-near-limit",
             Self::SlowQueues { .. } => "slow-queues",
             Self::ClocksApart { .. } => "clocks-apart",

@@ -64,7 +64,7 @@ impl Tally {
     async fn tell(&mut self, to: TallyHandle, end: String, cx: &mut Turn<Self>) {
         self.sum += 1;
         cx.send(to.add(1));
-        cx.node().groups("default").publish("sums", &self.sum).await.unwrap();
+        cx.node().groups("default").publish_at_most_once("sums", &self.sum).await.unwrap();
         match &*end {
             "panicked" => panic!("on demand"),
             "refused" => cx.fail("refused"),
@@ -80,8 +80,8 @@ impl Tally {
 
     async fn tell_process(&mut self, to: MeterHandle, cx: &mut Turn<Self>) {
         self.sum += 1;
-        to.add(1).send().await.unwrap();
-        cx.node().groups("default").publish("sums", &self.sum).await.unwrap();
+        to.add(1).send_at_most_once().await.unwrap();
+        cx.node().groups("default").publish_at_most_once("sums", &self.sum).await.unwrap();
     }
 
     async fn ask_process(&self, other: MeterHandle) -> Result<u64, CallError> {
@@ -96,7 +96,7 @@ impl Tally {
 
     fn leak(&mut self, to: MeterHandle, cx: &mut Turn<Self>) -> Later<()> {
         cx.fail("on demand");
-        Later::new(to.add(1).send().map(drop))
+        Later::new(to.add(1).send_at_most_once().map(drop))
     }
 
     fn arm_leak(&mut self, to: MeterHandle, cx: &mut Turn<Self>) {

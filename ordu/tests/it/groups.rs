@@ -86,12 +86,12 @@ async fn published_message_reaches_all_group_members() {
     let here = listener(&node, tell.clone()).await;
     let there = listener(&node, tell).await;
     let publish = async |group: &str, number: u64| {
-        let sent = rooms.publish(group, &number).await.unwrap();
+        let sent = rooms.publish_at_most_once(group, &number).await.unwrap();
         assert_eq!(sent.unreachable, 0);
         (sent.nodes, sent.members)
     };
     assert_eq!(publish("lobby", 9).await, (0, 0));
-    let refused = rooms.publish("lobby", &"x".repeat(1 << 20)).await.unwrap_err();
+    let refused = rooms.publish_at_most_once("lobby", &"x".repeat(1 << 20)).await.unwrap_err();
     assert!(matches!(refused, RequestError::TooLarge { max: 1_044_480, .. }), "{refused}");
     rooms.join("lobby", &here).await.unwrap();
     rooms.join("lobby", &there).await.unwrap();
@@ -99,7 +99,7 @@ async fn published_message_reaches_all_group_members() {
 
     for number in [1, 2] {
         assert_eq!(publish("lobby", number).await, (1, 2));
-        node.handle::<Listener>(&here).tell(number + 10).send().await.unwrap();
+        node.handle::<Listener>(&here).tell(number + 10).send_at_most_once().await.unwrap();
     }
     assert_eq!(publish("bar", 0).await, (1, 1));
     let mut heard = Vec::new();
@@ -136,7 +136,7 @@ async fn groups_are_equal_on_every_node() {
             .contains(&member(&child.as_handle().process_id().unwrap(), "a child"))
     );
 
-    let sent = c.groups("rooms").publish("lobby", &7).await.unwrap();
+    let sent = c.groups("rooms").publish_at_most_once("lobby", &7).await.unwrap();
     assert_eq!((sent.nodes, sent.members, sent.unreachable), (3, 4, 0));
     pass(1).await;
     for counter in counters {

@@ -252,7 +252,7 @@ async fn children_are_reported_while_they_cannot_run() {
     let b = started(network.node("b").kind::<Puppet>(()).seeds(["a"])).await;
     let start = a.supervisor("toys").start::<Puppet>(());
     let child = start.budget(Budget { failures: 0, nodes: 1, ..Budget::default() }).await.unwrap();
-    child.fail().send().await.unwrap();
+    child.fail().send_at_most_once().await.unwrap();
     pass(2).await;
     let supervisor = "toys".to_owned();
     let children = vec![child.as_handle().child_id().unwrap()];
@@ -326,7 +326,7 @@ async fn crashing_child_is_reported_until_it_recovers() {
     let child = a.supervisor("toys").start::<Puppet>(()).await.unwrap();
     for _ in 0..3 {
         assert_eq!(codes(&a).await, HEALTHY);
-        child.fail().send().await.unwrap();
+        child.fail().send_at_most_once().await.unwrap();
         pass(20).await;
     }
     let failing = Problem::Failing {

@@ -32,7 +32,7 @@ async fn state_is_shown_only_within_its_rules() {
     }
     assert_eq!(b.stats().calls, 0, "an inspection is no call");
 
-    a.handle::<Puppet>(&puppet).fail().send().await.unwrap();
+    a.handle::<Puppet>(&puppet).fail().send_at_most_once().await.unwrap();
     pass(1).await;
     assert_eq!(b.admin().inspect_process(&puppet).await, Err(CallFailure::NoProcess.at(puppet)));
 }
@@ -43,7 +43,7 @@ async fn stuck_process_shows_its_mailbox() {
     let puppet = a.spawn::<Puppet>((), ()).await.unwrap().as_handle().process_id().unwrap();
     a.handle::<Puppet>(&puppet).show("7".into()).await.unwrap();
     for _ in 0..3 {
-        b.handle::<Puppet>(&puppet).sleep(10).send().await.unwrap();
+        b.handle::<Puppet>(&puppet).sleep(10).send_at_most_once().await.unwrap();
         pass(2).await;
     }
     let seen = b.admin().inspect_process(&puppet).await.unwrap();

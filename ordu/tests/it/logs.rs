@@ -118,9 +118,9 @@ async fn log_accounts_for_each_dropped_message() {
     let log = Log::capture();
     let node = lone_node().await;
     let counter = node.spawn::<Counter>((), ()).await.unwrap();
-    counter.hang().send().await.unwrap();
+    counter.hang().send_at_most_once().await.unwrap();
     for _ in 0..100 {
-        counter.add(1).send().await.unwrap();
+        counter.add(1).send_at_most_once().await.unwrap();
     }
     pass(1).await;
     node.abort().await;
@@ -154,9 +154,9 @@ async fn dropped_work_has_kind_key_and_cause() {
     let log = Log::capture();
     let [node] = Network::new().cluster(["a"], |node| node.kind::<Idler>(())).await;
     let idler = node.supervisor("default").ensure::<Idler>("ida", ()).await.unwrap();
-    idler.begin().send().await.unwrap();
-    idler.sleep(60_000).send().await.unwrap();
-    idler.sleep(0).send().await.unwrap();
+    idler.begin().send_at_most_once().await.unwrap();
+    idler.sleep(60_000).send_at_most_once().await.unwrap();
+    idler.sleep(0).send_at_most_once().await.unwrap();
     pass(1).await;
     idler.as_handle().terminate().await.unwrap();
     pass(1).await;

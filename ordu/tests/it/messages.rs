@@ -72,7 +72,7 @@ async fn callers_on_all_nodes_notice_a_slow_process() {
         let late = caller.handle::<Counter>(&slow).hang().timeout(timeout).await;
         assert_eq!(late, Err(CallError::TimedOut { timeout }));
         wait_until("a full mailbox", async || {
-            while b.handle::<Counter>(&slow).hang().send().await.is_ok() {}
+            while b.handle::<Counter>(&slow).hang().send_at_most_once().await.is_ok() {}
             let call = caller.handle::<Counter>(&slow).hang().timeout(timeout);
             call.await == Err(CallFailure::Overloaded.at(slow.clone()))
         })
@@ -170,10 +170,10 @@ async fn process_refuses_messages_for_another_kind() {
         [node.handle::<Counter>(&child), node.supervisor("default").get::<Counter>("relay")]
     {
         assert_eq!(mistaken.add(1).await, Err(error.clone()));
-        assert_eq!(mistaken.add(1).send().await, Err(error.clone()));
+        assert_eq!(mistaken.add(1).send_at_most_once().await, Err(error.clone()));
     }
     node.groups("default").join("all", &child).await.unwrap();
-    node.groups("default").publish("all", &250).await.unwrap();
+    node.groups("default").publish_at_most_once("all", &250).await.unwrap();
     assert_eq!((child.pass(vec![]).await, node.dropped_messages()), (Ok(None), 1));
 }
 
@@ -189,7 +189,7 @@ async fn no_message_is_lost_in_a_burst() {
         wait_until("a connection", async || sender.add(0).await.is_ok()).await;
     }
     for sender in (0..COUNT).flat_map(|_| &senders) {
-        sender.add(1).send().await.unwrap();
+        sender.add(1).send_at_most_once().await.unwrap();
     }
     wait_until("all messages", async || counter.add(0).await == Ok(2 * COUNT)).await;
     assert_eq!(c.dropped_messages(), 0);

@@ -72,7 +72,7 @@ async fn call_after_ensure_reaches_a_child_that_has_ended_in_between() {
         let room = supervisor.ensure::<Room>("room", vec![1]).restart(Restart::Transient);
         let room = room.await.unwrap();
         for pause in 0..30 {
-            room.close().deliver().await.unwrap();
+            room.close().deliver_at_most_once().await.unwrap();
             tokio::time::sleep(Duration::from_millis(pause)).await;
             assert_eq!(room.swap(vec![2]).await, Ok(vec![1]), "after {pause} ms");
         }

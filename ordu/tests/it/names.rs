@@ -20,7 +20,7 @@ pub(crate) async fn assert_name_is_refused(
     assert_eq!(registry.delete_meta(name).await, Err(error.clone().into()));
     let counter = registry.get::<Counter>(name);
     assert_eq!(counter.add(1).await, Err(error.clone().into()));
-    assert_eq!(counter.add(1).send().await, Err(error.clone().into()));
+    assert_eq!(counter.add(1).send_at_most_once().await, Err(error.clone().into()));
     assert_eq!((registry.lookup(name), registry.meta(name)), (None, None));
     assert_eq!(counter.as_handle().process_id(), None);
 }

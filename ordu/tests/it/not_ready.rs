@@ -71,13 +71,16 @@ async fn operations_on_a_stopped_node_fail_immediately() {
     let child = supervisor.child(ChildId::from_bytes([1; 16]));
     assert_eq!(child.terminate().await, Err(error().into()));
     assert_eq!(node.handle::<Counter>(&process).add(1).await, Err(error().into()));
-    assert_eq!(node.handle::<Counter>(&process).add(1).send().await, Err(error().into()));
+    assert_eq!(
+        node.handle::<Counter>(&process).add(1).send_at_most_once().await,
+        Err(error().into())
+    );
     assert_eq!(node.spawn_fn(async |_: Context| ()).await, Err(error()));
     assert_eq!(node.spawn::<Counter>((), ()).await.map(drop), Err(error()));
     assert_eq!(node.wait_converged().await, Err(error().into()));
     assert_eq!(groups.join("x", &process).await, Err(error().into()));
     assert_eq!(groups.leave("x", &process).await, Err(error().into()));
-    assert_eq!(groups.publish("x", &1).await, Err(error()));
+    assert_eq!(groups.publish_at_most_once("x", &1).await, Err(error()));
 
     // Leaving or aborting a node that has stopped succeeds.
     assert_eq!(node.leave().await, Ok(()));

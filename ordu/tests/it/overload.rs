@@ -113,8 +113,8 @@ async fn overloaded_child_with_variable_times_keeps_answering() {
 async fn stuck_child_refuses_calls_with_any_timeout_and_keeps_one_way_messages() {
     for caller in ["a", "b"] {
         let (_node, desk) = desk_for(caller).await;
-        desk.serve(0, 100_000).deliver().await.unwrap();
-        desk.serve(1, 0).deliver().await.unwrap();
+        desk.serve(0, 100_000).deliver_at_most_once().await.unwrap();
+        desk.serve(1, 0).deliver_at_most_once().await.unwrap();
         let patient = tokio::spawn(desk.tickets().timeout(200 * SECOND).into_future());
         pass(1).await;
 

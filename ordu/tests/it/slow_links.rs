@@ -121,7 +121,7 @@ async fn spawn(host: &Node, peer: &Node) -> (TallyHandle, TallyHandle) {
 async fn send_into_full_queue(slow: &Arc<Slow>, to: &TallyHandle, seconds: u64) {
     let slow = Arc::clone(slow);
     slow.room.store(100, Ordering::Relaxed);
-    to.add("x".repeat(100)).send().await.unwrap();
+    to.add("x".repeat(100)).send_at_most_once().await.unwrap();
     tokio::spawn(async move {
         pass(seconds).await;
         slow.room.store(usize::MAX, Ordering::Relaxed);
@@ -232,15 +232,15 @@ async fn broken_sessions_do_not_overfill_a_mailbox() {
     let (a, b, slow) = pair().await;
     let (local, remote) = spawn(&b, &a).await;
     let mut sent = 0;
-    local.count_after(100).send().await.unwrap();
+    local.count_after(100).send_at_most_once().await.unwrap();
     for _ in 0..5 {
-        while remote.add(String::new()).send().await.is_ok() {
+        while remote.add(String::new()).send_at_most_once().await.is_ok() {
             sent += 1;
         }
         slow.disconnect(b.id());
         pass(2).await;
     }
     pass(100).await;
-    remote.add(String::new()).send().await.expect("the credits have returned");
+    remote.add(String::new()).send_at_most_once().await.expect("the credits have returned");
     assert_eq!((remote.count_after(0).await, b.dropped_messages()), (Ok(sent + 1), 0));
 }

@@ -35,7 +35,7 @@ async fn calls_and_a_leave_need_no_file_descriptor() {
     let counter = b.handle::<Counter>(&a.spawn::<Counter>((), ()).await.unwrap());
     let _files = Vec::from_iter(iter::from_fn(|| File::open("/dev/null").ok()));
 
-    counter.add(1).send().await.unwrap();
+    counter.add(1).send_at_most_once().await.unwrap();
     assert_eq!(counter.add(1).await, Ok(2));
     wait_until("the problem", async || codes(&b).await == ["shared-connection"]).await;
     let text = problems(&b).await[0].to_string();

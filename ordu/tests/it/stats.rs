@@ -136,7 +136,7 @@ async fn slow_queue_appears_with_kind_and_key() {
     let node = started(Network::new().node("a").kind::<Puppet>(()).mailbox_capacity(3)).await;
     let puppet = node.supervisor("default").ensure::<Puppet>("p", ()).await.unwrap();
     for _ in 0..4 {
-        puppet.sleep(5).send().await.unwrap();
+        puppet.sleep(5).send_at_most_once().await.unwrap();
     }
     puppet.sleep(0).await.unwrap_err();
     assert_eq!(node.stats().longest_queues[0].length, 3);

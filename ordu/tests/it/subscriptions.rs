@@ -15,7 +15,7 @@ struct Ticker(u64);
 impl Ticker {
     async fn tick(&mut self, cx: &Context<Self>) {
         self.0 += 1;
-        cx.node().groups("default").publish("ticks", &self.0).await.unwrap();
+        cx.node().groups("default").publish_at_most_once("ticks", &self.0).await.unwrap();
     }
 }
 
@@ -49,11 +49,11 @@ async fn slow_reader_wrong_type_and_crash_are_gaps() {
     let [a, b] = Network::new().pair(|node| node.mailbox_capacity(2)).await;
     let mut ticks = a.groups("default").subscribe::<u64>("ticks").await.unwrap();
     for tick in 1..=5 {
-        b.groups("default").publish("ticks", &tick).await.unwrap();
+        b.groups("default").publish_at_most_once("ticks", &tick).await.unwrap();
     }
     pass(1).await;
     assert_eq!(read(&mut ticks).await, [Err(Gap), Ok(4), Ok(5)]);
-    b.groups("default").publish("ticks", "six").await.unwrap();
+    b.groups("default").publish_at_most_once("ticks", "six").await.unwrap();
     assert_eq!(read(&mut ticks).await, [Err(Gap)]);
     b.abort().await;
     assert_eq!(read(&mut ticks).await, [Err(Gap)]);
@@ -91,7 +91,8 @@ async fn full_send_queue_is_a_gap() {
     network.hub.delay(b.id(), a.id(), Duration::from_millis(100));
     let groups = b.groups("default");
     let mut sent = 0;
-    while groups.publish("texts", &"x".repeat(100_000)).await.unwrap().unreachable == 0 {
+    while groups.publish_at_most_once("texts", &"x".repeat(100_000)).await.unwrap().unreachable == 0
+    {
         sent += 1;
     }
     let all = read(&mut texts).await;

@@ -109,7 +109,7 @@ fn unresponsive_loser_is_killed_after_grace_period() {
         cluster.wait_converged(TIMEOUT).await;
         assert_eq!(b.registry("carts").lookup("throne").unwrap().process, first);
         assert_eq!(a.registry("carts").lookup("own"), None);
-        let sent = b.handle::<Clerk>(&second).add(1).send().await;
+        let sent = b.handle::<Clerk>(&second).add(1).send_at_most_once().await;
         assert_eq!(sent, Err(CallFailure::NoProcess.at(second)), "the loser must have stopped");
     });
 }
@@ -121,7 +121,7 @@ fn winner_keeps_name_when_loser_ends() {
         let [(winner, _), (loser, _)] = register_on_both_sides(&mut cluster).await;
         cluster.heal();
         // The loser stops at about the same time.
-        let _ = b.handle::<Recorder>(&loser).finish().send().await;
+        let _ = b.handle::<Recorder>(&loser).finish().send_at_most_once().await;
         b.registry("carts").unregister_matching(&loser, |_, _| true).await.unwrap_or_default();
         cluster.wait_converged(TIMEOUT).await;
         for node in [&a, &b] {

@@ -82,13 +82,14 @@ fn sender_can_wait_for_room_in_a_full_mailbox() {
         for node in [&a, &b] {
             let barrier = Arc::new(Barrier::new(2));
             let counter = a.spawn::<Counter>(Arc::clone(&barrier), ()).await.unwrap();
-            counter.pause().send().await.unwrap();
+            counter.pause().send_at_most_once().await.unwrap();
             barrier.wait().await;
             let mut sent = 0;
-            while counter.count().send().await.is_ok() {
+            while counter.count().send_at_most_once().await.is_ok() {
                 sent += 1;
             }
-            let refused = counter.count().timeout(Duration::from_millis(100)).deliver().await;
+            let refused =
+                counter.count().timeout(Duration::from_millis(100)).deliver_at_most_once().await;
             assert_eq!(
                 refused,
                 Err(CallFailure::Overloaded.at(counter.as_handle().process_id().unwrap()))
@@ -99,7 +100,7 @@ fn sender_can_wait_for_room_in_a_full_mailbox() {
                 harness.pass(Duration::from_millis(100)).await;
                 barrier.wait().await;
             };
-            assert_eq!(tokio::join!(counter.count().deliver(), open), (Ok(()), ()));
+            assert_eq!(tokio::join!(counter.count().deliver_at_most_once(), open), (Ok(()), ()));
             let answers = async || counter.count().await == Ok(sent + 2);
             harness.until("room for a call", answers).await;
         }
@@ -178,7 +179,7 @@ fn process_can_reply_after_other_messages() {
     on_all_transports(async |harness, [a, b]| {
         for node in [&a, &b] {
             let gate = node.handle::<Gate>(&a.spawn::<Gate>((), ()).await.unwrap());
-            gate.enter().send().await.unwrap();
+            gate.enter().send_at_most_once().await.unwrap();
             assert_eq!(gate.open().await, Ok(1));
             let opens = async || gate.open().await == Ok(1);
             let open = harness.until("the gate to open for one caller", opens);

@@ -127,7 +127,7 @@ fn children_are_reachable_by_address() {
         let by_alias = carts.get::<Clerk>("alias");
         for unused in [&by_name, &by_alias] {
             assert_eq!(unused.add(1).await, Err(CallError::NotFound));
-            assert_eq!(unused.add(1).send().await, Err(CallError::NotFound));
+            assert_eq!(unused.add(1).send_at_most_once().await, Err(CallError::NotFound));
             assert_eq!(unused.as_handle().process_id(), None);
             assert_eq!(carts.register("other", unused).await, Err(WriteError::NotFound));
         }
@@ -159,7 +159,7 @@ fn children_are_reachable_by_address() {
                 let clerk = node.handle::<Clerk>(&to);
                 assert_eq!(clerk.as_handle().process_id(), Some(process.clone()), "{to:?}");
                 assert_eq!(clerk.add(1).await, Ok(total + 1), "{to:?}");
-                assert_eq!(clerk.add(7).send().await, Ok(()), "{to:?}");
+                assert_eq!(clerk.add(7).send_at_most_once().await, Ok(()), "{to:?}");
                 total += 8;
                 let heard = async || clerk.add(0).await == Ok(total);
                 harness.until("the message to arrive", heard).await;
@@ -181,7 +181,7 @@ fn children_are_reachable_by_address() {
         let declared = ["carts", "default", "rules"].map(str::to_owned).to_vec();
         let unknown_registry = UnknownRegistry { name: "crats".into(), declared };
         let refused = RequestError::UnknownRegistry(unknown_registry);
-        assert_eq!(unknown.add(1).send().await, Err(refused.into()));
+        assert_eq!(unknown.add(1).send_at_most_once().await, Err(refused.into()));
     });
 }
 

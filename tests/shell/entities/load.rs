@@ -93,7 +93,12 @@ impl List {
         if matches!(action, Action::Tell | Action::Panic) {
             let message = list(cx.node(), request.receiver()).receive(request, self.tokens.clone());
             cx.send(message);
-            drop(cx.node().groups("default").publish("lists", &(key, &self.tokens)).await);
+            drop(
+                cx.node()
+                    .groups("default")
+                    .publish_at_most_once("lists", &(key, &self.tokens))
+                    .await,
+            );
         }
         if action == Action::Panic {
             // This panic prints nothing.

@@ -34,7 +34,7 @@ pub(super) async fn request(client: Client) -> Result<(), Box<dyn Error>> {
         }
         (11, Some(child)) => {
             let end = worker(client, child).call(one_of(client, &[End::Finish, End::Fail]));
-            in_time(client, "a send", end.timeout(TIMEOUT).send()).await;
+            in_time(client, "a send", end.timeout(TIMEOUT).send_at_most_once()).await;
         }
         (12, _) => {
             let spawn = node.spawn::<Counter>(client.shared(), ());
@@ -44,7 +44,8 @@ pub(super) async fn request(client: Client) -> Result<(), Box<dyn Error>> {
         (21, _) => {
             let groups = node.groups("default");
             let group = name(client, "group");
-            send(client, |add| groups.publish(group.as_str(), &add).timeout(TIMEOUT)).await;
+            send(client, |add| groups.publish_at_most_once(group.as_str(), &add).timeout(TIMEOUT))
+                .await;
         }
         (22..25, _) => call(client, supervisor.get::<AnyWorker>(name(client, "name"))).await,
         (25..27, _) => {
@@ -60,7 +61,7 @@ pub(super) async fn send_series(client: Client) -> Result<(), Box<dyn Error>> {
     let to = client.node().supervisor("default").get::<AnyWorker>(name(&client, "name"));
     let end = Instant::now() + Duration::from_millis(client.below(20_000));
     while Instant::now() < end {
-        send(&client, |add| to.call(add).timeout(TIMEOUT).send()).await;
+        send(&client, |add| to.call(add).timeout(TIMEOUT).send_at_most_once()).await;
         client.sleep(Duration::from_millis(1 + client.below(400))).await;
     }
     Ok(())

@@ -1,13 +1,13 @@
-//! The way from a mailbox to a turn: what each entity does next.
+//! The way from a mailbox or an inbox to a turn: what each entity does next.
 
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
 use crate::api::DiscardCause;
 use crate::entity::activation::Activation;
+use crate::entity::commit_queue::Changes;
 use crate::entity::context::Context;
 use crate::entity::dedup::Recall;
 use crate::entity::epoch::{OwnRecord, Purpose, Running, RunningCall, ShardEpoch};
@@ -15,12 +15,15 @@ use crate::entity::event::{EventKind, Routine};
 use crate::entity::gate::Waiter;
 use crate::entity::idempotency::{IdempotencyKey, Lookup};
 use crate::entity::idle::IdleEntity;
+use crate::entity::inboxes::Repair;
 use crate::entity::interface::{Arrival, Output, Shell, Turn, TurnId, Work};
 use crate::entity::mailboxes::{Content, Mail, Queued, REQUEST_BYTES};
+use crate::entity::message::{FailedMessage, inbox_rows};
 use crate::entity::protocol::{Action, CallId, Response};
 use crate::entity::record::Chore;
 use crate::entity::release::{OldestTurn, Release};
-use crate::entity::store::{Key, Selection};
+use crate::entity::rows::Rows;
+use crate::entity::store::{Key, RowRange, Selection};
 use crate::entity::store_client::Reader;
 use crate::messages::shedding::latest_start;
 use crate::types::{Blob, Time, hash64};
@@ -32,9 +35,11 @@ const EXISTED: &[u8] = &[1];
 enum Step {
     /// It goes to sleep, with its stop hook if it has one.
     Sleep,
-    /// It handles its first mail, which has this ticket.
+    /// It handles the mail with this ticket.
     Dispatch { ticket: u64 },
-    /// It must read the idempotency key of its first mail, which has this ticket.
+    /// It handles the first message of its inbox.
+    Deliver,
+    /// It must read the idempotency key of the mail with this ticket.
     LookUp { ticket: u64 },
     /// It has no mail.
     Rest,
@@ -51,11 +56,16 @@ impl<S: Shell> ShardEpoch<S> {
         key: &Key,
         arrival: Arrival<S>,
     ) {
+        if let Action::Repair { message: row, discards } = arrival.request.action {
+            let ticket = cx.tickets.next();
+            let waiter = Waiter { caller: arrival.caller, deadline: arrival.deadline, ticket };
+            return self.queue_repair(cx, key, Repair { row, discards, waiter });
+        }
         if !self.mailboxes.has_room(cx.budget, key, &arrival) {
             return cx.outputs.respond(arrival.caller, Response::MailboxFull);
         }
         let mut idempotency = None;
-        if let Action::Call { message, idempotency_key: Some(name) } = &arrival.request.action {
+        if let Some((message, Some(name))) = arrival.request.action.message() {
             idempotency = Some((IdempotencyKey::new(name, message), Lookup::Unread));
         }
         let is_delayed = self.activations.get(key).is_some_and(|entity| entity.is_running())
@@ -66,6 +76,14 @@ impl<S: Shell> ShardEpoch<S> {
         self.enqueue(cx, key, since, Content::Request(queued));
     }
 
+    fn queue_repair(&mut self, cx: &mut Context<'_, S>, key: &Key, repair: Repair<Waiter<S>>) {
+        if !inbox_rows().contains(&repair.row) {
+            cx.outputs.respond(repair.waiter.caller, Response::Exists(false));
+        } else if let Some(refused) = self.inboxes.push_repair(key, repair) {
+            cx.outputs.respond(refused.waiter.caller, Response::MailboxFull);
+        }
+    }
+
     /// A timer that could not run does not count, because it would take the room of other shards.
     pub(in crate::entity) fn has_due_timer(&self, cx: &mut Context<'_, S>) -> bool {
         self.timers.next_due().is_some_and(|due| due <= cx.wall)
@@ -74,24 +92,66 @@ impl<S: Shell> ShardEpoch<S> {
 
     pub(in crate::entity) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
         let key = self.timers.pop();
-        cx.kind.begin_timer();
+        cx.kind.timers().take();
         self.enqueue(cx, &key, cx.now, Content::Timer);
     }
 
-    fn enqueue(&mut self, cx: &mut Context<'_, S>, key: &Key, since: Time, content: Content<S>) {
+    pub(in crate::entity) fn has_due_job(&self, cx: &mut Context<'_, S>) -> bool {
+        self.jobs.next_due().is_some_and(|due| due <= cx.wall)
+            && cx.outputs.attempts().may_begin()
+            && self.admits(cx, None, true)
+    }
+
+    pub(in crate::entity) fn fire_job(&mut self, cx: &mut Context<'_, S>) {
+        let key = self.jobs.pop();
+        cx.kind.jobs().take();
+        self.enqueue(cx, &key, cx.now, Content::JobDue);
+    }
+
+    pub(super) fn enqueue(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        since: Time,
+        content: Content<S>,
+    ) {
         let ticket = cx.tickets.next();
         let has_key = content.lookup().is_some();
         self.mailboxes.push(cx.budget, key, Mail { ticket, since, content });
+        if has_key {
+            self.look_up(cx, key, ticket);
+        }
+        self.activate(cx, key, ticket);
+    }
+
+    /// Lets an entity look at work that has come with `ticket`.
+    fn activate(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
         if let Some(entity) = self.activations.get_mut(key) {
             entity.end_idle(cx.kind.idle_mut());
-            if has_key {
-                self.look_up(cx, key, ticket);
-            }
             return self.advance(cx, key);
         }
         self.activations.insert(key.clone(), Box::new(Activation::new(ticket)));
         if matches!(self.own, OwnRecord::Known(_) | OwnRecord::Damaged(_)) {
             self.load(cx, key);
+        }
+    }
+
+    pub(super) fn handle_inbox_rows(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        range: &RowRange,
+        rows: &Rows,
+    ) {
+        let clocks = (cx.now, cx.wall);
+        for failed in self.inboxes.handle_rows(key, clocks, (range, rows), cx.inbox_bytes) {
+            let id = self.shard.row_id(key.clone(), failed.row);
+            let message = FailedMessage::from_row(id, &failed.bytes, cx.wall, failed.cause);
+            self.inboxes.note_failure(message);
+        }
+        if self.inboxes.first(key).is_some() {
+            let ticket = cx.tickets.next();
+            self.activate(cx, key, ticket);
         }
     }
 
@@ -119,7 +179,7 @@ impl<S: Shell> ShardEpoch<S> {
         mail: u64,
         bytes: Option<Blob>,
     ) {
-        let is_next = self.mailboxes.first(key).is_some_and(|first| first.ticket == mail);
+        let is_next = self.mailboxes.is_next(key, mail);
         // Otherwise a turn has written the row since the read began.
         if let Some((_, lookup @ Lookup::Reading)) = self.mailboxes.idempotency(key, mail) {
             // The budget of the mailboxes has no room for large replies, so these are read again.
@@ -169,6 +229,7 @@ impl<S: Shell> ShardEpoch<S> {
             match self.next_step(cx, key) {
                 Step::Sleep => self.sleep(cx, key),
                 Step::Dispatch { ticket } => self.dispatch(cx, key, ticket),
+                Step::Deliver => self.deliver(cx, key),
                 Step::LookUp { ticket } => self.look_up(cx, key, ticket),
                 Step::Rest => return self.rest(cx, key),
                 Step::Block => {
@@ -181,27 +242,52 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     fn next_step(&self, cx: &mut Context<'_, S>, key: &Key) -> Step {
-        let Some(entity) = self.activations.get(key).filter(|entity| !entity.is_running()) else {
+        let Some(entity) = self.activations.get(key) else { return Step::Wait };
+        let errand = self.mailboxes.first_errand(key).filter(|_| !entity.is_loading());
+        if let Some(errand) = errand.filter(|errand| !self.runs_same_key(key, errand)) {
+            match (self.admits(cx, None, true), step_of(errand)) {
+                (false, _) if entity.is_running() => return Step::Block,
+                (false, _) | (true, Step::Wait) => (),
+                (true, step) => return step,
+            }
+        }
+        if entity.is_running() {
             return Step::Wait;
-        };
+        }
         if entity.wants_to_sleep() {
             return Step::Sleep;
         }
+        let has_message = self.inboxes.first(key).is_some();
+        let mail = self.mailboxes.first(key).filter(|_| !(has_message && entity.prefers_message()));
+        let next = match mail {
+            Some(mail) => Some((mail.content.method(), step_of(mail))),
+            None => has_message.then_some((Some(Routine::Message), Step::Deliver)),
+        };
         let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
         let owes_stop_hook = entity.is_awake() && cx.kind.config().has_stop_hook;
-        match self.mailboxes.first(key) {
+        match next {
             Some(_) if entity.is_loading() => Step::Wait,
-            Some(mail) if self.admits(cx, mail.content.method(), entity.is_awake()) => {
-                match mail.content.lookup() {
-                    Some(Lookup::Unread) => Step::LookUp { ticket: mail.ticket },
-                    Some(Lookup::Reading) => Step::Wait,
-                    Some(Lookup::Known(_)) | None => Step::Dispatch { ticket: mail.ticket },
-                }
-            }
+            Some((routine, step)) if self.admits(cx, routine, entity.is_awake()) => step,
             _ if is_closed && owes_stop_hook => Step::Sleep,
             Some(_) => Step::Block,
             None => Step::Rest,
         }
+    }
+
+    /// Returns whether the running turn of an entity has the idempotency key of `mail`.
+    fn runs_same_key(&self, key: &Key, mail: &Mail<S>) -> bool {
+        let Some(row) = mail.content.idempotency_row() else { return false };
+        self.running.values().any(|turn| match &turn.purpose {
+            Purpose::Call(RunningCall { idempotency_key: Some(own), .. }) => {
+                own.row() == row && turn.key == *key
+            }
+            Purpose::Call(_)
+            | Purpose::Start { .. }
+            | Purpose::Inspect(_)
+            | Purpose::Timer
+            | Purpose::Message
+            | Purpose::Stop => false,
+        })
     }
 
     /// Returns whether an entity may handle mail now that runs `method`.
@@ -250,19 +336,30 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Handles the first mail of an entity, or wakes the entity for it.
+    /// Handles the mail with `ticket`, or wakes the entity for it.
     fn dispatch(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
         let entity = &self.activations[key];
-        let content = &self.mailboxes.first(key).expect("the entity has mail").content;
-        let Content::Request(queued) = content else { return self.dispatch_timer(cx, key, ticket) };
+        let content = &self.mailboxes.get(key, ticket).expect("the entity has that mail").content;
+        let queued = match content {
+            Content::Request(queued) => queued,
+            Content::Timer => return self.dispatch_timer(cx, key, ticket),
+            Content::JobDue => {
+                self.mailboxes.remove(cx.budget, key, ticket);
+                return self.begin_due_jobs(cx, key);
+            }
+            Content::JobLost => {
+                self.mailboxes.remove(cx.budget, key, ticket);
+                return self.recover_jobs(cx, key);
+            }
+        };
         let latest_start = self.latest_start(entity, queued);
         let is_late = latest_start <= cx.now;
         let known = known_response(entity, queued);
         if known.is_none() && !is_late && content.method().is_some() && !entity.is_awake() {
-            return self.wake(cx, key, ticket, Some(queued.arrival.context.clone()));
+            return self.wake(cx, key, Some(ticket), Some(queued.arrival.context.clone()));
         }
         let Some(Content::Request(queued)) = self.mailboxes.remove(cx.budget, key, ticket) else {
-            panic!("the first mail is that request");
+            panic!("the mail is that request");
         };
         let Queued { arrival, idempotency, .. } = *queued;
         let idempotency_key = idempotency.map(|(own, _)| own);
@@ -282,17 +379,51 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Action::Delete => return self.delete(cx, key, id, waiter),
             Action::Inspect => {
-                let bytes = self.activation(key).record_bytes();
-                self.begin_turn(cx, key, Purpose::Inspect(waiter), Work::Inspect { bytes })
+                let entity = self.activation(key);
+                let work = Work::Inspect {
+                    bytes: entity.record_bytes(),
+                    jobs: entity.record().jobs().views(),
+                };
+                self.begin_turn(cx, key, Purpose::Inspect(waiter), work)
             }
             Action::Call { message, .. } => {
-                let is_from_turn = request.is_from_turn;
-                let call = RunningCall { waiter, method, id, idempotency_key, is_from_turn };
+                let call = RunningCall { waiter, method, id, idempotency_key };
                 let work = Work::Call { id, message, latest_start };
                 self.begin_turn(cx, key, Purpose::Call(call), work)
             }
+            Action::Send { call, .. } => {
+                // The outcome of a job follows what the job has sent, so both have one sender.
+                let sender = request.attempt.map(|_| self.name_of(key));
+                let request = RunningCall { waiter, method, id, idempotency_key };
+                return self.store_message(cx, key, request, sender, call);
+            }
+            Action::Report(attempt, report) => {
+                return self.handle_job_report(cx, key, waiter, attempt, report);
+            }
+            Action::CancelJob(name) => return self.cancel_job(cx, key, waiter, &name),
+            Action::Repair { .. } => unreachable!("a repair waits in the inbox"),
         };
         turn.context = Some(context);
+        cx.outputs.push(Output::Run(turn));
+    }
+
+    /// Handles the first message of an entity, or wakes the entity for it.
+    fn deliver(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        let entity = &self.activations[key];
+        let (row, envelope) = self.inboxes.first(key).expect("the entity has a message");
+        if let Some(reason) = entity.damage().cloned() {
+            return self.postpone_message(cx, key, &DiscardCause::Undecodable { reason });
+        }
+        if envelope.is_stale(entity.record().life()) {
+            let (row, _) = self.inboxes.pop(key, true, cx.now, cx.inbox_bytes);
+            self.commits.write([(key.clone(), row, None)]);
+            return;
+        }
+        if !entity.is_awake() {
+            return self.wake(cx, key, None, None);
+        }
+        let work = Work::Message(Box::new(envelope.delivery(row.clone())));
+        let turn = self.begin_turn(cx, key, Purpose::Message, work);
         cx.outputs.push(Output::Run(turn));
     }
 
@@ -316,7 +447,7 @@ impl<S: Shell> ShardEpoch<S> {
         let reply = if existed { Blob::from(EXISTED) } else { Blob::default() };
         record.calls_mut().insert(cx.wall, call, generation, Some(reply));
         record.plan_reply_removal(cx.wall);
-        let sequence = self.write(cx, key, Vec::new());
+        let sequence = self.write(cx, key, Changes::default());
         for reply in self.followers.handle_change(key, |_| true) {
             self.commits.hold(reply);
         }
@@ -334,14 +465,18 @@ impl<S: Shell> ShardEpoch<S> {
         let record = entity.record();
         let chore = record.next_chore().filter(|(due, _)| *due <= cx.wall).map(|(_, chore)| chore);
         if chore == Some(Chore::Timer) && !entity.is_awake() {
-            return self.wake(cx, key, ticket, None);
+            return self.wake(cx, key, Some(ticket), None);
         }
         self.mailboxes.remove(cx.budget, key, ticket);
         match chore {
             Some(Chore::Timer) => (),
             Some(Chore::Cleanup) => return self.begin_cleanup(cx, key),
+            Some(Chore::Deadline) => {
+                self.write(cx, key, Changes::default());
+                return self.finish_timer(cx, key);
+            }
             Some(Chore::Removal) => {
-                self.remove_record(cx, key, Vec::new());
+                self.remove_record(cx, key, Changes::default());
                 return self.finish_timer(cx, key);
             }
             None => return self.finish_timer(cx, key),
@@ -354,7 +489,13 @@ impl<S: Shell> ShardEpoch<S> {
         cx.outputs.push(Output::Run(turn));
     }
 
-    fn wake(&mut self, cx: &mut Context<'_, S>, key: &Key, mail: u64, context: Option<S::Context>) {
+    fn wake(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        mail: Option<u64>,
+        context: Option<S::Context>,
+    ) {
         let mut turn = self.begin_turn(cx, key, Purpose::Start { mail }, Work::Start);
         turn.context = context;
         cx.outputs.push(Output::Run(turn));
@@ -395,6 +536,15 @@ impl<S: Shell> ShardEpoch<S> {
     }
 }
 
+/// Returns the next step for `mail`, once its entity may handle it.
+fn step_of<S: Shell>(mail: &Mail<S>) -> Step {
+    match mail.content.lookup() {
+        Some(Lookup::Unread) => Step::LookUp { ticket: mail.ticket },
+        Some(Lookup::Reading) => Step::Wait,
+        Some(Lookup::Known(_)) | None => Step::Dispatch { ticket: mail.ticket },
+    }
+}
+
 /// Returns the response to a request that must not run, such as a repeated one (rule 4).
 fn known_response<S: Shell>(entity: &Activation<S::Value>, queued: &Queued<S>) -> Option<Response> {
     if let Some(reason) = entity.damage().cloned() {
@@ -414,8 +564,12 @@ fn known_response<S: Shell>(entity: &Activation<S::Value>, queued: &Queued<S>) -
             }
         };
     }
+    let is_superseded = |attempt| !entity.record().jobs().admits(attempt);
     match recall {
-        Recall::New => None,
+        Recall::New => request.attempt.is_some_and(is_superseded).then_some(Response::Superseded),
+        Recall::Handled(_) if matches!(request.action, Action::Send { .. }) => {
+            Some(Response::Reply(Blob::default()))
+        }
         Recall::Handled(Some(reply)) if request.action == Action::Delete => {
             Some(Response::Exists(*reply == *EXISTED))
         }

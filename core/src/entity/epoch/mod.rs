@@ -16,18 +16,22 @@ use core::time::Duration;
 use crate::entity::activation::Activation;
 use crate::entity::commit_queue::CommitQueue;
 use crate::entity::context::Context;
+use crate::entity::crash_scan::CrashScan;
+use crate::entity::due_index::{Band, is_entity_of};
 use crate::entity::event::{EventKind, LargeEntity, Loss, MailboxView, Report, Routine};
 use crate::entity::followers::Followers;
 use crate::entity::gate::{Abandoned, Held, Waiter};
 use crate::entity::idempotency::IdempotencyKey;
+use crate::entity::inboxes::Inboxes;
 use crate::entity::interface::{EntityId, Output, Shell, TurnId};
-use crate::entity::mailboxes::Mailboxes;
+use crate::entity::mailboxes::{Content, Mailboxes};
+use crate::entity::message::{EntityName, inbox_rows};
 use crate::entity::protocol::{CallId, Response};
 use crate::entity::record::{ENTITY_BYTES_MAX, EntityRecord};
 use crate::entity::release::Release;
-use crate::entity::rows::Rows;
+use crate::entity::rows::{Rows, WAITING_JOBS};
 use crate::entity::shard_record::{LiveShardRecord, ShardRecord};
-use crate::entity::store::{Commit, Key, Page, Read, Selection, Shard};
+use crate::entity::store::{Commit, DueRow, Key, Page, Read, Selection, Shard};
 use crate::entity::store_client::{Completion, EpochId, Query, Reader};
 use crate::entity::timer_queue::TimerQueue;
 use crate::types::{Blob, Map, Set, Time, WallTime};
@@ -61,6 +65,10 @@ pub(super) struct ShardEpoch<S: Shell> {
     blocked: Set<Key>,
     commits: CommitQueue<Held<S>>,
     timers: TimerQueue,
+    /// The entities with a job that waits to begin.
+    jobs: TimerQueue,
+    crashes: CrashScan,
+    inboxes: Inboxes<Waiter<S>>,
     release: Option<Release>,
     /// The entities that a closing shard has not yet asked to run their stop hooks.
     unstopped: Vec<Key>,
@@ -100,13 +108,16 @@ struct Running<S: Shell> {
 }
 
 enum Purpose<S: Shell> {
-    /// Wakes the entity for the mail with this ticket, which stays in the mailbox.
+    /// Wakes the entity for the mail with this ticket, which stays in the mailbox. Without a ticket,
+    /// it wakes for the first message of its inbox.
     Start {
-        mail: u64,
+        mail: Option<u64>,
     },
     Call(RunningCall<S>),
     Inspect(Waiter<S>),
     Timer,
+    /// Handles the first message of the inbox, which stays there meanwhile.
+    Message,
     Stop,
 }
 
@@ -115,7 +126,6 @@ struct RunningCall<S: Shell> {
     method: u16,
     id: CallId,
     idempotency_key: Option<IdempotencyKey>,
-    is_from_turn: bool,
 }
 
 impl<S: Shell> Purpose<S> {
@@ -125,6 +135,7 @@ impl<S: Shell> Purpose<S> {
             Self::Call(call) => Routine::Method(call.method),
             Self::Inspect(_) => Routine::Inspect,
             Self::Timer => Routine::Timer,
+            Self::Message => Routine::Message,
             Self::Stop => Routine::Stop,
         }
     }
@@ -132,7 +143,7 @@ impl<S: Shell> Purpose<S> {
     fn into_waiter(self) -> Option<Waiter<S>> {
         match self {
             Self::Call(RunningCall { waiter, .. }) | Self::Inspect(waiter) => Some(waiter),
-            Self::Start { .. } | Self::Timer | Self::Stop => None,
+            Self::Start { .. } | Self::Timer | Self::Message | Self::Stop => None,
         }
     }
 }
@@ -151,7 +162,10 @@ impl<S: Shell> ShardEpoch<S> {
             followers: Followers::new(),
             blocked: Set::new(),
             commits: CommitQueue::new(),
-            timers: TimerQueue::default(),
+            timers: TimerQueue::new(Band::Timers, Blob::default()),
+            jobs: TimerQueue::new(Band::Jobs, [WAITING_JOBS].into()),
+            crashes: CrashScan::new(),
+            inboxes: Inboxes::new(),
             release: None,
             unstopped: Vec::new(),
             large: Map::new(),
@@ -179,8 +193,21 @@ impl<S: Shell> ShardEpoch<S> {
             self.own = OwnRecord::Reading;
             self.read(cx, &self.shard.own_key(), Selection::One(Blob::default()), Reader::Shard);
         }
-        if let Some(query) = self.timers.poll_query(cx.wall, &self.shard) {
-            cx.store.find_due(self.id, query);
+        let knows_members = cx.outputs.attempts().knows_members();
+        let crashes = knows_members.then(|| self.crashes.poll_query(cx.now, &self.shard)).flatten();
+        let queries = [
+            (Band::Timers, self.timers.poll_query(cx.wall, &self.shard)),
+            (Band::Jobs, self.jobs.poll_query(cx.wall, &self.shard)),
+            (Band::Attempts, crashes),
+            (Band::Messages, self.inboxes.poll_query(&self.shard)),
+        ];
+        for (band, query) in queries {
+            if let Some(query) = query {
+                cx.store.find_due(self.id, band, query);
+            }
+        }
+        while let Some((key, rows)) = self.inboxes.poll_read() {
+            self.read(cx, &key, rows, Reader::Inbox);
         }
         if self.commits.announce(cx.now) {
             cx.store.announce_commit(self.id);
@@ -197,9 +224,11 @@ impl<S: Shell> ShardEpoch<S> {
         assert!(self.is_open(), "rule 1: a read follows the open");
         let unconfirmed = match reader {
             Reader::Shard | Reader::Activation => Vec::new(),
-            Reader::Request(_) | Reader::Turn { .. } | Reader::Follower(_) | Reader::Cleanup => {
-                self.commits.unconfirmed(key, &rows)
-            }
+            Reader::Request(_)
+            | Reader::Turn { .. }
+            | Reader::Follower(_)
+            | Reader::Cleanup
+            | Reader::Inbox => self.commits.unconfirmed(key, &rows),
         };
         let is_known = matches!(rows, Selection::One(_)) && !unconfirmed.is_empty();
         let read = Read { shard: self.shard.clone(), key: key.clone(), rows };
@@ -227,7 +256,7 @@ impl<S: Shell> ShardEpoch<S> {
     pub(super) fn waits_for(&self, query: &Query) -> bool {
         let key = &query.read.key;
         match query.reader {
-            Reader::Shard | Reader::Cleanup => true,
+            Reader::Shard | Reader::Cleanup | Reader::Inbox => true,
             Reader::Activation => {
                 self.activations.get(key).is_some_and(|entity| entity.is_loading())
             }
@@ -263,8 +292,32 @@ impl<S: Shell> ShardEpoch<S> {
                 let refused = self.commits.take_sent();
                 self.abandon(cx, refused, Loss::Fenced, is_in_doubt);
             }
-            Completion::Due(page) => self.timers.handle_page(page, &self.shard),
+            Completion::Due(band, page) => self.handle_due(cx, band, page),
         }
+    }
+
+    fn handle_due(&mut self, cx: &mut Context<'_, S>, band: Band, page: Vec<DueRow>) {
+        match band {
+            Band::Timers => self.timers.handle_page(page, &self.shard),
+            Band::Jobs => self.jobs.handle_page(page, &self.shard),
+            Band::Attempts => {
+                let is_gone = |runner| cx.outputs.attempts().is_gone(runner);
+                for key in self.crashes.handle_page(page, &self.shard, is_gone) {
+                    self.enqueue(cx, &key, cx.now, Content::JobLost);
+                }
+            }
+            Band::Messages => self.inboxes.handle_page(page, &self.shard),
+        }
+    }
+
+    pub(super) fn handle_hint(&mut self, keys: &[Key]) {
+        for key in keys.iter().filter(|key| is_entity_of(&self.shard, key)) {
+            self.inboxes.hint(key);
+        }
+    }
+
+    pub(super) fn handle_lost_member(&mut self) {
+        self.crashes.repeat();
     }
 
     /// Takes what the store has `found` for the read with `ticket`.
@@ -296,6 +349,10 @@ impl<S: Shell> ShardEpoch<S> {
                 };
                 self.handle_cleanup_rows(cx, &key, &range, rows);
             }
+            Reader::Inbox => match selection {
+                Selection::Range { range, .. } => self.handle_inbox_rows(cx, &key, &range, &rows),
+                Selection::One(_) => self.repair_message(cx, &key, only(rows)),
+            },
         }
     }
 
@@ -357,10 +414,21 @@ impl<S: Shell> ShardEpoch<S> {
         for held in self.commits.confirm(cx.now, sequence) {
             held.pass(&self.shard, cx.outputs);
         }
-        for (id, record) in writes.into_iter().filter(|(id, _)| id.is_record()) {
-            self.timers.set(&id.key, record.and_then(|record| record.due));
-            // An entity that sleeps has stayed only for this write.
-            self.advance(cx, &id.key);
+        let inbox = inbox_rows();
+        for (id, row) in writes {
+            // Only a message can belong to another shard.
+            if inbox.contains(&id.row) {
+                let handled = &mut cx.totals.handled_messages;
+                *handled = handled.saturating_add(row.is_none().into());
+                continue;
+            }
+            let due = row.and_then(|row| row.due);
+            self.timers.handle_write(&id.key, &id.row, due);
+            self.jobs.handle_write(&id.key, &id.row, due);
+            if id.is_record() {
+                // An entity that sleeps has stayed only for this write.
+                self.advance(cx, &id.key);
+            }
         }
         self.advance_blocked(cx);
     }
@@ -368,8 +436,8 @@ impl<S: Shell> ShardEpoch<S> {
     /// Returns when [`handle_timeout`](Self::handle_timeout) has work, or the next timer falls due.
     pub(super) fn poll_timeout(&self, now: Time, wall: WallTime) -> Option<Time> {
         let open = if let Phase::Waiting { until } = self.phase { Some(until) } else { None };
-        let timer = self.timers.next_due().filter(|due| wall < *due);
-        let timer = timer.map(|due| now + due.since(wall));
+        let due = [self.timers.next_due(), self.jobs.next_due()].into_iter().flatten();
+        let timer = due.filter(|due| wall < *due).min().map(|due| now + due.since(wall));
         let release = self.release.as_ref().map(|release| release.next_check(now));
         [open, timer, release, self.mailboxes.next_expiry()].into_iter().flatten().min()
     }
@@ -390,6 +458,9 @@ impl<S: Shell> ShardEpoch<S> {
             }
             OwnRecord::Known(_) | OwnRecord::Unread | OwnRecord::Reading => (),
         }
+        let is_running =
+            |key: &_| self.activations.get(key).is_some_and(|found| found.is_running());
+        self.inboxes.keep_house(cx.now, is_running);
         for reply in self.followers.take_quiet(cx.now) {
             self.commits.hold(reply);
         }
@@ -495,7 +566,11 @@ impl<S: Shell> ShardEpoch<S> {
             entity.end_idle(cx.kind.idle_mut());
             cx.outputs.drop_value(entity.take_value());
         }
-        cx.kind.end_timers(self.timers.firing());
+        for waiter in self.inboxes.end(cx.now, cx.inbox_bytes) {
+            cx.outputs.respond(waiter.caller, Response::NotOwner);
+        }
+        cx.kind.timers().give_back(self.timers.firing());
+        cx.kind.jobs().give_back(self.jobs.firing());
         let sent = self.commits.take_sent();
         let (unsettled, mut abandoned): (_, Vec<_>) =
             sent.into_iter().partition(Held::outlives_epoch);
@@ -536,6 +611,16 @@ impl<S: Shell> ShardEpoch<S> {
             report.overdue_timers += count;
             report.overdue_reason = Some(reason);
         }
+        if let Some((count, reason)) = self.jobs.failures(self.shard.kind()) {
+            report.failing_jobs += count;
+            report.failing_job_reason = Some(reason);
+        }
+        report.failed_messages.extend(self.inboxes.failed().cloned());
+        let delay = self.inboxes.oldest().map_or(Duration::ZERO, |sent_at| wall.since(sent_at));
+        report.message_delay = report.message_delay.max(delay);
+        if let OwnRecord::Known(own) = &self.own {
+            report.receivers.extend_from_slice(own.receivers());
+        }
         for (key, &bytes) in &self.large {
             if report.largest.as_ref().is_none_or(|largest| largest.bytes < bytes) {
                 let shard = self.shard.clone();
@@ -566,6 +651,10 @@ impl<S: Shell> ShardEpoch<S> {
 
     fn entity_id(&self, key: &Key) -> EntityId {
         EntityId { key: key.clone(), shard: self.shard.clone() }
+    }
+
+    fn name_of(&self, key: &Key) -> EntityName {
+        EntityName { kind: self.shard.shared_kind(), key: key.clone() }
     }
 
     fn report(&self, cx: &mut Context<'_, S>, key: Option<&Key>, kind: EventKind) {

@@ -1,33 +1,39 @@
-//! The way from a turn to the commit queue. A turn stages its record and its outputs, or nothing.
+//! The way from a turn or an errand to the commit queue. It stages its record, its rows and its
+//! outputs, or nothing.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::mem;
 
 use crate::api::DiscardCause;
+use crate::codec::encode;
 use crate::entity::cleanup::{Clocks, GARBAGE_MAX};
-use crate::entity::commit_queue::Write;
+use crate::entity::commit_queue::{Changes, Write};
 use crate::entity::context::Context;
 use crate::entity::epoch::{HOUSEKEEPING_PERIOD, Purpose, Running, RunningCall, ShardEpoch};
 use crate::entity::event::EventKind;
 use crate::entity::followers::Follower;
 use crate::entity::gate::{Held, Waiter};
 use crate::entity::idempotency::IdempotencyKey;
+use crate::entity::inboxes::Repair;
 use crate::entity::interface::{
     Arrival, Change, Feed, Finished, Outcome, Output, Reply, Shell, TurnId,
 };
+use crate::entity::jobs::{AttemptId, JobId, JobReport};
 use crate::entity::mailboxes::Content;
+use crate::entity::message::{EntityName, Envelope, Message, Role, Stamp, StoredCall};
 use crate::entity::protocol::{CallId, REPLY_BYTES_MAX, Response};
 use crate::entity::record::EntityRecord;
-use crate::entity::rows::{Generation, RowChanges, Rows};
+use crate::entity::rows::{Generation, RowChanges, Rows, TURN_BYTES_MAX};
 use crate::entity::store::{Key, Row, RowRange};
 use crate::entity::store_client::Reader;
-use crate::types::Blob;
+use crate::types::{Blob, hash64};
 
-/// An outbox holds as many effects as a mailbox holds requests. Hooks and the messages of entities
-/// may fill it to this multiple, or two entities with full outboxes would block each other.
-const BACKLOG_FOR_ENTITIES: usize = 64;
+/// An outbox holds as many effects as a mailbox holds requests. Hooks may fill it to this multiple,
+/// so that a full outbox does not keep its entity from waking.
+const BACKLOG_FOR_HOOKS: usize = 64;
 
 impl<S: Shell> ShardEpoch<S> {
     /// A call of a turn must not reveal an earlier turn that can still be lost (rule 3).
@@ -53,8 +59,13 @@ impl<S: Shell> ShardEpoch<S> {
         let key = running.key.clone();
         let routine = running.purpose.routine();
         cx.kind.end_turn(routine);
+        let is_message =
+            matches!(running.purpose, Purpose::Message | Purpose::Start { mail: None });
+        let has_delayed = self.inboxes.first(&key).is_some()
+            && (!is_message || self.mailboxes.first(&key).is_some());
         let entity = self.activation(&key);
         entity.end_turn(value);
+        entity.charge(is_message, cx.now.since(running.began), has_delayed);
         if !matches!(outcome, Outcome::Refused(_) | Outcome::TooLate) {
             entity.service_times_mut().record(routine, running.began, cx.now);
             cx.kind.service_times().record(routine, running.began, cx.now);
@@ -70,7 +81,11 @@ impl<S: Shell> ShardEpoch<S> {
                 Purpose::Call(call) => {
                     self.answer(cx, &key, call.waiter, Response::Refused(failure))
                 }
-                Purpose::Start { .. } | Purpose::Inspect(_) | Purpose::Timer | Purpose::Stop => {
+                Purpose::Start { .. }
+                | Purpose::Inspect(_)
+                | Purpose::Timer
+                | Purpose::Message
+                | Purpose::Stop => {
                     let reason = format!("a stored message, because the entity {failure}");
                     self.discard(cx, running, DiscardCause::Undecodable { reason });
                 }
@@ -93,27 +108,27 @@ impl<S: Shell> ShardEpoch<S> {
         if finished.change == Change::Delete {
             finished.rows = RowChanges::default();
         }
-        let writes = match self.update_record(cx, &running, &mut finished) {
-            Ok(writes) => writes,
+        let changes = match self.update_record(cx, &running, &mut finished) {
+            Ok(changes) => changes,
             Err(cause) => {
                 cx.outputs.drop_effects(finished.effects);
                 cx.outputs.push(Output::Cancel(turn));
                 return self.discard(cx, running, cause);
             }
         };
-        let is_written = writes.is_some();
+        let is_written = changes.is_some();
         if is_written && finished.change == Change::Delete {
             self.activation(&running.key).record_mut().plan_reply_removal(cx.wall);
         }
         let Running { key, purpose, .. } = running;
         let mut step = EventKind::TurnEnded { turn: turn.number };
-        if let Some(writes) = writes {
+        if let Some(changes) = changes {
             let woken = self.followers.handle_change(&key, |rows| {
                 finished.change == Change::Delete
                     || finished.rows.garbage.iter().any(|garbage| garbage.overlaps(rows))
-                    || writes.iter().any(|(_, row, _)| rows.contains(row))
+                    || changes.writes.iter().any(|(_, row, _)| rows.contains(row))
             });
-            let sequence = self.write(cx, &key, writes);
+            let sequence = self.write(cx, &key, changes);
             for reply in woken {
                 self.commits.hold(reply);
             }
@@ -138,7 +153,7 @@ impl<S: Shell> ShardEpoch<S> {
             Purpose::Timer => self.finish_timer(cx, &key),
             // The mail that has woken the entity runs before any sleep.
             Purpose::Start { .. } => self.advance(cx, &key),
-            Purpose::Stop => (),
+            Purpose::Message | Purpose::Stop => (),
         }
         if finished.sleeps {
             self.put_to_sleep(cx, &key);
@@ -152,7 +167,7 @@ impl<S: Shell> ShardEpoch<S> {
         cx: &mut Context<'_, S>,
         running: &Running<S>,
         finished: &mut Finished<S>,
-    ) -> Result<Option<Vec<Write>>, DiscardCause> {
+    ) -> Result<Option<Changes>, DiscardCause> {
         let reply = match &finished.reply {
             Reply::Now(reply) => Some(check_reply(reply.clone())?),
             Reply::Later | Reply::Feed(..) => None,
@@ -161,8 +176,16 @@ impl<S: Shell> ShardEpoch<S> {
         if has_effects {
             self.check_backlog(cx, running)?;
         }
-        let entity = self.activation(&running.key);
-        check_rows(entity.record(), &finished.rows)?;
+        let key = &running.key;
+        // Two runs of a node can have one seed, but never one epoch.
+        let salt = hash64(&self.epoch().to_be_bytes());
+        let entity = self.activation(key);
+        check_size(entity.record(), key, finished)?;
+        let orders = mem::take(&mut finished.jobs);
+        let has_orders = !orders.is_empty();
+        let new_id = || JobId::new(cx.random.draw() ^ salt, cx.random.draw());
+        let jobs = has_orders.then(|| entity.record().jobs().after(cx.wall, orders, new_id));
+        let jobs = jobs.transpose()?;
         let mut timers = finished.timers.clone();
         if let Purpose::Start { .. } = running.purpose {
             assert!(entity.is_awake(), "a start returns the value");
@@ -176,15 +199,27 @@ impl<S: Shell> ShardEpoch<S> {
         let record = entity.record_mut();
         let initial_state = &cx.kind.config().initial_state;
         let generation = record.generation();
-        let has_changed = record.apply(cx.wall, finished.change.clone(), timers, initial_state)?
-            || !finished.rows.is_empty();
+        let change = finished.change.clone();
+        let has_changed = record.apply(cx.wall, change, timers, jobs, initial_state)?
+            || !finished.rows.is_empty()
+            || !finished.messages.is_empty();
         record.apply_rows(cx.wall, &finished.rows, initial_state);
         let rows = mem::take(&mut finished.rows.writes).into_iter();
-        let mut writes = Vec::from_iter(
-            rows.map(|(row, bytes)| (running.key.clone(), row, bytes.map(Row::plain))),
-        );
+        let writes = rows.map(|(row, bytes)| (key.clone(), row, bytes.map(Row::plain)));
+        let mut changes = Changes { writes: writes.collect(), messages: Vec::new() };
+        let asks = has_orders || finished.messages.iter().any(|sent| sent.reply_to.is_some());
+        if asks && finished.change != Change::Delete {
+            self.begin_life(cx, key);
+        }
+        for message in mem::take(&mut finished.messages) {
+            self.send(cx, key, message, &mut changes);
+        }
+        if let Purpose::Message = running.purpose {
+            self.finish_message(cx, key, reply.unwrap_or_default(), &mut changes);
+            return Ok(Some(changes));
+        }
         let Purpose::Call(call) = &running.purpose else {
-            return Ok(has_changed.then_some(writes));
+            return Ok(has_changed.then_some(changes));
         };
         let must_run_once = has_changed
             || finished.change != Change::None
@@ -192,13 +227,27 @@ impl<S: Shell> ShardEpoch<S> {
             || running.has_called
             || call.idempotency_key.is_some();
         if !must_run_once || call.id == CallId::FOLLOWER {
-            return Ok(has_changed.then_some(writes));
+            return Ok(has_changed.then_some(changes));
         }
-        record.calls_mut().insert(cx.wall, call.id, generation, reply.clone());
+        self.remember_call(cx, key, call, generation, reply, &mut changes);
+        Ok(Some(changes))
+    }
+
+    /// Lets a call commit with its id, and with its idempotency key (rule 4).
+    fn remember_call(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        call: &RunningCall<S>,
+        generation: Generation,
+        reply: Option<Blob>,
+        changes: &mut Changes,
+    ) {
+        let calls = self.activation(key).record_mut().calls_mut();
+        calls.insert(cx.wall, call.id, generation, reply.clone());
         if let Some(own) = &call.idempotency_key {
-            writes.extend(self.keep_key(cx, &running.key, own, generation, reply));
+            changes.writes.extend(self.keep_key(cx, key, own, generation, reply));
         }
-        Ok(Some(writes))
     }
 
     /// Returns the writes that remember the idempotency key `own` of a call.
@@ -228,10 +277,8 @@ impl<S: Shell> ShardEpoch<S> {
         running: &Running<S>,
     ) -> Result<(), DiscardCause> {
         let multiple = match running.purpose {
-            Purpose::Call(RunningCall { is_from_turn: false, .. }) | Purpose::Timer => 1,
-            Purpose::Call(_) | Purpose::Start { .. } | Purpose::Inspect(_) | Purpose::Stop => {
-                BACKLOG_FOR_ENTITIES
-            }
+            Purpose::Call(_) | Purpose::Timer | Purpose::Message => 1,
+            Purpose::Start { .. } | Purpose::Inspect(_) | Purpose::Stop => BACKLOG_FOR_HOOKS,
         };
         let unsent = cx.outputs.outboxes().unsent(&self.entity_id(&running.key));
         if cx.config.mailbox_capacity.saturating_mul(multiple) <= unsent {
@@ -250,15 +297,21 @@ impl<S: Shell> ShardEpoch<S> {
                 self.answer(cx, key, waiter, Response::Discarded(cause));
             }
             Purpose::Timer => self.postpone_timer(cx, key, &cause),
-            Purpose::Start { mail } => match self.mailboxes.remove(cx.budget, key, mail) {
-                Some(Content::Request(queued)) => {
-                    let Arrival { caller, deadline, .. } = queued.arrival;
-                    let waiter = Waiter { caller, deadline, ticket: mail };
-                    self.answer(cx, key, waiter, Response::Discarded(cause));
+            Purpose::Message | Purpose::Start { mail: None } => {
+                self.postpone_message(cx, key, &cause);
+            }
+            Purpose::Start { mail: Some(mail) } => {
+                match self.mailboxes.remove(cx.budget, key, mail) {
+                    Some(Content::Request(queued)) => {
+                        let Arrival { caller, deadline, .. } = queued.arrival;
+                        let waiter = Waiter { caller, deadline, ticket: mail };
+                        self.answer(cx, key, waiter, Response::Discarded(cause));
+                    }
+                    Some(Content::Timer) => self.postpone_timer(cx, key, &cause),
+                    Some(Content::JobDue | Content::JobLost) => unreachable!("no errand wakes it"),
+                    None => (),
                 }
-                Some(Content::Timer) => self.postpone_timer(cx, key, &cause),
-                None => (),
-            },
+            }
             Purpose::Stop => (),
         }
     }
@@ -313,9 +366,238 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Stages the record of an entity with `writes`, and returns the sequence of their commit. A
-    /// record that has become needless is [removed](Self::remove_record) instead.
-    pub(super) fn write(&mut self, cx: &Context<'_, S>, key: &Key, writes: Vec<Write>) -> u64 {
+    /// Returns the next stamp of the shard, for a message to the kind of `to` (rule 10).
+    fn stamp(&mut self, cx: &Context<'_, S>, to: &EntityName) -> Stamp {
+        let (stamp, own) = self.own_record().stamp(cx.now, &to.kind);
+        if let Some(own) = own {
+            self.commits.write([(self.shard.own_key(), Blob::default(), Some(own))]);
+        }
+        stamp
+    }
+
+    /// Adds the row of a message to `changes` (rule 6).
+    fn post(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        to: EntityName,
+        envelope: &Envelope,
+        changes: &mut Changes,
+    ) {
+        let stamp = self.stamp(cx, &to);
+        changes.messages.push(envelope.address(to, stamp));
+        cx.totals.sent_messages = cx.totals.sent_messages.saturating_add(1);
+    }
+
+    /// Gives an entity the name under which it gets replies, unless it has one.
+    fn begin_life(&mut self, cx: &Context<'_, S>, key: &Key) {
+        if self.activation(key).record().life().is_none() {
+            let life = self.stamp(cx, &self.name_of(key));
+            self.activation(key).record_mut().begin_life(life, &cx.kind.config().initial_state);
+        }
+    }
+
+    fn send(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        message: Message,
+        changes: &mut Changes,
+    ) {
+        let Message { to, call, reply_to } = message;
+        // A turn that deletes its entity has ended its life, and gets no reply.
+        let ask = self.activation(key).record().life().zip(reply_to);
+        let role = ask.map_or(Role::Send, |(life, reply_to)| Role::Ask { life, reply_to });
+        let envelope = Envelope::new(Some(self.name_of(key)), cx.wall, call, role);
+        self.post(cx, to, &envelope, changes);
+    }
+
+    /// Stores a message from outside, as the errand of its `request`.
+    pub(super) fn store_message(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        request: RunningCall<S>,
+        sender: Option<EntityName>,
+        call: StoredCall,
+    ) {
+        let mut changes = Changes::default();
+        let envelope = Envelope::new(sender, cx.wall, call, Role::Send);
+        self.post(cx, self.name_of(key), &envelope, &mut changes);
+        let generation = self.activation(key).record().generation();
+        self.remember_call(cx, key, &request, generation, None, &mut changes);
+        self.write(cx, key, changes);
+        self.answer(cx, key, request.waiter, Response::Reply(Blob::default()));
+    }
+
+    /// Removes the message that a turn has handled, and sends its `reply` (rule 6).
+    fn finish_message(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        reply: Blob,
+        changes: &mut Changes,
+    ) {
+        let (row, envelope) = self.inboxes.pop(key, true, cx.now, cx.inbox_bytes);
+        changes.writes.push((key.clone(), row, None));
+        if let Some((to, reply)) = envelope.into_reply(self.name_of(key), cx.wall, reply) {
+            self.post(cx, to, &reply, changes);
+        }
+    }
+
+    /// Keeps the first message of an entity for a later attempt. Its row has the pause, so a failed
+    /// message takes no memory.
+    pub(super) fn postpone_message(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        cause: &DiscardCause,
+    ) {
+        let (row, mut envelope) = self.inboxes.pop(key, false, cx.now, cx.inbox_bytes);
+        envelope.postpone(cx.wall, cx.random, cause.to_string());
+        self.commits.write([(key.clone(), row.clone(), Some(envelope.encode()))]);
+        self.inboxes.note_failure(envelope.describe(self.name_of(key), row, cause.to_string()));
+    }
+
+    /// Carries out the first repair of an inbox. `bytes` are those of its row.
+    pub(super) fn repair_message(&mut self, cx: &Context<'_, S>, key: &Key, bytes: Option<Blob>) {
+        let Repair { row, discards, waiter } = self.inboxes.pop_repair(key);
+        let mut exists = true;
+        match bytes.as_deref().map(Envelope::decode) {
+            None => exists = false,
+            Some(_) if discards => {
+                self.inboxes.forget_failure(key, &row);
+                self.commits.write([(key.clone(), row, None)]);
+            }
+            Some(Ok(mut envelope)) => {
+                envelope.end_pause(cx.wall);
+                self.commits.write([(key.clone(), row, Some(envelope.encode()))]);
+            }
+            // Each sweep tries to decode it.
+            Some(Err(_)) => (),
+        }
+        self.commits.hold(Held::Response(waiter, Response::Exists(exists)));
+    }
+
+    /// Gives the place of a due job to its attempt.
+    pub(super) fn begin_due_jobs(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        cx.kind.jobs().give_back(1);
+        let Some(record) = self.activations[key].sound_record() else {
+            self.jobs.skip(cx.wall);
+            return self.jobs.finish(key, None);
+        };
+        if record.jobs().next_start().is_some_and(|at| at <= cx.wall) {
+            self.write(cx, key, Changes::default());
+        }
+        let next = self.activation(key).record().jobs().next_start();
+        self.jobs.finish(key, next);
+    }
+
+    /// Lets the jobs of an entity begin again that have lost their nodes.
+    pub(super) fn recover_jobs(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        self.crashes.finish();
+        if self.activation(key).damage().is_some() {
+            return self.crashes.repeat_later(cx.now);
+        }
+        let jobs = self.activation(key).record_mut().jobs_mut();
+        if jobs.handle_crashes(cx.wall, cx.random, |runner| cx.outputs.attempts().is_gone(runner)) {
+            self.write(cx, key, Changes::default());
+        }
+    }
+
+    pub(super) fn handle_job_report(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        waiter: Waiter<S>,
+        attempt: AttemptId,
+        report: JobReport,
+    ) {
+        let jobs = self.activation(key).record_mut().jobs_mut();
+        let verdict = jobs.verdict(attempt);
+        if jobs.handle_report(cx.wall, cx.random, attempt, report) {
+            self.write(cx, key, Changes::default());
+        }
+        self.answer(cx, key, waiter, Response::Reply(encode(&verdict).into()));
+    }
+
+    pub(super) fn cancel_job(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        waiter: Waiter<S>,
+        name: &str,
+    ) {
+        let exists = self.activation(key).record_mut().jobs_mut().cancel(name);
+        if exists {
+            self.write(cx, key, Changes::default());
+        }
+        self.answer(cx, key, waiter, Response::Exists(exists));
+    }
+
+    /// Does all that the jobs of an entity allow: it posts outcomes, and begins attempts while the
+    /// node has room. Returns what must wait for the commit of `changes`.
+    fn settle_jobs(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        changes: &mut Changes,
+    ) -> Vec<Held<S>> {
+        let epoch = self.id;
+        let record = self.activation(key).record_mut();
+        let life = record.life();
+        let jobs = record.jobs_mut();
+        let outcomes = jobs.take_outcomes(cx.wall);
+        let mut held = Vec::from_iter(jobs.take_stops().into_iter().map(Held::Stop));
+        while let Some(job) = jobs.next_to_begin(cx.wall)
+            && cx.outputs.attempts().may_begin()
+            && cx.kind.jobs().has_room()
+        {
+            cx.kind.jobs().take();
+            let id = cx.outputs.attempts_mut().claim(cx.tickets.next(), cx.kind_index, epoch);
+            held.push(Held::Attempt(id, key.clone(), Box::new(job.begin(id))));
+        }
+        match jobs.trouble() {
+            Some(reason) => self.jobs.record_failure(key, reason),
+            None => self.jobs.clear_failure(key),
+        }
+        for (call, argument) in outcomes {
+            let life = life.expect("a deletion detaches all jobs");
+            let own = self.name_of(key);
+            let role = Role::Reply { life, argument };
+            self.post(cx, own.clone(), &Envelope::new(Some(own), cx.wall, call, role), changes);
+        }
+        let row = |due| Row { bytes: Blob::default(), due: Some(due), is_listed: false };
+        let index = self.activation(key).update_job_index().into_iter();
+        changes.writes.extend(index.map(|(id, due)| (key.clone(), id, due.map(row))));
+        held
+    }
+
+    /// Stages the record of an entity with `changes`, and returns the sequence of their commit.
+    pub(super) fn write(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        mut changes: Changes,
+    ) -> u64 {
+        let mut held = Vec::new();
+        if !self.activation(key).record().jobs().is_empty() {
+            held = self.settle_jobs(cx, key, &mut changes);
+        }
+        let sequence = self.write_record(cx, key, changes);
+        for output in held {
+            self.commits.hold(output);
+        }
+        sequence
+    }
+
+    /// A record that has become needless is [removed](Self::remove_record) instead.
+    fn write_record(&mut self, cx: &Context<'_, S>, key: &Key, mut changes: Changes) -> u64 {
+        let entity = self.activation(key);
+        // The record must not go under a turn, which has its generation and its watermark.
+        if entity.is_running() && entity.record().is_needless() {
+            let soon = cx.wall.saturating_add(HOUSEKEEPING_PERIOD);
+            entity.record_mut().cleanup_mut().be_due_by(soon);
+        }
         let record = self.activations[key].record();
         if !record.timers().has_failed() {
             self.timers.clear_failure(key);
@@ -324,11 +606,11 @@ impl<S: Shell> ShardEpoch<S> {
         let is_needless = record.is_needless();
         self.note_size(key, record.size());
         if is_needless {
-            return self.remove_record(cx, key, writes);
+            return self.remove_record(cx, key, changes);
         }
         let bytes = encoded.bytes.len();
-        let record = (key.clone(), Blob::default(), Some(encoded));
-        let sequence = self.commits.write(writes.into_iter().chain([record]));
+        changes.writes.push((key.clone(), Blob::default(), Some(encoded)));
+        let sequence = self.commits.write(changes);
         self.activation(key).note_write(sequence, bytes);
         sequence
     }
@@ -339,17 +621,19 @@ impl<S: Shell> ShardEpoch<S> {
         &mut self,
         cx: &Context<'_, S>,
         key: &Key,
-        writes: Vec<Write>,
+        mut changes: Changes,
     ) -> u64 {
         let record = self.activations[key].record();
         assert!(!self.activations[key].is_running(), "rule 1: a turn keeps its record");
         assert!(!record.exists(), "only a deletion removes a state");
+        assert!(record.jobs().is_empty(), "a job runs until it has an outcome");
         assert_eq!(record.cleanup().due(), None, "the record outlasts the other rows");
         let high_watermark = record.calls().high_watermark();
         let own = self.own_record().raise_watermark(cx.now, high_watermark);
         let own = (self.shard.own_key(), Blob::default(), Some(own));
         let removal = (key.clone(), Blob::default(), None);
-        let sequence = self.commits.write(writes.into_iter().chain([own, removal]));
+        changes.writes.extend([own, removal]);
+        let sequence = self.commits.write(changes);
         let empty = EntityRecord::empty(self.own_record().low_watermark());
         let entity = self.activation(key);
         *entity.record_mut() = empty;
@@ -390,18 +674,10 @@ impl<S: Shell> ShardEpoch<S> {
     /// The commit of this step makes the record due again, so a cleanup has the pace of the store.
     fn end_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key, writes: Vec<Write>) {
         let now = self.clocks(cx);
-        let entity = self.activation(key);
-        entity.record_mut().cleanup_mut().end_step(now);
-        // The record must not go under a turn, which has its generation and its watermark.
-        if entity.is_running() && entity.record().is_needless() {
-            entity
-                .record_mut()
-                .cleanup_mut()
-                .be_due_by(cx.wall.saturating_add(HOUSEKEEPING_PERIOD));
-        }
-        self.write(cx, key, writes);
+        self.activation(key).record_mut().cleanup_mut().end_step(now);
+        self.write(cx, key, Changes { writes, messages: Vec::new() });
         self.timers.finish(key, None);
-        cx.kind.end_timers(1);
+        cx.kind.timers().give_back(1);
     }
 
     fn clocks(&mut self, cx: &Context<'_, S>) -> Clocks {
@@ -411,12 +687,12 @@ impl<S: Shell> ShardEpoch<S> {
     pub(super) fn finish_timer(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         let due = self.activation(key).record().due();
         self.timers.finish(key, due);
-        cx.kind.end_timers(1);
+        cx.kind.timers().give_back(1);
     }
 
     fn postpone_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, cause: &DiscardCause) {
         let name = self.activation(key).record_mut().timers_mut().postpone_first(cx.wall);
-        self.write(cx, key, Vec::new());
+        self.write(cx, key, Changes::default());
         self.timers.record_failure(key, format!("timer {name:?}: {cause}"));
         self.finish_timer(cx, key);
     }
@@ -426,19 +702,26 @@ impl<S: Shell> ShardEpoch<S> {
         self.timers.record_failure(key, DiscardCause::Undecodable { reason }.to_string());
         self.timers.skip(cx.wall);
         self.timers.finish(key, None);
-        cx.kind.end_timers(1);
+        cx.kind.timers().give_back(1);
     }
 }
 
-fn check_rows(record: &EntityRecord, rows: &RowChanges) -> Result<(), DiscardCause> {
-    if rows.is_empty() {
-        return Ok(());
-    }
+/// Fails if one commit cannot take the rows and the messages of a turn of the entity `key`.
+fn check_size<S: Shell>(
+    record: &EntityRecord,
+    key: &Key,
+    Finished { rows, messages, .. }: &Finished<S>,
+) -> Result<(), DiscardCause> {
     let ranges = record.cleanup().garbage_ranges();
     if GARBAGE_MAX <= ranges && !rows.garbage.is_empty() {
         return Err(DiscardCause::CleanupBehind { ranges });
     }
-    rows.check(record.generation())
+    let written = if rows.is_empty() { 0 } else { rows.check(record.generation())? };
+    let bytes = written + messages.iter().map(|message| message.bytes(key)).sum::<usize>();
+    if TURN_BYTES_MAX < bytes {
+        return Err(DiscardCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
+    }
+    Ok(())
 }
 
 fn check_reply(reply: Blob) -> Result<Blob, DiscardCause> {

@@ -8,7 +8,8 @@ use ordu_core::entity::Action;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{CallError, Name};
 
-use crate::call::entity::{self, KeysQuery, Query};
+use crate::call::entity::{self, Query};
+use crate::call::shard::KeysQuery;
 use crate::encoding::Data;
 use crate::entity::sweep::{Sweep, Tally};
 use crate::node::Node;

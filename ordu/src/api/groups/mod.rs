@@ -51,7 +51,7 @@ use crate::util::locks::lock;
 /// # let node = ordu::test::node().start().await?;
 /// let rooms = node.groups("default");
 /// let mut lines = rooms.subscribe::<String>("lobby").await?;
-/// rooms.publish("lobby", "welcome").await?;
+/// rooms.publish_at_most_once("lobby", "welcome").await?;
 /// assert_eq!(lines.next().await, Some(Ok("welcome".to_owned())));
 /// # Ok(())
 /// # }
@@ -209,11 +209,11 @@ impl Groups {
     ///
     /// Each node with members receives the value once, so the traffic does not depend on the number
     /// of members. Values from one node to the same member arrive in order, also relative to
-    /// [sent](crate::Call::send) messages. The result counts the members that the value was sent
+    /// [sent](crate::Call::send_at_most_once) messages. The result counts the members that the value was sent
     /// to, not those that have received it.
     ///
     /// In a turn of an entity, the value leaves after the commit, and the result counts nothing.
-    pub fn publish(
+    pub fn publish_at_most_once(
         &self,
         group: impl TryInto<Name, Error: Into<NameError>>,
         value: &(impl Serialize + ?Sized),
@@ -353,7 +353,7 @@ mod tests {
         lock(node.publications()).stamp(0, Author::default(), &group, now, |_| true);
         tokio::time::sleep(SECOND).await;
         let mut late = groups.subscribe::<u8>("ticks").await.unwrap();
-        groups.publish("ticks", &2).await.unwrap();
+        groups.publish_at_most_once("ticks", &2).await.unwrap();
         assert_eq!(early.next().await, Some(Err(Gap)));
         assert_eq!(early.next().await, Some(Ok(2)));
         assert_eq!(late.next().await, Some(Ok(2)));

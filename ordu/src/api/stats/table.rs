@@ -215,6 +215,21 @@ const TABLE: &[Definition] = &[
         "Entities with a timer that fails, or is over 10 s late.",
         |stats| stats.entities.overdue_timers as f64,
     ),
+    one("ordu_entity_messages_sent_total", "Messages that the node has stored.", |stats| {
+        stats.entities.sent_messages as f64
+    }),
+    one("ordu_entity_messages_handled_total", "Stored messages that it has removed.", |stats| {
+        stats.entities.handled_messages as f64
+    }),
+    one("ordu_entity_message_delay_seconds", "Age of the oldest message that is next.", |stats| {
+        stats.entities.message_delay.as_secs_f64()
+    }),
+    one("ordu_entity_messages_failed", "Messages that wait for another attempt.", |stats| {
+        stats.entities.failed_messages as f64
+    }),
+    one("ordu_jobs_running", "Attempts of jobs on the node.", |stats| {
+        stats.entities.running_jobs as f64
+    }),
     histogram(
         "ordu_commit_duration_seconds",
         "Latency of each batch of writes to the store.",

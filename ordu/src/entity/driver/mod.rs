@@ -3,22 +3,25 @@
 //! The task that has an input runs the machine itself, under the one lock of this module. It then
 //! carries out the outputs without the lock, because they run code of users.
 
+mod job_task;
 mod turn_task;
 
 use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu_core::entity::store::{Attempt, Shard};
+use ordu_core::entity::store::{Attempt, Key, Shard};
 use ordu_core::entity::{
-    Config, EntityId, Event, EventKind, Input, Now, Output, Report, Response, ShardId, Shards,
-    TurnId,
+    AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Report, Response,
+    ShardId, Shards, TurnId,
 };
-use ordu_core::{Map, Name, Set, Time};
+use ordu_core::{Map, MemberId, MemberStatus, MemberView, Name, Set, Time};
 use tokio::select;
 use tokio::sync::{Notify, Semaphore, SetOnce};
 
+use crate::call::shard;
 use crate::engine::mail::Mail;
+use crate::entity::driver::job_task::{JobSignals, JobTask};
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
 use crate::entity::kind::EntityKind;
 use crate::entity::turn::NodeShell;
@@ -39,14 +42,20 @@ use crate::util::panics::{catch, catch_future, discard};
 /// behind, the others wait in a queue of their own, so that commits and replies overtake them.
 const UNPOLLED_TURNS_MAX: usize = 32;
 
+/// A tick tells the machine the members, unless it has done so within this time.
+const MEMBERS_PERIOD: Duration = Duration::from_millis(250);
+
 pub(super) struct ShardDriver {
     node: Node,
     store: Arc<dyn Store>,
+    kinds: Vec<Arc<EntityKind>>,
     state: Mutex<DriverState>,
     /// Wakes [`ShardDriver::run`].
     has_work: Notify,
     unpolled_turns: Arc<Semaphore>,
     trace: Option<Arc<EntityTrace>>,
+    /// When a leave drops the jobs that still run.
+    jobs_end: SetOnce<Time>,
 }
 
 struct DriverState {
@@ -57,6 +66,7 @@ struct DriverState {
     /// The shards with a process that was dropped before their release.
     orphans: Vec<ShardId>,
     turns: Map<TurnId, Arc<TurnSignals>>,
+    jobs: Map<AttemptId, Arc<JobSignals>>,
     /// The entities with an effect that is being carried out.
     sending: Set<EntityId>,
     /// When [`ShardDriver::run`] wakes; `None` while it is awake.
@@ -81,6 +91,7 @@ pub(super) struct Ownership {
 /// An output, with what it needs from the tables of the driver.
 enum Duty {
     Run(TurnTask),
+    Job(JobTask),
     Released(Arc<ShardProcess>),
     Plain(Output<NodeShell>),
 }
@@ -89,6 +100,7 @@ impl ShardDriver {
     pub(super) fn new(
         node: &Node,
         store: Arc<dyn Store>,
+        kinds: &[Arc<EntityKind>],
         mut config: Config,
         trace: Option<Arc<EntityTrace>>,
     ) -> Arc<Self> {
@@ -101,16 +113,19 @@ impl ShardDriver {
             releasing: Set::new(),
             orphans: Vec::new(),
             turns: Map::new(),
+            jobs: Map::new(),
             sending: Set::new(),
             wakes_at: None,
         };
         Arc::new(Self {
             node: node.clone(),
             store,
+            kinds: kinds.to_vec(),
             state: Mutex::new(state),
             has_work: Notify::new(),
             unpolled_turns: Arc::new(Semaphore::new(UNPOLLED_TURNS_MAX)),
             trace,
+            jobs_end: SetOnce::new(),
         })
     }
 
@@ -134,8 +149,26 @@ impl ShardDriver {
             released: SetOnce::new(),
         });
         lock(&self.state).shards.insert(id, Arc::clone(&process));
+        // The shard may come from a member that has just gone down.
+        self.tell_members();
         self.handle(Input::Own { id, shard, store_id });
         Ownership { driver: Arc::clone(self), id, process }
+    }
+
+    fn tell_members(self: &Arc<Self>) {
+        let own = self.node.identity().key().0;
+        if !self.node.is_ready() {
+            return;
+        }
+        let up = {
+            let key = |member: &MemberView| {
+                MemberId::new(member.node.clone(), member.incarnation).key().0
+            };
+            let view = self.node.view().read();
+            let up = view.members.values().filter(|member| member.status != MemberStatus::Down);
+            up.map(key).collect()
+        };
+        self.handle(Input::Members { own, up });
     }
 
     /// Passes on the flushes and the ticks. Never completes.
@@ -143,6 +176,7 @@ impl ShardDriver {
         let runtime = self.node.runtime();
         let mut alarm_at = runtime.now();
         let mut alarm = runtime.sleep_until(alarm_at);
+        let mut next_members = alarm_at;
         loop {
             let has_rung = select! {
                 biased;
@@ -150,6 +184,10 @@ impl ShardDriver {
                 () = self.has_work.notified() => false,
             };
             if has_rung {
+                if next_members <= alarm_at {
+                    next_members = alarm_at + MEMBERS_PERIOD;
+                    self.tell_members();
+                }
                 self.handle(Input::Tick);
             }
             // The tasks that are ready add their requests to the same operations.
@@ -216,6 +254,7 @@ impl ShardDriver {
     fn carry_out(self: &Arc<Self>, duty: Duty) {
         let output = match duty {
             Duty::Run(task) => return task.spawn(self),
+            Duty::Job(task) => return task.spawn(self),
             Duty::Released(process) => return drop(process.released.set(())),
             Duty::Plain(output) => output,
         };
@@ -227,6 +266,7 @@ impl ShardDriver {
                 caller.reply(Box::new(response));
             }
             Output::Send(entity, effect) => self.send(entity, effect),
+            Output::Hint(shard, keys) => self.hint(shard, keys),
             Output::Store(attempt) => self.call_store(attempt),
             Output::DropValue(value) => discard(value),
             Output::DropEffect(effect) => discard(effect),
@@ -239,6 +279,7 @@ impl ShardDriver {
             | Output::Rows { .. }
             | Output::AwaitReply(_)
             | Output::Cancel(_)
+            | Output::Job(..)
             | Output::Released(_) => unreachable!("`prepare` has handled this output"),
         }
     }
@@ -257,6 +298,11 @@ impl ShardDriver {
             driver.handle(Input::Sent(entity));
             drop(open);
         }));
+    }
+
+    fn hint(&self, shard: Shard, keys: Vec<Key>) {
+        let node = self.node.clone();
+        self.node.runtime().spawn(Box::pin(async move { shard::hint(&node, &shard, keys).await }));
     }
 
     fn report_lost_effect(&self, entity: &EntityId, cause: &str) {
@@ -307,6 +353,9 @@ impl DriverState {
         {
             self.releasing.insert(*id);
         }
+        if let Input::JobEnded(id) = input {
+            self.jobs.remove(id);
+        }
         if let Some(turn) = turn_task::finished_by(input) {
             self.turns.remove(&turn);
         }
@@ -324,6 +373,14 @@ impl DriverState {
             Output::Rows { turn, number, rows } => self.turns.get(&turn)?.hand_rows(number, rows),
             Output::AwaitReply(turn) => self.turns.get(&turn)?.allow_reply(),
             Output::Cancel(turn) => self.turns.remove(&turn)?.cancel(),
+            Output::Job(id, JobStep::Run(entity, run)) => {
+                return Some(self.add_job(JobTask::new(driver, id, &entity, Some(run))));
+            }
+            Output::Job(id, JobStep::Withdraw(entity)) => {
+                return Some(self.add_job(JobTask::new(driver, id, &entity, None)));
+            }
+            Output::Job(id, JobStep::Stop) => self.jobs.get(&id)?.stop(),
+            Output::Job(id, JobStep::Check) => self.jobs.get(&id)?.check(),
             Output::Released(id) => {
                 self.releasing.remove(&id);
                 return self.shards.remove(&id).map(Duty::Released);
@@ -333,12 +390,18 @@ impl DriverState {
                 return Some(Duty::Plain(output));
             }
             Output::Respond(..)
+            | Output::Hint(..)
             | Output::Store(_)
             | Output::DropValue(_)
             | Output::DropEffect(_)
             | Output::Event(_) => return Some(Duty::Plain(output)),
         }
         None
+    }
+
+    fn add_job(&mut self, task: JobTask) -> Duty {
+        self.jobs.insert(task.id(), task.signals());
+        Duty::Job(task)
     }
 
     /// Returns `true` once, when the sleeping task of the driver is needed.
@@ -369,6 +432,15 @@ impl LocalShards for ShardDriver {
 
     fn store_trouble(&self, now: Time) -> Option<String> {
         self.read(|machine| machine.store_trouble(now))
+    }
+
+    fn stop_jobs(self: Arc<Self>, end: Time) {
+        self.handle(Input::Leave);
+        self.jobs_end.set(end).ok();
+    }
+
+    fn has_jobs(&self) -> bool {
+        0 < self.read(Shards::attempts)
     }
 
     fn shorten_releases(self: Arc<Self>, grace: Duration) {

@@ -119,7 +119,9 @@ impl TurnTask {
             }
             match duty {
                 Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),
-                Duty::Run(_) | Duty::Released(_) | Duty::Plain(_) => driver.carry_out(duty),
+                Duty::Run(_) | Duty::Job(_) | Duty::Released(_) | Duty::Plain(_) => {
+                    driver.carry_out(duty)
+                }
             }
         }
         drop(watch);

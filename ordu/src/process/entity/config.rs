@@ -23,6 +23,7 @@ pub struct EntityConfig {
     pub(crate) sleep_after: Duration,
     pub(crate) turn_timeout: Duration,
     pub(crate) max_concurrent_timers: usize,
+    pub(crate) max_concurrent_jobs: usize,
     pub(crate) idempotency_retention: Duration,
 }
 
@@ -33,6 +34,7 @@ impl EntityConfig {
             sleep_after: Duration::from_secs(60),
             turn_timeout: Duration::from_secs(60),
             max_concurrent_timers: 1_024,
+            max_concurrent_jobs: 1_024,
             idempotency_retention: Duration::from_secs(86_400),
         }
     }
@@ -57,6 +59,13 @@ impl EntityConfig {
         self
     }
 
+    /// Sets how many jobs of this kind run on one node at a time: at least one. Further jobs wait in
+    /// the store. Default: 1,024.
+    pub const fn max_concurrent_jobs(mut self, jobs: usize) -> Self {
+        self.max_concurrent_jobs = jobs;
+        self
+    }
+
     /// Sets how long an entity keeps each [idempotency key](crate::EntityCall::idempotency_key) at
     /// least: above zero. It is removed after at most 1.5 times that. Default: 24 hours.
     pub const fn idempotency_retention(mut self, retention: Duration) -> Self {
@@ -77,6 +86,9 @@ impl EntityConfig {
         }
         if self.max_concurrent_timers == 0 {
             return Err(ConfigError::Zero { what: "max_concurrent_timers" });
+        }
+        if self.max_concurrent_jobs == 0 {
+            return Err(ConfigError::Zero { what: "max_concurrent_jobs" });
         }
         if self.idempotency_retention.is_zero() {
             return Err(ConfigError::Zero { what: "idempotency_retention" });

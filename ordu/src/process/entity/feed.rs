@@ -1,16 +1,11 @@
 //! The methods of entities that return a log, which callers follow.
 
-use ordu_core::{Blob, RequestError, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::collections::{Cursor, Log, LogHeader};
-use crate::encoding::message::check_length;
-use crate::encoding::{Data, encode_onto};
+use crate::encoding::Data;
 use crate::process::entity::Entity;
 use crate::process::method::{Handler, Later, Method};
-
-/// Begins a MessagePack array of two values.
-const PAIR: u8 = 0x92;
 
 /// A method of the entity `E` that returns one of its logs. The implementing type contains the
 /// arguments.
@@ -45,12 +40,4 @@ impl<E: Entity, M: LogMethod<E>> Method<E> for Follow<M> {
         let Self(arguments, cursor) = self;
         Later::now(arguments.log(entity).unwrap_or(&Log::new()).feed(cursor))
     }
-}
-
-/// Returns the encoded message of a follower up to its cursor.
-pub(super) fn message<E: Entity, M: LogMethod<E>>(arguments: &M) -> Result<Blob, RequestError> {
-    let mut bytes = wire::encode(&(E::KIND, M::NAME));
-    bytes.push(PAIR);
-    encode_onto(arguments, &mut bytes)?;
-    check_length(&bytes).map(|()| bytes.into())
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use ordu_core::entity::Action;
 use ordu_core::{CallError, Name, NameError};
@@ -9,13 +10,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use crate::call::entity::{self, Query};
 use crate::call::entity_call::EntityCall;
+use crate::call::fence::JobFence;
 use crate::call::follow::Follower;
-use crate::encoding::message::Message;
+use crate::encoding::message::{Message, open_pair};
 use crate::node::Node;
 use crate::node::decoder::decoding_node;
 use crate::node::operation::Operation;
 use crate::process::entity::Entity;
-use crate::process::entity::feed::{self, LogMethod};
+use crate::process::entity::feed::LogMethod;
+use crate::process::entity::job::JobMethod;
+use crate::process::entity::job_call::{JobCall, JobOutput};
+use crate::process::entity::reply::ReplyTo;
+use crate::process::entity::reply_method::ReplyMethod;
 use crate::process::method::Method;
 
 /// A handle to an entity of type `E`, from [`Node::entity`]. For a type `Cart`,
@@ -27,12 +33,18 @@ use crate::process::method::Method;
 pub struct EntityHandle<E> {
     node: Node,
     key: Result<Name, NameError>,
+    /// Set in the handle that a job has for its entity.
+    fence: Option<Arc<JobFence>>,
     kind: PhantomData<fn() -> E>,
 }
 
 impl<E> EntityHandle<E> {
     pub(crate) fn new(node: &Node, key: Result<Name, NameError>) -> Self {
-        Self { node: node.clone(), key, kind: PhantomData }
+        Self { node: node.clone(), key, fence: None, kind: PhantomData }
+    }
+
+    pub(super) fn fenced(self, fence: Arc<JobFence>) -> Self {
+        Self { fence: Some(fence), ..self }
     }
 
     /// Returns the node from which this handle calls.
@@ -59,25 +71,52 @@ impl<E: Entity> EntityHandle<E> {
 
     /// Deletes the entity like [`Turn::delete`](crate::Turn::delete), even if its state cannot be
     /// decoded. Returns whether it had a state. Runs no hook. Default timeout: 5 s.
+    ///
+    /// A turn cannot await this, and a job only for its own entity.
     pub fn delete(&self) -> Operation<Result<bool, CallError>> {
-        entity::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Delete))
+        entity::operation(
+            &self.node,
+            E::KIND,
+            self.key.clone(),
+            Query::new(Action::Delete, self.fence.clone()),
+        )
     }
 
     /// Calls a method that is [written by hand](crate::manual).
     pub fn call<M: Method<E>>(&self, arguments: M) -> EntityCall<E, M::Reply> {
         let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
-        EntityCall::new(self.node.clone(), E::KIND, self.key.clone(), message)
+        let call = EntityCall::new(self.node.clone(), E::KIND, self.key.clone(), message);
+        call.with_guards(M::ONLY_READS, self.fence.clone())
     }
 
     /// Follows the log of a method that is [written by hand](crate::manual).
     pub fn follow<M: LogMethod<E>>(&self, arguments: M) -> Follower<M::Entry> {
-        Follower::new(&self.node, E::KIND, self.key.clone(), feed::message::<E, M>(&arguments))
+        Follower::new(
+            &self.node,
+            E::KIND,
+            self.key.clone(),
+            open_pair((E::KIND, M::NAME), &arguments),
+        )
+    }
+
+    /// Names a method that receives a reply, and is [written by hand](crate::manual).
+    pub fn reply_to<M: ReplyMethod<E>>(&self, arguments: M) -> ReplyTo<E, M::Value> {
+        ReplyTo::new(self.key.clone(), (E::KIND, M::NAME), &arguments)
+    }
+
+    /// Names a job that is [written by hand](crate::manual).
+    pub fn job<M: JobMethod<E>>(
+        &self,
+        arguments: M,
+    ) -> JobCall<E, <M::Output as JobOutput>::Outcome> {
+        let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
+        JobCall::new(self.key.clone(), message)
     }
 }
 
 impl<E> Clone for EntityHandle<E> {
     fn clone(&self) -> Self {
-        Self::new(&self.node, self.key.clone())
+        Self { fence: self.fence.clone(), ..Self::new(&self.node, self.key.clone()) }
     }
 }
 

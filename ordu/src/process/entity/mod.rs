@@ -4,9 +4,16 @@ pub(crate) mod commit;
 pub(crate) mod config;
 pub(crate) mod feed;
 pub(crate) mod handle;
+pub(crate) mod job;
+pub(crate) mod job_call;
+pub(crate) mod reply;
+pub(crate) mod reply_method;
+#[cfg(feature = "cron")]
+pub(crate) mod schedule;
 pub(crate) mod turn;
 
 use crate::process::entity::handle::EntityHandle;
+use crate::process::entity::job::JobHandler;
 use crate::process::entity::turn::Turn;
 use crate::process::{Actor, StartError};
 
@@ -26,6 +33,9 @@ pub trait Entity:
 {
     /// Whether [`stop`](Self::stop) does anything. With `false`, the node may skip that turn.
     const HAS_STOP_HOOK: bool = true;
+
+    /// The jobs that its turns can start. Default: none.
+    const JOBS: &'static [JobHandler<Self>] = &[];
 
     /// Runs each time that the entity wakes, before its first method. This is the place to fill
     /// caches.

@@ -2,37 +2,38 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::pin::pin;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::mem;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use ordu_core::entity::{PACKED_BYTES_MAX, Timers};
+use ordu_core::entity::{JobOrder, Message, PACKED_BYTES_MAX, Timers};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, Name, NameError, Time, WallTime};
-use tokio::sync::watch;
 
 use crate::call::entity_call::EntityCall;
 use crate::encoding::unknown::Unknown;
 use crate::encoding::unknown::footprint::Footprint;
-use crate::instance::current::{current_call, current_gate};
+use crate::instance::current::{current_call, current_trace};
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::process::context::Clock;
 use crate::process::entity::Entity;
 use crate::process::entity::handle::EntityHandle;
+use crate::process::entity::job_call::JobCall;
+use crate::process::entity::reply::ReplyTo;
+#[cfg(feature = "cron")]
+use crate::process::entity::schedule::Schedule;
 use crate::process::state::StateOwner;
-use crate::telemetry::drops::Dropped;
 use crate::util::locks::lock;
-use crate::util::panics::catch_future;
 
 /// One run of a method or a hook of the entity `E`. It gives access to the key, the environment,
-/// the clocks and the timers.
+/// the clocks, the timers, the jobs and the other entities.
 ///
-/// The state, the collections and the timers of a turn commit together, or not at all. Its reply,
-/// its sends and its tasks wait for that commit. Its own I/O, and the calls that it awaits, are
-/// never undone.
+/// The state, the collections, the timers, the messages and the jobs of a turn commit together, or
+/// not at all. Its reply waits for that commit. Its own I/O is never undone, so slow work with an
+/// effect belongs into a [job](Self::start_job). A turn can await the methods of other entities that
+/// only read. It changes them by [`send`](Self::send) and [`ask`](Self::ask).
 pub struct Turn<E> {
     node: Node,
     /// Has the environment.
@@ -45,8 +46,8 @@ pub struct Turn<E> {
     timers: Timers,
     missed_periods: u64,
     end: Mutex<Option<TurnEnd>>,
-    /// Its drop ends the tasks of the entity.
-    awake: OnceLock<watch::Sender<()>>,
+    messages: Vec<Message>,
+    jobs: Vec<JobOrder>,
     entity: PhantomData<fn() -> E>,
 }
 
@@ -70,7 +71,8 @@ impl<E: Entity> Turn<E> {
             timers: Timers::default(),
             missed_periods: 0,
             end: Mutex::default(),
-            awake: OnceLock::new(),
+            messages: Vec::new(),
+            jobs: Vec::new(),
             entity: PhantomData,
         }
     }
@@ -129,22 +131,121 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Returns the position of the current call in a distributed trace, if the caller has set it
-    /// ([`EntityCall::trace`]).
+    /// ([`EntityCall::trace`]). Messages, their replies and jobs continue that trace.
     pub fn trace(&self) -> Option<TraceContext> {
-        current_call(|call| call.trace()).flatten()
+        current_trace()
     }
 
-    /// Makes `call` after the commit of this turn, and ignores the reply. The default timeout is
-    /// 60 s. The turn is discarded if the call has an invalid key, or cannot be encoded.
+    /// Sends `call` as a message, which commits with this turn, and then **takes effect exactly
+    /// once**. The receiver handles the messages of one sender in their order. The turn does not
+    /// wait, and the reply is dropped, also if it is an `Err`. To get it, use [`ask`](Self::ask).
     ///
-    /// **The call takes effect at most once.** A crash, a move or a leave after the commit can lose
-    /// it, and [`Node::dropped_messages`] counts a failure. A turn has no way to change another
-    /// entity exactly once, so keep values that must change together in one entity.
-    pub fn send<T: Entity, R>(&self, call: EntityCall<T, R>) {
-        match call.into_output() {
-            Ok(output) => self.after_commit(output),
-            Err(error) => self.fail(format!("cannot send to the kind {:?}: {error}", T::KIND)),
+    /// The message waits in the store, through any outage, and also after this entity is deleted. If
+    /// its turn fails, it runs again after 1 s, 2 s, and so on up to a minute, and health names it.
+    ///
+    /// This turn is discarded if the call has an invalid key or an idempotency key, or cannot be
+    /// encoded. A turn can write and send 4 MiB, and each message counts about 150 bytes more.
+    pub fn send<T: Entity, R>(&mut self, call: EntityCall<T, R>) {
+        match call.into_stored() {
+            Ok(message) => self.messages.push(message),
+            Err(reason) => self.fail(format!("cannot send to the kind {:?}: {reason}", T::KIND)),
         }
+    }
+
+    /// Like [`send`](Self::send), and then runs `reply_to` with the reply, exactly once and as a
+    /// turn of its own. That is a method with `#[ordu(reply)]`, whose last parameter has the type of
+    /// the reply. If this entity is deleted before that, it gets no reply.
+    ///
+    /// ```
+    /// # use ordu::Turn;
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Stock(u32);
+    /// # #[ordu::entity(kind = "stock")]
+    /// # impl Stock {
+    /// #     fn take(&mut self) -> bool { true }
+    /// # }
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     reserved: Vec<String>,
+    /// }
+    ///
+    /// #[ordu::entity(kind = "order")]
+    /// impl Order {
+    ///     fn add(&mut self, item: String, cx: &mut Turn<Self>) {
+    ///         cx.ask(cx.entity::<Stock>(item.as_str()).take(), cx.handle().taken(item));
+    ///     }
+    ///
+    ///     #[ordu(reply)]
+    ///     fn taken(&mut self, item: String, was_in_stock: bool) {
+    ///         if was_in_stock {
+    ///             self.reserved.push(item);
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    pub fn ask<T: Entity, R>(&mut self, call: EntityCall<T, R>, reply_to: ReplyTo<E, R>) {
+        let asked = call.into_stored().and_then(|message| {
+            Ok(Message { reply_to: Some(reply_to.into_stored(&self.key)?), ..message })
+        });
+        match asked {
+            Ok(message) => self.messages.push(message),
+            Err(reason) => self.fail(format!("cannot ask the kind {:?}: {reason}", T::KIND)),
+        }
+    }
+
+    /// Starts a [job](crate::Job) with the commit of this turn. **It runs until it has an outcome,
+    /// and `reply_to` gets that outcome exactly once**, as a turn. The entity keeps answering
+    /// meanwhile, and can sleep or move. If it is deleted, the job runs on, and has no way back.
+    ///
+    /// `name` serves to [cancel](Self::cancel_job) the job. The turn is discarded if a job of that
+    /// name has not ended and is not cancelled, or if the arguments cannot be encoded. They count
+    /// towards the 2 MiB of the entity, and each of its commits writes them.
+    ///
+    /// ```
+    /// use ordu::{Job, JobOutcome, JobResult, Turn};
+    ///
+    /// # async fn charge(cents: u64, key: ordu::JobId) -> std::io::Result<String> { Ok("".into()) }
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     receipt: Option<String>,
+    /// }
+    ///
+    /// #[ordu::entity(kind = "order")]
+    /// impl Order {
+    ///     fn pay(&mut self, cents: u64, cx: &mut Turn<Self>) {
+    ///         cx.start_job("pay", cx.handle().charge(cents), cx.handle().charged());
+    ///     }
+    ///
+    ///     #[ordu(job)]
+    ///     async fn charge(cents: u64, job: &Job<Self>) -> JobResult<String> {
+    ///         Ok(charge(cents, job.id()).await?)
+    ///     }
+    ///
+    ///     #[ordu(reply)]
+    ///     fn charged(&mut self, outcome: JobOutcome<String>) {
+    ///         if let JobOutcome::Done(receipt) = outcome {
+    ///             self.receipt = Some(receipt);
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    pub fn start_job<O>(&mut self, name: &str, job: JobCall<E, O>, reply_to: ReplyTo<E, O>) {
+        let order = job.into_stored(&self.key, || self.wall_time()).and_then(|(call, policy)| {
+            let reply_to = reply_to.into_stored(&self.key)?;
+            Ok(JobOrder::Start { name: name.to_owned(), call, reply_to, policy })
+        });
+        match order {
+            Ok(order) => self.jobs.push(order),
+            Err(reason) => self.fail(format!("cannot start the job {name:?}: {reason}")),
+        }
+    }
+
+    /// Cancels the job `name` with the commit of this turn, unless it has ended. No further attempt
+    /// begins. One that runs [is told](crate::Job::is_stopping), and is dropped after its
+    /// [grace](JobCall::grace). The [outcome](crate::JobOutcome) then says whether the job never
+    /// began, has finished, or may have had an effect.
+    pub fn cancel_job(&mut self, name: &str) {
+        self.jobs.push(JobOrder::Cancel(name.to_owned()));
     }
 
     /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
@@ -156,6 +257,24 @@ impl<E: Entity> Turn<E> {
     pub fn set_timer<R>(&mut self, name: &str, delay: Duration, call: EntityCall<E, R>) {
         let Some(message) = self.timer_message(name, call) else { return };
         self.timers.set(name, self.wall_time().saturating_add(delay), message);
+    }
+
+    /// Like [`set_timer`](Self::set_timer), at the moment `due`. If that has passed, the timer fires
+    /// at once.
+    pub fn set_timer_at<R>(&mut self, name: &str, due: WallTime, call: EntityCall<E, R>) {
+        let Some(message) = self.timer_message(name, call) else { return };
+        self.timers.set(name, due, message);
+    }
+
+    /// Like [`set_timer`](Self::set_timer), at each moment of `schedule`. If the timer exists with
+    /// this schedule, it keeps its next moment, even one that has passed. So a program can set its
+    /// schedules at each start. A late timer fires once, and reports the
+    /// [missed moments](Self::missed_periods), up to 10,000.
+    #[cfg(feature = "cron")]
+    pub fn set_schedule<R>(&mut self, name: &str, schedule: &Schedule, call: EntityCall<E, R>) {
+        let Some(message) = self.timer_message(name, call) else { return };
+        let due = schedule.next_after(self.wall_time()).unwrap_or(WallTime::MAX);
+        self.timers.set_scheduled(name, due, schedule.to_string(), message);
     }
 
     /// Like [`set_timer`](Self::set_timer), once in every `period` of at least 1 ms. If the timer
@@ -180,7 +299,8 @@ impl<E: Entity> Turn<E> {
     ///
     /// The state and the timers leave the store with the commit, the entries of maps and logs right
     /// after it, and the replies to earlier calls after a minute. Idempotency keys stay for their
-    /// time, so a repeated call still does not run.
+    /// time, so a repeated call still does not run. Its messages still arrive, and its jobs run on.
+    /// A later message to it reaches the new entity, but a reply or an outcome does not.
     pub fn delete(&mut self) {
         self.request(TurnEnd::Delete);
     }
@@ -196,42 +316,22 @@ impl<E: Entity> Turn<E> {
         self.request(TurnEnd::Sleep);
     }
 
-    /// Starts `task` after the commit of this turn. The log reports if it panics, or ends early.
-    ///
-    /// **The task ends when the entity leaves the memory**, and does not start again: at a sleep, a
-    /// move, a deletion or a discarded turn. It does not keep the entity awake. Work that must
-    /// happen needs a [timer](Self::set_timer).
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut awake = self.awake.get_or_init(watch::Sender::default).subscribe();
-        let node = self.node.clone();
-        let key = self.key.clone();
-        let task = Box::pin(async move {
-            let has_ended = async {
-                matches!(select(pin!(awake.changed()), pin!(task)).await, Either::Right(_))
-            };
-            let cause = match catch_future(has_ended).await {
-                Ok(true) => return,
-                Ok(false) => "its entity has left the memory".to_owned(),
-                Err(text) => format!("it panicked: {text}"),
-            };
-            node.reporter().record_drop(Dropped::Task, E::KIND, &key, &cause, 1);
-        });
-        let runtime = Arc::clone(self.node.runtime());
-        self.after_commit(async move {
-            runtime.spawn(task);
-            Ok(())
-        });
-    }
-
     /// Prepares the context for the next turn.
     pub(crate) fn begin(&mut self, timers: Timers, missed_periods: u64) {
         self.timers = timers;
         self.footprint = None;
+        self.messages.clear();
+        self.jobs.clear();
         self.missed_periods = missed_periods;
     }
 
     pub(crate) fn timers(&self) -> &Timers {
         &self.timers
+    }
+
+    /// Returns what the turn has sent, and what it has done to the jobs.
+    pub(crate) fn take_stored_calls(&mut self) -> (Vec<Message>, Vec<JobOrder>) {
+        (mem::take(&mut self.messages), mem::take(&mut self.jobs))
     }
 
     /// Returns what the turn has asked for.
@@ -252,13 +352,6 @@ impl<E: Entity> Turn<E> {
     fn request(&self, end: TurnEnd) {
         let mut requested = lock(&self.end);
         *requested = requested.take().max(Some(end));
-    }
-
-    fn after_commit(&self, effect: impl Future<Output = Result<(), String>> + Send + 'static) {
-        match current_gate() {
-            Some(gate) => gate.hold(effect),
-            None => self.fail("only the thread that runs a turn can send or spawn for it"),
-        }
     }
 
     fn timer_message<R>(&self, name: &str, call: EntityCall<E, R>) -> Option<Blob> {

@@ -36,7 +36,7 @@ impl Releases {
 }
 
 async fn add_euro(order: &InCentsHandle) {
-    order.add(1).deliver().await.unwrap();
+    order.add(1).deliver_at_most_once().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -45,10 +45,10 @@ async fn messages_of_an_unreadable_state_are_counted_when_it_is_dropped() {
     let (old, by_old) = releases.old_node().await;
     let (new, by_new) = releases.join::<Extended>("new").await;
     empty(&old).await;
-    by_new.cancel().deliver().await.unwrap();
+    by_new.cancel().deliver_at_most_once().await.unwrap();
     pass(1).await;
     for _ in 0..3 {
-        by_new.pay(0, 1).deliver().await.unwrap();
+        by_new.pay(0, 1).deliver_at_most_once().await.unwrap();
     }
     releases.stop(new).await;
     assert_eq!(old.dropped_messages(), 0);

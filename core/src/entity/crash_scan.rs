@@ -1,0 +1,72 @@
+//! Finds the entities of a shard whose jobs ran on a member that is gone.
+//!
+//! A running job writes nothing. So the shard reads the index of attempts after its open, and after
+//! the loss of a member.
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::entity::due_index::{Band, PAGE, is_entity_of};
+use crate::entity::jobs::runner_of;
+use crate::entity::store::{DueQuery, DueRow, Key, Shard};
+use crate::types::Time;
+
+/// How long the jobs of a damaged record rest.
+const RESCAN_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) struct CrashScan {
+    /// When the next scan begins.
+    next: Option<Time>,
+    /// The end of the last page, while a scan goes on.
+    after: Option<DueRow>,
+    is_reading: bool,
+    /// The entities of the last page that have not looked at their jobs yet.
+    unfinished: usize,
+}
+
+impl CrashScan {
+    pub(super) fn new() -> Self {
+        Self { next: Some(Time::ZERO), after: None, is_reading: false, unfinished: 0 }
+    }
+
+    pub(super) fn repeat(&mut self) {
+        self.next = Some(Time::ZERO);
+    }
+
+    pub(super) fn repeat_later(&mut self, now: Time) {
+        self.next.get_or_insert(now + RESCAN_PAUSE);
+    }
+
+    /// Returns the page that the shard must read now.
+    pub(super) fn poll_query(&mut self, now: Time, shard: &Shard) -> Option<DueQuery> {
+        if self.is_reading || 0 < self.unfinished {
+            return None;
+        }
+        if self.after.is_none() {
+            self.next.take_if(|at| *at <= now)?;
+        }
+        self.is_reading = true;
+        Some(Band::Attempts.query_all(shard, self.after.clone()))
+    }
+
+    /// Returns the entities that must look at their jobs, and then [finish](Self::finish).
+    pub(super) fn handle_page(
+        &mut self,
+        page: Vec<DueRow>,
+        shard: &Shard,
+        is_gone: impl Fn(u64) -> bool,
+    ) -> Vec<Key> {
+        self.is_reading = false;
+        self.after = page.get(PAGE - 1).cloned();
+        let lost = page.into_iter().filter(|found| runner_of(&found.row).is_some_and(&is_gone));
+        let mut keys = Vec::from_iter(lost.map(|found| found.key));
+        keys.retain(|key| is_entity_of(shard, key));
+        keys.dedup();
+        self.unfinished = keys.len();
+        keys
+    }
+
+    pub(super) fn finish(&mut self) {
+        self.unfinished -= 1;
+    }
+}

@@ -1,0 +1,66 @@
+//! How the machine uses the due times of rows. The store keeps one sorted index of them for each
+//! shard, and each kind of work has its own band of that index.
+//!
+//! | band | rows | their due time |
+//! |---|---|---|
+//! | timers | records | the next chore of the record |
+//! | jobs | one for each entity with a job that waits | the start of the band, plus that of the job |
+//! | attempts | one for each entity and each node that runs jobs of it | the start of the band |
+//! | messages | each message | the start of the band |
+
+use core::time::Duration;
+
+use crate::entity::store::{DueQuery, DueRow, Key, Shard};
+use crate::types::{Blob, WallTime};
+
+/// The width of each band. It ends in the year 4199.
+const WIDTH_MS: u64 = 1 << 46;
+
+/// The most rows in one page of a band.
+pub(super) const PAGE: usize = 128;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Band {
+    Timers,
+    Jobs,
+    Attempts,
+    Messages,
+}
+
+impl Band {
+    pub(super) fn start(self) -> WallTime {
+        WallTime::from_millis((self as u64).saturating_mul(WIDTH_MS))
+    }
+
+    /// Returns the due time of a row in this band that stands for `time`.
+    pub(super) fn due(self, time: WallTime) -> WallTime {
+        self.start().saturating_add(Duration::from_millis(time.as_millis().min(WIDTH_MS - 1)))
+    }
+
+    /// Reverses [`due`](Self::due).
+    pub(super) fn time(self, due: WallTime) -> WallTime {
+        WallTime::from_millis(due.as_millis().saturating_sub(self.start().as_millis()))
+    }
+
+    /// Asks for a page of the rows that stand for a time before `until`.
+    pub(super) fn query(self, shard: &Shard, after: Option<DueRow>, until: WallTime) -> DueQuery {
+        let start = || DueRow { due: self.start(), key: lowest_key(), row: Blob::default() };
+        let after = after.or_else(|| (self != Self::Timers).then(start));
+        DueQuery { shard: shard.clone(), after, until: self.due(until), limit: PAGE }
+    }
+
+    /// Asks for a page of a band in which all rows have the same time.
+    pub(super) fn query_all(self, shard: &Shard, after: Option<DueRow>) -> DueQuery {
+        self.query(shard, after, WallTime::from_millis(1))
+    }
+}
+
+/// No entity has a key as low as this one.
+pub(super) fn lowest_key() -> Key {
+    Key::from_parts(0, Blob::default())
+}
+
+/// The epoch of a shard does not cover a key that a faulty store or a faulty peer names.
+pub(super) fn is_entity_of(shard: &Shard, key: &Key) -> bool {
+    shard.hashes().contains(&key.hash()) && !key.bytes().is_empty()
+}

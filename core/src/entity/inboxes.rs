@@ -1,0 +1,300 @@
+//! Which entities of a shard read their messages, and how the shard learns of new ones.
+//!
+//! A **hint** from the sender's node says that an entity must read. A hint can get lost, and a failed
+//! message has none. So the shard also **polls** the index of all its messages. A backlog stays in
+//! the store: the shard has a bounded number of inboxes, and a few of them have a page in memory.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::entity::due_index::{Band, PAGE, is_entity_of};
+use crate::entity::inbox::{Inbox, Obstacle};
+use crate::entity::message::{Envelope, FailedMessage, inbox_rows};
+use crate::entity::rows::Rows;
+use crate::entity::store::{DueQuery, DueRow, Key, RowRange, Selection, Shard};
+use crate::types::{Blob, Map, Time, WallTime};
+
+/// How many inboxes read or handle a page at once. Those that wait for a slow turn do not count.
+const ACTIVE_MAX: usize = 32;
+
+/// How many inboxes hints can open, and how many the poll can. Neither crowds the other out.
+const HINTED_MAX: usize = 768;
+const POLLED_MAX: usize = 256;
+
+/// A page that takes so long waits for a slow turn.
+const SLOW: Duration = Duration::from_millis(500);
+
+/// How many failed messages a shard describes.
+const FAILED_MAX: usize = 64;
+
+/// How many repairs wait for one inbox.
+const REPAIRS_MAX: usize = 16;
+
+/// A poll can pass dead rows, or find thousands of failed messages. It then rests for up to so many
+/// periods of housekeeping, one for each hundred entities.
+const REST_MAX: usize = 10;
+const ENTITIES_PER_REST: usize = 100;
+
+/// The inboxes of one epoch. `W` is a caller that waits for a [`Repair`].
+pub(super) struct Inboxes<W> {
+    open: Map<Key, OpenInbox<W>>,
+    /// The inboxes that wait to read.
+    queued: VecDeque<Key>,
+    active: usize,
+    polled: usize,
+    poll: Poll,
+    /// By the entity and the key of the row.
+    failed: Map<(Key, Blob), FailedMessage>,
+}
+
+struct OpenInbox<W> {
+    inbox: Inbox,
+    stage: Stage,
+    is_polled: bool,
+    repairs: VecDeque<Repair<W>>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Queued,
+    /// It reads, or has a page.
+    Active,
+    /// It has a page, and its entity runs a slow turn.
+    Slow,
+    /// The node had no memory for its page.
+    Paused,
+}
+
+/// What an operator wants to do with a failed message.
+pub(super) struct Repair<W> {
+    pub(super) row: Blob,
+    pub(super) discards: bool,
+    pub(super) waiter: W,
+}
+
+/// One round after another through the index of messages.
+#[derive(Default)]
+struct Poll {
+    /// `None` before the first page of a round.
+    after: Option<DueRow>,
+    is_reading: bool,
+    /// The entities that this round has found.
+    found: usize,
+    /// The periods of housekeeping until the next round.
+    rest: usize,
+    /// Whether the shard knows of messages that no inbox reads, so that a round must begin anew.
+    is_wanted: bool,
+}
+
+impl<W> Inboxes<W> {
+    pub(super) fn new() -> Self {
+        Self {
+            open: Map::new(),
+            queued: VecDeque::new(),
+            active: 0,
+            polled: 0,
+            poll: Poll::default(),
+            failed: Map::new(),
+        }
+    }
+
+    pub(super) fn hint(&mut self, key: &Key) {
+        if self.open_hinted(key).is_none() {
+            self.poll.is_wanted = true;
+        }
+    }
+
+    /// Returns the repair if the shard has no room for it.
+    pub(super) fn push_repair(&mut self, key: &Key, repair: Repair<W>) -> Option<Repair<W>> {
+        match self.open_hinted(key).filter(|open| open.repairs.len() < REPAIRS_MAX) {
+            Some(open) => open.repairs.push_back(repair),
+            None => return Some(repair),
+        }
+        None
+    }
+
+    fn open_hinted(&mut self, key: &Key) -> Option<&mut OpenInbox<W>> {
+        let has_room = self.open.len() - self.polled < HINTED_MAX;
+        (has_room || self.open.contains_key(key)).then(|| self.open_inbox(key, false))
+    }
+
+    fn open_inbox(&mut self, key: &Key, is_polled: bool) -> &mut OpenInbox<W> {
+        let open = self.open.get_or_insert_with(key.clone(), || {
+            self.queued.push_back(key.clone());
+            self.polled += usize::from(is_polled);
+            let repairs = VecDeque::new();
+            OpenInbox { inbox: Inbox::new(), stage: Stage::Queued, is_polled, repairs }
+        });
+        open.inbox.hint();
+        open
+    }
+
+    /// Returns the page of the index that the shard must read now.
+    pub(super) fn poll_query(&mut self, shard: &Shard) -> Option<DueQuery> {
+        let poll = &mut self.poll;
+        let rests = 0 < poll.rest && !poll.is_wanted;
+        if poll.is_reading || rests || POLLED_MAX < self.polled + PAGE {
+            return None;
+        }
+        if poll.after.is_none() {
+            *poll = Poll::default();
+        }
+        poll.is_reading = true;
+        Some(Band::Messages.query_all(shard, poll.after.clone()))
+    }
+
+    pub(super) fn handle_page(&mut self, mut page: Vec<DueRow>, shard: &Shard) {
+        self.poll.is_reading = false;
+        // The inbox of the last entity reads the rest of its rows.
+        let skip = |last: &DueRow| DueRow { row: inbox_rows().end, ..last.clone() };
+        self.poll.after = page.get(PAGE - 1).map(skip);
+        page.dedup_by(|next, first| next.key == first.key);
+        self.poll.found += page.len();
+        for DueRow { key, .. } in page.iter().filter(|row| is_entity_of(shard, &row.key)) {
+            self.open_inbox(key, true);
+        }
+        if self.poll.after.is_none() {
+            let has_backlog = self.open.values().any(|open| open.inbox.has_backlog());
+            let rest = if has_backlog { REST_MAX } else { self.poll.found / ENTITIES_PER_REST };
+            self.poll.rest = rest.clamp(1, REST_MAX);
+        }
+    }
+
+    /// Returns an entity that must read now, and its rows: a range, or the one row of a repair.
+    pub(super) fn poll_read(&mut self) -> Option<(Key, Selection)> {
+        if ACTIVE_MAX <= self.active {
+            return None;
+        }
+        let key = self.queued.pop_front()?;
+        self.active += 1;
+        let open = self.get_mut(&key);
+        open.stage = Stage::Active;
+        let rows = match open.repairs.front() {
+            Some(repair) => Selection::One(repair.row.clone()),
+            None => open.inbox.begin_read(),
+        };
+        Some((key, rows))
+    }
+
+    /// Takes the answer to the read of a range. Returns the failed messages in it.
+    pub(super) fn handle_rows(
+        &mut self,
+        key: &Key,
+        clocks: (Time, WallTime),
+        (range, rows): (&RowRange, &Rows),
+        free_bytes: &mut usize,
+    ) -> Vec<Obstacle> {
+        let open = self.get_mut(key);
+        let obstacles = open.inbox.handle_rows(clocks, range, rows, free_bytes);
+        if open.inbox.first().is_none() && obstacles.is_empty() && !rows.found.is_empty() {
+            open.stage = Stage::Paused;
+            self.active -= 1;
+        } else {
+            self.settle(key, clocks.0, free_bytes);
+        }
+        obstacles
+    }
+
+    /// Takes the repair whose row was read.
+    pub(super) fn pop_repair(&mut self, key: &Key) -> Repair<W> {
+        let open = self.get_mut(key);
+        let repair = open.repairs.pop_front().expect("a repair has asked for this row");
+        open.inbox.hint();
+        open.stage = Stage::Queued;
+        self.active -= 1;
+        self.queued.push_back(key.clone());
+        repair
+    }
+
+    /// Returns the next message of an entity, with the key of its row.
+    pub(super) fn first(&self, key: &Key) -> Option<&(Blob, Envelope)> {
+        self.open.get(key)?.inbox.first()
+    }
+
+    /// Takes the first message of an entity, which has been handled or has failed.
+    pub(super) fn pop(
+        &mut self,
+        key: &Key,
+        is_handled: bool,
+        now: Time,
+        free_bytes: &mut usize,
+    ) -> (Blob, Envelope) {
+        let inbox = &mut self.get_mut(key).inbox;
+        let (row, envelope) = if is_handled { inbox.pop_handled() } else { inbox.pop_failed() };
+        if envelope.failure().is_some() {
+            self.forget_failure(key, &row);
+        }
+        self.settle(key, now, free_bytes);
+        (row, envelope)
+    }
+
+    /// Lets an inbox without a message read again, or closes it.
+    fn settle(&mut self, key: &Key, now: Time, free_bytes: &mut usize) {
+        let is_crowded = POLLED_MAX <= self.open.len() + PAGE;
+        let open = self.open.get_mut(key).expect("the inbox is open");
+        if open.inbox.first().is_some() {
+            return;
+        }
+        *free_bytes += open.inbox.end_page(now);
+        self.active -= usize::from(open.stage == Stage::Active);
+        // In a crowd, each inbox makes room after one sweep. The poll comes back to it.
+        let goes_on = !open.inbox.has_ended_sweep() || open.inbox.has_more() && !is_crowded;
+        if goes_on || !open.repairs.is_empty() {
+            open.stage = Stage::Queued;
+            return self.queued.push_back(key.clone());
+        }
+        self.poll.is_wanted |= open.inbox.has_more();
+        self.polled -= usize::from(open.is_polled);
+        self.open.remove(key);
+    }
+
+    pub(super) fn keep_house(&mut self, now: Time, is_running: impl Fn(&Key) -> bool) {
+        self.poll.rest = self.poll.rest.saturating_sub(1);
+        for (key, open) in self.open.iter_mut() {
+            let is_old = open.inbox.first().is_some() && SLOW <= now.since(open.inbox.page_began());
+            if open.stage == Stage::Active && is_old && is_running(key) {
+                open.stage = Stage::Slow;
+                self.active -= 1;
+            } else if open.stage == Stage::Paused {
+                open.stage = Stage::Queued;
+                self.queued.push_back(key.clone());
+            }
+        }
+    }
+
+    pub(super) fn note_failure(&mut self, message: FailedMessage) {
+        let id = (message.to.key.clone(), message.id.clone());
+        if self.failed.len() < FAILED_MAX || self.failed.contains_key(&id) {
+            self.failed.insert(id, message);
+        }
+    }
+
+    pub(super) fn forget_failure(&mut self, key: &Key, row: &Blob) {
+        self.failed.remove(&(key.clone(), row.clone()));
+    }
+
+    pub(super) fn failed(&self) -> impl Iterator<Item = &FailedMessage> {
+        self.failed.values()
+    }
+
+    /// Returns when the oldest message was sent that is next in its inbox, and has not failed.
+    pub(super) fn oldest(&self) -> Option<WallTime> {
+        let next = self.open.values().filter_map(|open| Some(&open.inbox.first()?.1));
+        next.filter(|envelope| envelope.failure().is_none()).map(Envelope::sent_at).min()
+    }
+
+    /// Gives the memory of all pages back. Returns the callers of the repairs.
+    pub(super) fn end(&mut self, now: Time, free_bytes: &mut usize) -> Vec<W> {
+        let mut waiters = Vec::new();
+        for open in self.open.values_mut() {
+            *free_bytes += open.inbox.end_page(now);
+            waiters.extend(open.repairs.drain(..).map(|repair| repair.waiter));
+        }
+        waiters
+    }
+
+    fn get_mut(&mut self, key: &Key) -> &mut OpenInbox<W> {
+        self.open.get_mut(key).expect("an inbox stays while it reads or has a page")
+    }
+}

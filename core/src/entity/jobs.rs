@@ -1,0 +1,522 @@
+//! The jobs in the record of one entity.
+//!
+//! ```text
+//!   a turn ──▶ waiting ──(a node has room)──▶ running ──(result)──▶ a message with the outcome
+//!                │  ▲                            │                         ▲
+//!                │  └──(error, leave or crash)───┘                         │
+//!                └──(cancelled, too late, or out of attempts)──────────────┘
+//! ```
+//!
+//! Each arrow is one commit of the record. An **attempt** begins only after the commit that names
+//! it, so a job that has never been running has had no effect. Only that attempt can call the entity
+//! or end the job. It runs on until its node reports its end, or leaves the cluster.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::DiscardCause;
+use crate::entity::backoff::Backoff;
+use crate::entity::due_index::Band;
+use crate::entity::message::{Argument, StoredCall};
+use crate::entity::rows::{ATTEMPTS, WAITING_JOBS};
+use crate::types::{Blob, Name, Random, WallTime};
+
+/// A job ends after so many attempts in a row have lost their nodes.
+const CRASHES_MAX: u32 = 8;
+
+/// The first crashes are rarely the fault of the job, so it starts again at once. The random pauses
+/// after later ones part the job that kills its node from the jobs that have died with it.
+const CRASHES_WITHOUT_PAUSE: u32 = 3;
+const CRASH_BACKOFF: Backoff =
+    Backoff { min: Duration::from_secs(8), max: Duration::from_secs(60) };
+
+/// A job shows in the report after so many failures in a row.
+const FAILURES_SHOWN: u32 = 3;
+
+/// What a job counts towards the size of its entity, beside its name and its calls.
+const JOB_BYTES: usize = 256;
+
+/// Identifies a job in all its attempts. It has 128 random bits, and displays as a UUID does.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct JobId(u64, u64);
+
+impl JobId {
+    pub(super) fn new(high: u64, low: u64) -> Self {
+        // These bits mark a UUID of version 4.
+        Self(high & !0xf000 | 0x4000, low >> 2 | 1 << 63)
+    }
+}
+
+impl fmt::Display for JobId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self(high, low) = *self;
+        write!(f, "{:08x}-{:04x}-{:04x}-", high >> 32, high >> 16 & 0xffff, high & 0xffff)?;
+        write!(f, "{:04x}-{:012x}", low >> 48, low & 0xffff_ffff_ffff)
+    }
+}
+
+/// The text of the id, as an idempotency key.
+impl From<JobId> for Name {
+    fn from(id: JobId) -> Self {
+        Self::new(id.to_string()).expect("an id is short")
+    }
+}
+
+/// Identifies one attempt of a job in the whole cluster.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct AttemptId {
+    /// The [member](super::Input::Members) that runs it.
+    pub runner: u64,
+    /// Rises with each attempt of that member.
+    pub number: u64,
+}
+
+/// How often a job runs, and for how long.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobPolicy {
+    /// How many attempts may begin. Default: no limit.
+    pub max_attempts: Option<u32>,
+    /// The pauses after errors. Default: from 1 s to 60 s.
+    pub backoff: Backoff,
+    /// When the job is stopped, by the wall clock. Default: never.
+    pub deadline: Option<WallTime>,
+    /// How long an attempt may run on after a cancellation or the deadline. Default: 10 s.
+    pub grace: Duration,
+}
+
+impl Default for JobPolicy {
+    fn default() -> Self {
+        let backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(60) };
+        Self { max_attempts: None, backoff, deadline: None, grace: Duration::from_secs(10) }
+    }
+}
+
+/// What a turn does to the jobs of its entity.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum JobOrder {
+    /// Starts a job. The turn is discarded if a job of this name has not ended, and is not
+    /// cancelled.
+    Start {
+        /// The name within the entity.
+        name: String,
+        /// The code of the job.
+        call: StoredCall,
+        /// What the entity runs with the outcome as its [last argument](super::Delivery::argument).
+        reply_to: StoredCall,
+        /// How often the job runs, and for how long.
+        policy: JobPolicy,
+    },
+    /// Cancels the job with this name, if there is one.
+    Cancel(String),
+}
+
+/// What the node of an attempt tells the entity.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum JobReport {
+    /// The attempt runs. The reply is a [`JobVerdict`].
+    Running,
+    /// The job has this encoded result.
+    Finished(Blob),
+    /// The attempt has failed for this reason.
+    Failed(String),
+    /// The attempt has ended without a result, because its node has asked it to stop.
+    Stopped,
+    /// No code has run, because this node cannot run the job for this reason.
+    Refused(String),
+    /// No code has run.
+    Withdrawn,
+    /// The job cannot deliver a result, for this reason. Another attempt would not help.
+    Broken(String),
+}
+
+/// What an entity says to [`JobReport::Running`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum JobVerdict {
+    /// The attempt may go on.
+    Continue,
+    /// The job is cancelled or too late, so the attempt must stop within its grace.
+    Stop,
+    /// The entity does not wait for this attempt any more.
+    Superseded,
+}
+
+/// The outcome of a job that has no result.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UnfinishedJob {
+    /// The job.
+    pub id: JobId,
+    /// Whether any of its code may have run.
+    pub has_begun: bool,
+    /// Why it has ended.
+    pub cause: JobEnd,
+}
+
+/// Why a job has ended without a result.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum JobEnd {
+    /// A turn or an operator has cancelled it.
+    #[error("it was cancelled")]
+    Cancelled,
+    /// Its deadline has passed.
+    #[error("its deadline has passed")]
+    Deadline,
+    /// It has used all its attempts.
+    #[error("its last attempt has failed: {error}")]
+    OutOfAttempts {
+        /// Why the last attempt has ended.
+        error: String,
+    },
+    /// Eight attempts in a row have lost their nodes, so the job probably kills them.
+    #[error("its node has died in {CRASHES_MAX} attempts in a row")]
+    KillsNodes,
+    /// Its result cannot be stored.
+    #[error("{reason}")]
+    Broken {
+        /// What is wrong with the result.
+        reason: String,
+    },
+}
+
+/// The jobs of an entity that have no outcome yet.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Jobs(Vec<Job>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Job {
+    id: JobId,
+    name: String,
+    call: StoredCall,
+    /// `None` once the entity is deleted. The job then runs on, but has no way back.
+    reply_to: Option<StoredCall>,
+    policy: JobPolicy,
+    phase: Phase,
+    /// The attempts that may have begun.
+    attempts: u32,
+    /// These two count in a row.
+    failures: u32,
+    crashes: u32,
+    /// The last attempt that has counted as a crash.
+    lost: Option<AttemptId>,
+    last_error: String,
+    /// Why no further attempt begins.
+    end: Option<JobEnd>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Phase {
+    Waiting { until: WallTime },
+    Running { attempt: AttemptId, is_told_to_stop: bool },
+    Finished(Blob),
+}
+
+/// A job as operators see it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobView {
+    /// Its id.
+    pub id: JobId,
+    /// Its name within the entity.
+    pub name: String,
+    /// The name of its function.
+    pub method: String,
+    /// How many attempts have begun.
+    pub attempts: u32,
+    /// When the next attempt may begin; `None` while one runs.
+    pub waits_until: Option<WallTime>,
+    /// Why the last attempt has ended; empty before that.
+    pub last_error: String,
+}
+
+impl Jobs {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let bytes = |job: &Job| {
+            let reply = job.reply_to.as_ref().map_or(0, |call| call.message.len());
+            JOB_BYTES + job.name.len() + job.call.message.len() + reply
+        };
+        self.0.iter().map(bytes).sum()
+    }
+
+    /// Returns the jobs after the `orders` of a turn.
+    pub(super) fn after(
+        &self,
+        now: WallTime,
+        orders: Vec<JobOrder>,
+        mut new_id: impl FnMut() -> JobId,
+    ) -> Result<Self, DiscardCause> {
+        let mut jobs = self.clone();
+        for order in orders {
+            match order {
+                JobOrder::Start { name, .. } if jobs.named(&name).is_some() => {
+                    return Err(DiscardCause::JobExists { name });
+                }
+                JobOrder::Start { name, call, reply_to, policy } => jobs.0.push(Job {
+                    id: new_id(),
+                    name,
+                    call,
+                    reply_to: Some(reply_to),
+                    policy,
+                    phase: Phase::Waiting { until: now },
+                    attempts: 0,
+                    failures: 0,
+                    crashes: 0,
+                    lost: None,
+                    last_error: String::new(),
+                    end: None,
+                }),
+                JobOrder::Cancel(name) => {
+                    if let Some(job) = jobs.named(&name) {
+                        job.end = Some(JobEnd::Cancelled);
+                    }
+                }
+            }
+        }
+        Ok(jobs)
+    }
+
+    fn named(&mut self, name: &str) -> Option<&mut Job> {
+        let has_name = |job: &&mut Job| job.name == name && job.reply_to.is_some();
+        self.0.iter_mut().filter(|job| job.end.is_none()).find(has_name)
+    }
+
+    /// Cancels each job called `name`, also of a deleted entity. Returns whether there is one.
+    pub(super) fn cancel(&mut self, name: &str) -> bool {
+        let named = self.0.iter_mut().filter(|job| job.name == name);
+        0 < named.map(|job| job.end.get_or_insert(JobEnd::Cancelled)).count()
+    }
+
+    /// Records that the entity is deleted.
+    pub(super) fn detach(&mut self) {
+        for job in &mut self.0 {
+            job.reply_to = None;
+        }
+    }
+
+    /// Returns whether `attempt` may call the entity.
+    pub(super) fn admits(&self, attempt: AttemptId) -> bool {
+        self.0.iter().any(|job| job.attempt() == Some(attempt) && job.reply_to.is_some())
+    }
+
+    pub(super) fn verdict(&self, attempt: AttemptId) -> JobVerdict {
+        match self.0.iter().find(|job| job.attempt() == Some(attempt)) {
+            Some(Job { end: None, .. }) => JobVerdict::Continue,
+            Some(Job { end: Some(_), .. }) => JobVerdict::Stop,
+            None => JobVerdict::Superseded,
+        }
+    }
+
+    /// Returns whether a job has changed. A repeated report changes none.
+    pub(super) fn handle_report(
+        &mut self,
+        now: WallTime,
+        random: &mut Random,
+        attempt: AttemptId,
+        report: JobReport,
+    ) -> bool {
+        // Its node was only cut off, so the job has not killed it.
+        if let Some(job) = self.0.iter_mut().find(|job| job.lost == Some(attempt)) {
+            job.lost = None;
+            job.crashes = 0;
+            return true;
+        }
+        let Some(job) = self.0.iter_mut().find(|job| job.attempt() == Some(attempt)) else {
+            return false;
+        };
+        let has_begun = !matches!(report, JobReport::Refused(_) | JobReport::Withdrawn);
+        let mut phase = Phase::Waiting { until: now };
+        match report {
+            JobReport::Running => return false,
+            JobReport::Finished(result) => phase = Phase::Finished(result),
+            JobReport::Failed(error) | JobReport::Refused(error) => {
+                job.failures = job.failures.saturating_add(1);
+                job.last_error = error;
+                let pause = job.policy.backoff.pause(job.failures, random);
+                phase = Phase::Waiting { until: now.saturating_add(pause) };
+            }
+            JobReport::Stopped => job.last_error = "its node has stopped it".into(),
+            JobReport::Withdrawn => (),
+            JobReport::Broken(reason) => job.end = Some(JobEnd::Broken { reason }),
+        }
+        job.phase = phase;
+        if has_begun {
+            job.crashes = 0;
+        } else {
+            job.attempts = job.attempts.saturating_sub(1);
+        }
+        true
+    }
+
+    /// Gives up the attempts of the runners that are gone. Returns whether there is one.
+    pub(super) fn handle_crashes(
+        &mut self,
+        now: WallTime,
+        random: &mut Random,
+        is_gone: impl Fn(u64) -> bool,
+    ) -> bool {
+        let mut has_changed = false;
+        for job in &mut self.0 {
+            if !job.attempt().is_some_and(|attempt| is_gone(attempt.runner)) {
+                continue;
+            }
+            has_changed = true;
+            job.lost = job.attempt();
+            job.crashes = job.crashes.saturating_add(1);
+            job.last_error = "its node has died".into();
+            let pause = match job.crashes.saturating_sub(CRASHES_WITHOUT_PAUSE) {
+                0 => Duration::ZERO,
+                further => CRASH_BACKOFF.pause(further, random),
+            };
+            job.phase = Phase::Waiting { until: now.saturating_add(pause) };
+            if CRASHES_MAX <= job.crashes {
+                job.end.get_or_insert(JobEnd::KillsNodes);
+            }
+        }
+        has_changed
+    }
+
+    /// Removes the jobs that have an outcome. Returns each outcome that the entity must learn.
+    pub(super) fn take_outcomes(&mut self, now: WallTime) -> Vec<(StoredCall, Argument)> {
+        for job in &mut self.0 {
+            if job.policy.deadline.is_some_and(|deadline| deadline <= now) {
+                job.end.get_or_insert(JobEnd::Deadline);
+            }
+            let is_used_up = job.policy.max_attempts.is_some_and(|max| max <= job.attempts);
+            if is_used_up && job.attempt().is_none() {
+                job.end.get_or_insert(JobEnd::OutOfAttempts { error: job.last_error.clone() });
+            }
+        }
+        let has_outcome = |job: &mut Job| match job.phase {
+            Phase::Waiting { .. } => job.end.is_some(),
+            Phase::Running { .. } => false,
+            Phase::Finished(_) => true,
+        };
+        self.0.extract_if(.., has_outcome).filter_map(Job::into_outcome).collect()
+    }
+
+    /// Returns, once, each attempt that must stop.
+    pub(super) fn take_stops(&mut self) -> Vec<AttemptId> {
+        let mut stops = Vec::new();
+        for job in self.0.iter_mut().filter(|job| job.end.is_some()) {
+            if let Phase::Running { attempt, is_told_to_stop } = &mut job.phase
+                && !core::mem::replace(is_told_to_stop, true)
+            {
+                stops.push(*attempt);
+            }
+        }
+        stops
+    }
+
+    /// Returns the job that has waited longest, if it may begin.
+    pub(super) fn next_to_begin(&mut self, now: WallTime) -> Option<&mut Job> {
+        let due = self.0.iter_mut().filter(|job| job.waits_until().is_some_and(|at| at <= now));
+        due.min_by_key(|job| job.waits_until())
+    }
+
+    /// Returns when the next attempt may begin.
+    pub(super) fn next_start(&self) -> Option<WallTime> {
+        self.0.iter().filter_map(Job::waits_until).min()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<WallTime> {
+        self.0.iter().filter(|job| job.end.is_none()).filter_map(|job| job.policy.deadline).min()
+    }
+
+    /// Returns the rows by which the shard finds these jobs, each with its due time.
+    pub(super) fn index(&self) -> Vec<(Blob, WallTime)> {
+        let waiting = self.next_start().map(|at| ([WAITING_JOBS].into(), Band::Jobs.due(at)));
+        let running = self.0.iter().filter_map(Job::attempt).map(|attempt| {
+            let row = [&[ATTEMPTS][..], &attempt.runner.to_be_bytes()].concat();
+            (row.into(), Band::Attempts.start())
+        });
+        let mut rows = Vec::from_iter(waiting.into_iter().chain(running));
+        rows.sort();
+        rows.dedup();
+        rows
+    }
+
+    /// Describes a job that keeps failing.
+    pub(super) fn trouble(&self) -> Option<String> {
+        let failures = |job: &Job| job.failures.saturating_add(job.crashes);
+        let job = self.0.iter().find(|job| FAILURES_SHOWN <= failures(job))?;
+        let Job { name, last_error, .. } = job;
+        Some(alloc::format!("job {name:?} has failed {} times: {last_error}", failures(job)))
+    }
+
+    pub(super) fn views(&self) -> Vec<JobView> {
+        let view = |job: &Job| JobView {
+            id: job.id,
+            name: job.name.clone(),
+            method: job.call.method.clone(),
+            attempts: job.attempts,
+            waits_until: job.waits_until(),
+            last_error: job.last_error.clone(),
+        };
+        self.0.iter().map(view).collect()
+    }
+}
+
+/// Returns the runner that a row of [`Band::Attempts`] names.
+pub(super) fn runner_of(row: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(row.strip_prefix(&[ATTEMPTS])?.try_into().ok()?))
+}
+
+/// What a shell needs to run one attempt.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct JobRun {
+    /// The same in each attempt.
+    pub id: JobId,
+    /// The name within the entity.
+    pub name: String,
+    /// The code of the job.
+    pub call: StoredCall,
+    /// Counts the attempts, from 1.
+    pub attempt: u32,
+    /// How long the attempt may run on after [`JobStep::Stop`](super::JobStep::Stop).
+    pub grace: Duration,
+}
+
+impl Job {
+    pub(super) fn begin(&mut self, attempt: AttemptId) -> JobRun {
+        assert!(self.end.is_none() && self.waits_until().is_some(), "only a waiting job begins");
+        self.phase = Phase::Running { attempt, is_told_to_stop: false };
+        self.attempts = self.attempts.saturating_add(1);
+        JobRun {
+            id: self.id,
+            name: self.name.clone(),
+            call: self.call.clone(),
+            attempt: self.attempts,
+            grace: self.policy.grace,
+        }
+    }
+
+    fn attempt(&self) -> Option<AttemptId> {
+        if let Phase::Running { attempt, .. } = self.phase { Some(attempt) } else { None }
+    }
+
+    fn waits_until(&self) -> Option<WallTime> {
+        if let Phase::Waiting { until } = self.phase { Some(until) } else { None }
+    }
+
+    fn into_outcome(self) -> Option<(StoredCall, Argument)> {
+        let argument = match self.phase {
+            Phase::Finished(result) => Argument::Encoded(result),
+            Phase::Waiting { .. } | Phase::Running { .. } => Argument::Unfinished(UnfinishedJob {
+                id: self.id,
+                has_begun: 0 < self.attempts,
+                cause: self.end?,
+            }),
+        };
+        Some((self.reply_to?, argument))
+    }
+}

@@ -1,0 +1,49 @@
+//! Keeps code that can run twice from changing an entity twice.
+
+use ordu_core::CallError;
+use ordu_core::entity::AttemptId;
+use tokio::sync::SetOnce;
+
+use crate::instance::current::{current_gate, is_job};
+
+/// Ties the calls of a job to one attempt.
+pub(crate) struct JobFence {
+    attempt: AttemptId,
+    refused: SetOnce<()>,
+}
+
+impl JobFence {
+    pub(crate) fn new(attempt: AttemptId) -> Self {
+        Self { attempt, refused: SetOnce::new() }
+    }
+
+    pub(crate) fn attempt(&self) -> AttemptId {
+        self.attempt
+    }
+
+    pub(super) fn note(&self, error: &CallError) {
+        if *error == CallError::JobSuperseded {
+            self.refused.set(()).ok();
+        }
+    }
+
+    /// Completes once the entity has refused a call of the attempt.
+    pub(crate) async fn refused(&self) {
+        self.refused.wait().await;
+    }
+}
+
+/// Checks a call of `method` that can change an entity of `kind`. With `is_guarded`, it has an
+/// idempotency key or a [`JobFence`].
+pub(super) fn check_write(kind: &str, method: &str, is_guarded: bool) -> Result<(), CallError> {
+    if let Some(gate) = current_gate() {
+        let error = CallError::WriteInTurn { kind: kind.into(), method: method.into() };
+        // A turn that ignores the error would commit one half of a transfer.
+        gate.fail(error.to_string());
+        return Err(error);
+    }
+    if is_job() && !is_guarded {
+        return Err(CallError::WriteWithoutKey { kind: kind.into(), method: method.into() });
+    }
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! The task of one attempt of a job, and the signals that the machine gives it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu_core::Name;
+use ordu_core::entity::{AttemptId, EntityId, Input, JobReport, JobRun, JobVerdict};
+use tokio::select;
+use tokio::sync::{Notify, SetOnce};
+
+use crate::call::entity;
+use crate::call::fence::JobFence;
+use crate::entity::driver::ShardDriver;
+use crate::entity::kind::EntityKind;
+use crate::entity::turn::shortened;
+use crate::process::entity::job::JobScope;
+use crate::telemetry::drops::Dropped;
+use crate::telemetry::repeats::counted;
+use crate::util::panics::{Contained, catch_future};
+
+/// The pause before the last report of an attempt is repeated.
+const REPORT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct JobTask {
+    id: AttemptId,
+    kind: Arc<EntityKind>,
+    key: Name,
+    /// `None` if the attempt is withdrawn.
+    run: Option<Box<JobRun>>,
+    signals: Arc<JobSignals>,
+}
+
+#[derive(Default)]
+pub(super) struct JobSignals {
+    /// The job is cancelled, or too late.
+    stop: SetOnce<()>,
+    check: Notify,
+}
+
+impl JobSignals {
+    pub(super) fn stop(&self) {
+        self.stop.set(()).ok();
+    }
+
+    pub(super) fn check(&self) {
+        self.check.notify_one();
+    }
+}
+
+impl JobTask {
+    pub(super) fn new(
+        driver: &ShardDriver,
+        id: AttemptId,
+        entity: &EntityId,
+        run: Option<Box<JobRun>>,
+    ) -> Self {
+        let kind = driver.kinds.iter().find(|kind| kind.name() == entity.shard.kind());
+        let kind = Arc::clone(kind.expect("the node has the kind of each shard"));
+        let key = Name::new(entity.key.bytes().clone()).expect("a turn of this entity has run");
+        Self { id, kind, key, run, signals: Arc::default() }
+    }
+
+    pub(super) fn id(&self) -> AttemptId {
+        self.id
+    }
+
+    pub(super) fn signals(&self) -> Arc<JobSignals> {
+        Arc::clone(&self.signals)
+    }
+
+    /// The task ends with its node. The next owner of the shard then begins another attempt.
+    pub(super) fn spawn(mut self, driver: &Arc<ShardDriver>) {
+        let driver = Arc::clone(driver);
+        Arc::clone(driver.node.runtime()).spawn(Box::pin(async move {
+            let attempt = async {
+                let report = match self.run.take() {
+                    Some(run) => self.attempt(&driver, *run).await,
+                    None => JobReport::Withdrawn,
+                };
+                self.report_end(&driver, report).await;
+                driver.handle(Input::JobEnded(self.id));
+            };
+            driver.node.until_stopped(attempt).await;
+        }));
+    }
+
+    async fn attempt(&self, driver: &ShardDriver, run: JobRun) -> JobReport {
+        let node = &driver.node;
+        let runtime = node.runtime();
+        let grace = run.grace;
+        let fence = Arc::new(JobFence::new(self.id));
+        let stopping = Arc::new(SetOnce::new());
+        let mut code = Contained::new(self.kind.run_job()(JobScope {
+            node: node.clone(),
+            kind: Arc::clone(self.kind.methods()),
+            key: self.key.clone(),
+            run,
+            fence: Arc::clone(&fence),
+            stopping: Arc::clone(&stopping),
+        }));
+        let cancellation = async {
+            self.signals.stop.wait().await;
+            stopping.set(()).ok();
+            runtime.sleep_until(runtime.now() + grace).await;
+        };
+        let leave = async {
+            let end = *driver.jobs_end.wait().await;
+            stopping.set(()).ok();
+            runtime.sleep_until(end).await;
+        };
+        let (report, cause) = select! {
+            biased;
+            () = fence.refused() => {
+                let cause = "its entity is deleted, or has begun another attempt";
+                (JobReport::Broken(cause.into()), cause)
+            }
+            end = catch_future(&mut *code) => {
+                let panicked = |text| JobReport::Failed(shortened(&format!("it panicked: {text}")));
+                return self.judge(driver, end.unwrap_or_else(panicked), stopping.initialized());
+            }
+            () = self.superseded(driver) => (JobReport::Stopped, "another attempt has begun"),
+            () = cancellation => (JobReport::Stopped, "it has not ended within its grace"),
+            () = leave => (JobReport::Stopped, "its node could wait no longer"),
+        };
+        node.reporter().record_drop(Dropped::Task, self.kind.name(), &self.key, &cause, 1);
+        report
+    }
+
+    /// An error of an attempt that was asked to stop is no failure.
+    fn judge(&self, driver: &ShardDriver, report: JobReport, is_stopping: bool) -> JobReport {
+        if is_stopping && matches!(report, JobReport::Failed(_)) {
+            return JobReport::Stopped;
+        }
+        if let JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) =
+            &report
+        {
+            let repeats = driver.node.reporter().repeats();
+            let kind = self.kind.name();
+            counted!(repeats, warn, "an attempt of a job has failed", kind, key = %self.key, error);
+        }
+        report
+    }
+
+    /// Asks the entity whenever the machine wants that. Completes if the attempt must end at once.
+    async fn superseded(&self, driver: &ShardDriver) {
+        loop {
+            self.signals.check.notified().await;
+            match self.report(driver, JobReport::Running).await {
+                Some(JobVerdict::Superseded) => return,
+                Some(JobVerdict::Stop) => self.signals.stop(),
+                Some(JobVerdict::Continue) | None => (),
+            }
+        }
+    }
+
+    /// The entity waits for this report while the node is up, so the task never gives up.
+    async fn report_end(&self, driver: &ShardDriver, report: JobReport) {
+        let runtime = driver.node.runtime();
+        while self.report(driver, report.clone()).await.is_none() {
+            runtime.sleep_until(runtime.now() + REPORT_PAUSE).await;
+        }
+    }
+
+    async fn report(&self, driver: &ShardDriver, report: JobReport) -> Option<JobVerdict> {
+        // Most jobs wait for long, and the future of a call is large.
+        Box::pin(entity::report(&driver.node, self.kind.name(), &self.key, self.id, report)).await
+    }
+}

@@ -1,0 +1,54 @@
+//! Runs the code of a job for one attempt.
+
+use std::pin::pin;
+
+use ordu_core::entity::{JobReport, REPLY_BYTES_MAX};
+use ordu_core::transport::BoxFuture;
+
+use crate::encoding::message::{AnyData, Message};
+use crate::entity::turn::shortened;
+use crate::instance::current::{Caller, run_as};
+use crate::process::entity::Entity;
+use crate::process::entity::job::{Job, JobScope};
+
+/// The largest result. It leaves room in a request for the key of its entity.
+const RESULT_BYTES_MAX: usize = REPLY_BYTES_MAX - 2_048;
+
+/// [`run`] for one type.
+pub(super) type JobFn = fn(JobScope) -> BoxFuture<JobReport>;
+
+pub(super) fn run<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
+    Box::pin(async move {
+        let message = Message::Encoded(scope.run.call.message.clone().into());
+        let caller = Caller::of_job(scope.fence.attempt(), scope.run.call.trace);
+        let (name, offset) = message.header().map_or(("", 0), |((_, name), at)| (name, at));
+        let Some(handler) = E::JOBS.iter().find(|handler| handler.name == name) else {
+            return JobReport::Refused(format!("this release has no job {name:?}"));
+        };
+        let job = Job::<E>::new(scope);
+        let attempt = match (handler.begin)(message.into_arguments(offset), &job) {
+            Ok(attempt) => attempt,
+            Err(error) => {
+                let what = format!("the arguments for the job {:?}: {error}", handler.name);
+                let what = job.node().record_undecodable(what);
+                return JobReport::Refused(format!("cannot decode {what}"));
+            }
+        };
+        match run_as(caller, pin!(attempt)).await {
+            Ok(outcome) => encode_outcome(&*outcome),
+            Err(reason) => JobReport::Failed(shortened(&reason)),
+        }
+    })
+}
+
+fn encode_outcome(outcome: &dyn AnyData) -> JobReport {
+    match outcome.encode_after(Vec::new()) {
+        Ok(bytes) if bytes.len() <= RESULT_BYTES_MAX => JobReport::Finished(bytes.into()),
+        Ok(bytes) => JobReport::Broken(format!(
+            "its result has {} bytes, over the limit of {RESULT_BYTES_MAX}; let the job store it \
+             in parts",
+            bytes.len()
+        )),
+        Err(error) => JobReport::Broken(format!("cannot encode its result, of {error}")),
+    }
+}

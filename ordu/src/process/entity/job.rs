@@ -1,0 +1,183 @@
+//! The context that a job runs in.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future;
+use ordu_core::entity::{JobId, JobRun};
+use ordu_core::messages::TraceContext;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Name, NameError};
+use tokio::sync::SetOnce;
+
+use crate::call::fence::JobFence;
+use crate::encoding::message::{AnyData, Value};
+use crate::encoding::{Data, EncodingError};
+use crate::instance::kind::Kind;
+use crate::node::Node;
+use crate::node::decoder::take_on;
+use crate::process::context::Clock;
+use crate::process::entity::Entity;
+use crate::process::entity::handle::EntityHandle;
+use crate::process::entity::job_call::JobOutput;
+
+/// One attempt of a job of the entity `E`.
+///
+/// A job is an `async fn` with `#[ordu(job)]`, which [`Turn::start_job`](crate::Turn::start_job)
+/// starts. It runs outside the turns of its entity, for seconds or hours. **It can run more than
+/// once**, each time from its beginning: after an error, a panic, a crash or a deploy. So give its
+/// [id](Self::id) to each service that it changes, and keep its progress in [its
+/// entity](Self::handle).
+pub struct Job<E> {
+    scope: JobScope,
+    entity: PhantomData<fn() -> E>,
+}
+
+/// The part of a [`Job`] that does not depend on its type.
+pub(crate) struct JobScope {
+    pub(crate) node: Node,
+    /// Has the environment.
+    pub(crate) kind: Arc<Kind>,
+    pub(crate) key: Name,
+    pub(crate) run: JobRun,
+    pub(crate) fence: Arc<JobFence>,
+    pub(crate) stopping: Arc<SetOnce<()>>,
+}
+
+impl<E: Entity> Job<E> {
+    pub(crate) fn new(scope: JobScope) -> Self {
+        Self { scope, entity: PhantomData }
+    }
+
+    /// Returns the id of the job, which is the same in each attempt, and differs from that of each
+    /// other job. Use it as the idempotency key of a request.
+    pub fn id(&self) -> JobId {
+        self.scope.run.id
+    }
+
+    /// Returns the name that the turn has given to the job.
+    pub fn name(&self) -> &str {
+        &self.scope.run.name
+    }
+
+    /// Returns the number of this attempt, from 1.
+    pub fn attempt(&self) -> u32 {
+        self.scope.run.attempt
+    }
+
+    /// Returns the environment that [`NodeBuilder::entity`](crate::NodeBuilder::entity) has
+    /// received on this node.
+    pub fn env(&self) -> &E::Env {
+        self.scope.kind.env()
+    }
+
+    /// Returns the key of the entity.
+    pub fn key(&self) -> &Name {
+        &self.scope.key
+    }
+
+    /// Returns the node that runs this attempt.
+    pub fn node(&self) -> &Node {
+        &self.scope.node
+    }
+
+    /// Returns a handle to the entity of the job, to store progress or to read it. Its calls need no
+    /// idempotency key, but a later attempt can make them again.
+    ///
+    /// The entity accepts calls only from the current attempt, and none after its deletion. Such a
+    /// call ends the attempt.
+    pub fn handle(&self) -> E::Handle {
+        let handle = EntityHandle::new(self.node(), Ok(self.key().clone()));
+        handle.fenced(Arc::clone(&self.scope.fence)).into()
+    }
+
+    /// Returns a handle to the entity `key` of any kind. A call that can change it needs an
+    /// [idempotency key](crate::EntityCall::idempotency_key).
+    pub fn entity<T: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> T::Handle {
+        EntityHandle::new(self.node(), Name::new(key)).into()
+    }
+
+    /// Returns the clock of the node.
+    pub fn clock(&self) -> Clock {
+        Clock::new(self.node())
+    }
+
+    /// Waits for `duration`. The entity keeps answering meanwhile.
+    pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        self.clock().sleep(duration)
+    }
+
+    /// Returns the trace of the turn that has started the job. The calls of the job continue it.
+    pub fn trace(&self) -> Option<TraceContext> {
+        self.scope.run.call.trace
+    }
+
+    /// Returns whether the attempt should end: the job is cancelled, its deadline has passed, or its
+    /// node leaves. The node drops the attempt after a grace. A job that stops early returns any
+    /// [`JobError::Retry`](crate::JobError::Retry), and after a leave it goes on elsewhere at once.
+    pub fn is_stopping(&self) -> bool {
+        self.scope.stopping.initialized()
+    }
+
+    /// Completes once [`is_stopping`](Self::is_stopping) returns `true`.
+    pub async fn stopping(&self) {
+        self.scope.stopping.wait().await;
+    }
+}
+
+impl<E> AsRef<Node> for Job<E> {
+    fn as_ref(&self) -> &Node {
+        &self.scope.node
+    }
+}
+
+impl<E> fmt::Debug for Job<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let JobScope { key, run, .. } = &self.scope;
+        f.debug_struct("Job").field("key", key).field("id", &run.id).finish_non_exhaustive()
+    }
+}
+
+/// A job of the entity `E`. The implementing type contains the arguments.
+pub trait JobMethod<E: Entity>: Data {
+    /// The name in the store, which must differ from those of the other jobs.
+    const NAME: &'static str;
+
+    /// What an attempt returns.
+    type Output: JobOutput;
+
+    /// Runs one attempt.
+    fn run(self, job: &Job<E>) -> impl Future<Output = Self::Output> + Send;
+}
+
+/// An attempt that has its arguments. It returns the outcome, or the reason for another attempt.
+pub(crate) type JobFuture<'a> = future::BoxFuture<'a, Result<Box<dyn AnyData>, String>>;
+
+type Begin<E> = for<'a> fn(Value, &'a Job<E>) -> Result<JobFuture<'a>, EncodingError>;
+
+/// An entry of [`Entity::JOBS`].
+pub struct JobHandler<E> {
+    pub(crate) name: &'static str,
+    pub(crate) begin: Begin<E>,
+}
+
+impl<E: Entity> JobHandler<E> {
+    /// Returns the entry for the job `M`.
+    pub const fn of<M: JobMethod<E>>() -> Self {
+        let begin: Begin<E> = |arguments, job| {
+            let arguments: M = take_on(job.node(), arguments)?;
+            Ok(Box::pin(async move {
+                Ok(Box::new(arguments.run(job).await.into_outcome()?) as Box<dyn AnyData>)
+            }))
+        };
+        Self { name: M::NAME, begin }
+    }
+}
+
+impl<E> fmt::Debug for JobHandler<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobHandler").field("name", &self.name).finish_non_exhaustive()
+    }
+}
