@@ -322,6 +322,14 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
         }
         Role::Method(_) => return Ok(()),
         Role::Reply(_) => {
+            if let Some(attribute) =
+                function.parameters.last().and_then(|reply| reply.serde.first())
+            {
+                return refuse(
+                    attribute,
+                    "the sender of a reply encodes it; remove this attribute",
+                );
+            }
             let returns_nothing =
                 matches!(&function.output, Type::Tuple(unit) if unit.elems.is_empty());
             (1 <= count && returns_nothing, "(&mut self, .., reply: Reply, cx: &mut Turn<Self>)")

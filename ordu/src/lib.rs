@@ -341,6 +341,14 @@ pub use ordu_macros::Versioned;
 /// The first two can be `async` and take the turn. The first can return a `Result` with a
 /// [`StartError`].
 ///
+/// No caller can await the next two. `#[ordu(name = "..")]` keeps their stored names, as for a
+/// method.
+///
+/// | function | the handle returns |
+/// |---|---|
+/// | `#[ordu(reply)] fn(&mut self, .., reply: R)` | A [`ReplyTo`] for [`Turn::ask`]. |
+/// | `#[ordu(job)] async fn(.., job: &Job<Self>) -> JobResult<T, E>` | A [`JobCall`]. |
+///
 /// # Versions
 ///
 /// | option | meaning |

@@ -6,7 +6,9 @@ pub(crate) mod golden;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ordu_core::entity::{Action, CallId, EntityRecord, Request, Response};
+use ordu_core::entity::{
+    Action, AttemptId, CallId, EntityRecord, JobReport, Request, Response, StoredCall,
+};
 use ordu_core::placement::Placement;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, Restart, WallTime};
 use serde::{Deserialize, Serialize};
@@ -109,19 +111,46 @@ fn requests_to_shards_match_their_golden_file() {
     let key = Name::new("7").unwrap();
     let id = CallId { origin: 1, number: 3, oldest: 2 };
     let call = Action::Call { message: "add".into(), idempotency_key: Some(key.clone()) };
+    let attempt = AttemptId { runner: 5, number: 6 };
     let request = |action| {
         ShardRequest::Entity(Request {
             store_id: Some(4),
             key: key.clone(),
             id,
             action,
-            is_from_turn: true,
+            attempt: Some(attempt),
         })
     };
-    let requests = [call, Action::Exists, Action::Delete, Action::Inspect].map(request);
-    let keys =
-        ShardRequest::Keys { store_id: None, query: KeysQuery { after: Some(key), limit: 9 } };
-    let samples = requests.iter().chain([&keys]).map(|request| encode(request).unwrap());
+    let stored = StoredCall { method: "add".into(), message: "add".into(), trace: None };
+    let actions = [
+        call,
+        Action::Exists,
+        Action::Delete,
+        Action::Inspect,
+        Action::Send { call: stored, idempotency_key: None },
+        Action::CancelJob("pay".into()),
+        Action::Repair { message: "row".into(), discards: true },
+    ];
+    let reports = [
+        JobReport::Running,
+        JobReport::Finished("sum".into()),
+        JobReport::Failed("why".into()),
+        JobReport::Stopped,
+        JobReport::Refused("why".into()),
+        JobReport::Withdrawn,
+        JobReport::Broken("why".into()),
+    ];
+    let reports = reports.map(|report| Action::Report(attempt, report));
+    let others = [
+        ShardRequest::Keys {
+            store_id: None,
+            query: KeysQuery { after: Some(key.clone()), limit: 9 },
+        },
+        ShardRequest::Hint(vec![Key::new("7")]),
+        ShardRequest::AwaitedReads(key.clone()),
+    ];
+    let requests = actions.into_iter().chain(reports).map(request).chain(others);
+    let samples = requests.map(|request| encode(&request).unwrap());
     assert_golden("protocol-1/shard-requests.txt", &Vec::from_iter(samples));
 }
 
@@ -142,6 +171,7 @@ fn responses_of_shards_match_their_golden_file() {
         DiscardCause::Backlog { unsent: 1 },
         DiscardCause::Unencodable { reason: text() },
         DiscardCause::Undecodable { reason: text() },
+        DiscardCause::JobExists { name: text() },
     ];
     let others = [
         Response::Reply("sum".into()),
@@ -158,6 +188,7 @@ fn responses_of_shards_match_their_golden_file() {
         Response::Interrupted,
         Response::StoreUnavailable(text()),
         Response::ReplyLost(text()),
+        Response::Superseded,
     ];
     let responses = others.into_iter().chain(causes.map(Response::Discarded));
     let samples = responses.map(|response| encode(&response).unwrap());

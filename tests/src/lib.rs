@@ -19,6 +19,8 @@ mod documents {
         Readme: "../../README.md",
         Entities: "../../docs/src/entities.md",
         Collections: "../../docs/src/collections.md",
+        Messages: "../../docs/src/messages.md",
+        Jobs: "../../docs/src/jobs.md",
         OwnDisks: "../../docs/src/own-disks.md",
         Postgres: "../../docs/src/postgres.md",
         GettingStarted: "../../docs/src/getting-started.md",

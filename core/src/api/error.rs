@@ -305,7 +305,8 @@ pub enum CallError {
     #[error("another method or other arguments have used this idempotency key; use a new key")]
     IdempotencyKeyReused,
     /// A turn has awaited a call that can change another entity. That call would stay if the turn
-    /// is discarded, and happen twice if it runs again. Nothing was delivered, and the turn fails.
+    /// is discarded, and happen twice if it runs again. Nothing was delivered, and the turn fails. The
+    /// later reply of an entity gets this error too.
     #[error(
         "a turn cannot await `{method}`, which can change a {kind:?}; use `cx.send` or `cx.ask`"
     )]

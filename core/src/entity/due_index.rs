@@ -11,6 +11,7 @@
 use core::time::Duration;
 
 use crate::entity::store::{DueQuery, DueRow, Key, Shard};
+use crate::types::limits::NAME_BYTES_MAX;
 use crate::types::{Blob, WallTime};
 
 /// The width of each band. It ends in the year 4199.
@@ -62,5 +63,5 @@ pub(super) fn lowest_key() -> Key {
 
 /// The epoch of a shard does not cover a key that a faulty store or a faulty peer names.
 pub(super) fn is_entity_of(shard: &Shard, key: &Key) -> bool {
-    shard.hashes().contains(&key.hash()) && !key.bytes().is_empty()
+    shard.hashes().contains(&key.hash()) && (1..=NAME_BYTES_MAX).contains(&key.bytes().len())
 }

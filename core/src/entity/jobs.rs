@@ -23,7 +23,7 @@ use crate::entity::backoff::Backoff;
 use crate::entity::due_index::Band;
 use crate::entity::message::{Argument, StoredCall};
 use crate::entity::rows::{ATTEMPTS, WAITING_JOBS};
-use crate::types::{Blob, Name, Random, WallTime};
+use crate::types::{Blob, Name, Random, Set, WallTime};
 
 /// A job ends after so many attempts in a row have lost their nodes.
 const CRASHES_MAX: u32 = 8;
@@ -98,9 +98,10 @@ impl Default for JobPolicy {
 
 /// What a turn does to the jobs of its entity.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "most orders are starts")]
 pub enum JobOrder {
-    /// Starts a job. The turn is discarded if a job of this name has not ended, and is not
-    /// cancelled.
+    /// Starts a job. The turn is discarded if a job of this name has not ended. If that
+    /// job is cancelled, the new one waits for its end instead.
     Start {
         /// The name within the entity.
         name: String,
@@ -418,13 +419,22 @@ impl Jobs {
 
     /// Returns the job that has waited longest, if it may begin.
     pub(super) fn next_to_begin(&mut self, now: WallTime) -> Option<&mut Job> {
-        let due = self.0.iter_mut().filter(|job| job.waits_until().is_some_and(|at| at <= now));
-        due.min_by_key(|job| job.waits_until())
+        let (_, index) = self.first_in_line().filter(|(at, _)| *at <= now)?;
+        self.0.get_mut(index)
     }
 
     /// Returns when the next attempt may begin.
     pub(super) fn next_start(&self) -> Option<WallTime> {
-        self.0.iter().filter_map(Job::waits_until).min()
+        self.first_in_line().map(|(at, _)| at)
+    }
+
+    /// Returns the time and the index of the next job. One that follows a cancelled job of its name
+    /// waits for the end of that job, so that the two never overlap.
+    fn first_in_line(&self) -> Option<(WallTime, usize)> {
+        let ending = self.0.iter().filter(|job| job.end.is_some());
+        let ending = Set::from_iter(ending.map(|job| &job.name));
+        let free = self.0.iter().enumerate().filter(|(_, job)| !ending.contains(&&job.name));
+        free.filter_map(|(index, job)| Some((job.waits_until()?, index))).min()
     }
 
     pub(super) fn next_deadline(&self) -> Option<WallTime> {

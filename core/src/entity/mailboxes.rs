@@ -78,7 +78,10 @@ impl<S: Shell> Mailboxes<S> {
     /// leave room for the others (Choudhury and Hahne, "Dynamic Queue Length Thresholds", 1998).
     pub(super) fn has_room(&self, budget: &MailboxBudget, key: &Key, new: &Arrival<S>) -> bool {
         let mailbox = self.by_key.get(key);
-        let length = mailbox.map_or(0, |mailbox| mailbox.mail.len());
+        // Calls that fill the mailbox must not keep out the errands, which never wait for them.
+        let length = mailbox.map_or(0, |Mailbox { mail, errands, .. }| {
+            if new.request.action.is_errand() { errands.len() } else { mail.len() - errands.len() }
+        });
         let bytes = mailbox.map_or(0, |mailbox| mailbox.bytes) + bytes_of(new);
         length < budget.capacity && bytes <= budget.free_bytes
     }

@@ -156,6 +156,11 @@ impl FailedMessage {
         DueQuery { limit: 1, ..Band::Messages.query_all(shard, None) }
     }
 
+    /// Returns whether `row` can be the key of a message.
+    pub fn is_id(row: &[u8]) -> bool {
+        row.first() == Some(&MESSAGES)
+    }
+
     /// Describes the message in the row `id`, which waits for the reason `cause`.
     pub fn from_row(id: RowId, bytes: &[u8], now: WallTime, cause: String) -> Self {
         let to = EntityName { kind: id.kind, key: id.key };

@@ -49,6 +49,11 @@ impl Name {
         self.0.as_bytes()
     }
 
+    /// Returns the text from which the name was made. Bytes that are not UTF-8 become U+FFFD.
+    pub fn to_text(&self) -> String {
+        String::from_utf8_lossy(self.as_bytes()).into_owned()
+    }
+
     fn of_text(text: &str) -> Result<Self, NameError> {
         // Check the length first, so that a long text with control characters returns `TooLong`.
         let name = Self::of_bytes(text.as_bytes())?;
@@ -144,6 +149,8 @@ impl Borrow<[u8]> for Name {
     }
 }
 
+/// Writes the name for people, with escapes for quotes and control characters. [`Name::to_text`]
+/// returns it unchanged.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)

@@ -49,6 +49,7 @@ fn in_a_turn(cx: &mut Turn<Seat>, hall: HallHandle) {
 
 fn in_a_read(cx: &Turn<Seat>) {
     cx.delete();
+    cx.send(cx.handle().release());
 }
 
 fn in_a_process(cx: &mut Context<Usher>) {
@@ -57,7 +58,8 @@ fn in_a_process(cx: &mut Context<Usher>) {
 }
 
 fn with_handles(node: Node, seat: SeatHandle, usher: UsherHandle) {
-    seat.release().send();
+    seat.release().send_at_most_once();
+    usher.greet().send();
     seat.as_handle().terminate();
     node.groups("default").join("seats", &seat);
     usher.greet().idempotency_key("once");

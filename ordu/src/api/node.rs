@@ -9,7 +9,7 @@ use std::time::Duration;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
     Blob, CallError, CausalToken, Command, ExitReason, LeaveError, Name, NameError, ProcessId,
-    Reply, RequestError, Time, WaitError,
+    Reply, RequestError, WaitError,
 };
 use tokio::select;
 
@@ -24,7 +24,7 @@ use crate::call::recipient::Recipient;
 use crate::call::shard::KeysQuery;
 use crate::encoding::encode;
 use crate::engine::lifecycle::Phase;
-use crate::entity::placement::wait_for_first_round;
+use crate::entity::placement::{has_heir, wait_for_first_round};
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
@@ -37,9 +37,6 @@ use crate::process::spawn::{ProcessFnOnce, Spawn};
 use crate::process::supervisor::Supervisor;
 use crate::process::{Process, Termination, kind_of};
 use crate::util::panics::Contained;
-
-/// How often a leave looks whether the jobs have ended.
-const JOB_CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Returns the supervisor called `name`. Supervisors need no declaration, and exist on every
@@ -256,9 +253,9 @@ impl Node {
     /// state is lost, even on the last member of a cluster. A voter also waits until the other
     /// voters can renew the leases without it.
     ///
-    /// Before that, the node begins no further [job](crate::Job), tells the running ones, and waits
-    /// for them while it serves. After half of the timeout it drops them, and they begin again on
-    /// other nodes. The rest of the leave has the time that remains.
+    /// The node begins no further [job](crate::Job), and tells the running ones. It waits for them
+    /// while their shards move, and drops them after half of the timeout. They then begin again on
+    /// other nodes. The last node with a kind of entity keeps its shards until its jobs have ended.
     ///
     /// A shard moves once its running turns and its stop hooks have committed. After three quarters
     /// of the timeout it cuts them off, and the leave returns [`LeaveError::CutOff`].
@@ -277,7 +274,7 @@ impl Node {
         Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
             let began = node.runtime().now();
             node.entity_store().stop_jobs(began + timeout / 2);
-            if !node.entity_store().has_jobs() {
+            if !node.entity_store().has_jobs() || has_heir(&node) {
                 return node.hand_over_and_leave(timeout).await;
             }
             // A task of its own continues the leave if this future is dropped.
@@ -289,14 +286,6 @@ impl Node {
             }));
             result.await.unwrap_or(Err(LeaveError::Stopped { reason: None }))
         })
-    }
-
-    /// Waits until all attempts of jobs have reported their ends, or until `deadline`.
-    async fn wait_for_jobs(&self, deadline: Time) {
-        let runtime = self.runtime();
-        while self.entity_store().has_jobs() && runtime.now() < deadline {
-            runtime.sleep_until(runtime.now() + JOB_CHECK_PERIOD).await;
-        }
     }
 
     async fn hand_over_and_leave(&self, timeout: Duration) -> Result<(), LeaveError> {

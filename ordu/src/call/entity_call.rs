@@ -17,7 +17,7 @@ use crate::call::simulate;
 use crate::collections::value::note_sent;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
-use crate::instance::current::{current_trace, is_job};
+use crate::instance::current::{Aside, current_aside, current_trace};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::store::Key;
@@ -120,7 +120,7 @@ impl<E, R> EntityCall<E, R> {
     /// exactly once**, as a message of [`Turn::send`](crate::Turn::send) does. All code outside
     /// entities counts as one sender, so a message follows all that had returned `Ok` before it.
     ///
-    /// This waits for one commit, however busy the entity is. It fails as an awaited call does, and
+    /// This waits for one commit, and for no turn of the entity. It fails as an awaited call does, and
     /// an [idempotency key](Self::idempotency_key) lets you repeat it.
     pub fn send(self) -> BoxFuture<Result<(), CallError>> {
         let call = self.untyped;
@@ -164,7 +164,8 @@ impl UntypedEntityCall {
         let idempotency_key =
             self.idempotency_key.clone().transpose().map_err(RequestError::from)?;
         if is_send || !self.only_reads {
-            let is_guarded = idempotency_key.is_some() || self.fence.is_some();
+            // The next attempt of a job can read its entity before a message has run there.
+            let is_guarded = idempotency_key.is_some() || self.fence.is_some() && !is_send;
             check_write(self.kind, self.message.method(), is_guarded)?;
         }
         let action = if is_send {
@@ -177,7 +178,7 @@ impl UntypedEntityCall {
     }
 
     fn options(&self) -> CallOptions {
-        let timeout = self.timeout.or_else(|| is_job().then_some(JOB_TIMEOUT));
+        let timeout = self.timeout.or((current_aside() == Some(Aside::Job)).then_some(JOB_TIMEOUT));
         CallOptions::for_message(&self.node, Some(AnswerWhen::Handled), timeout, self.trace)
     }
 

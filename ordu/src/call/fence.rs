@@ -4,7 +4,7 @@ use ordu_core::CallError;
 use ordu_core::entity::AttemptId;
 use tokio::sync::SetOnce;
 
-use crate::instance::current::{current_gate, is_job};
+use crate::instance::current::{Aside, current_aside, current_gate};
 
 /// Ties the calls of a job to one attempt.
 pub(crate) struct JobFence {
@@ -36,14 +36,18 @@ impl JobFence {
 /// Checks a call of `method` that can change an entity of `kind`. With `is_guarded`, it has an
 /// idempotency key or a [`JobFence`].
 pub(super) fn check_write(kind: &str, method: &str, is_guarded: bool) -> Result<(), CallError> {
+    let in_turn = || CallError::WriteInTurn { kind: kind.into(), method: method.into() };
     if let Some(gate) = current_gate() {
-        let error = CallError::WriteInTurn { kind: kind.into(), method: method.into() };
         // A turn that ignores the error would commit one half of a transfer.
-        gate.fail(error.to_string());
-        return Err(error);
+        gate.fail(in_turn().to_string());
+        return Err(in_turn());
     }
-    if is_job() && !is_guarded {
-        return Err(CallError::WriteWithoutKey { kind: kind.into(), method: method.into() });
+    match current_aside() {
+        // A crash can drop this code after the commit of its turn, and a repetition can run it twice.
+        Some(Aside::LaterReply) => Err(in_turn()),
+        Some(Aside::Job) if !is_guarded => {
+            Err(CallError::WriteWithoutKey { kind: kind.into(), method: method.into() })
+        }
+        Some(Aside::Job) | None => Ok(()),
     }
-    Ok(())
 }

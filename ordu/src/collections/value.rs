@@ -129,6 +129,13 @@ pub(crate) fn note_sent(message: &Blob) {
     }
 }
 
+/// So can the reply to a message, which is empty if its sender wants none.
+pub(crate) fn note_stored_reply(reply: &[u8]) {
+    if !reply.is_empty() {
+        note_write(Footprint::of_sent(reply));
+    }
+}
+
 fn note_write(footprint: Footprint) {
     if let Some(rows) = TurnRows::current() {
         rows.footprints().add_write(footprint);

@@ -9,12 +9,19 @@ use crate::engine::mail::Mail;
 use crate::links::Link;
 use crate::node::Node;
 
-/// Ends the calls, and then lets the leave continue. The node waits for its own calls until
-/// `until`, and for its store and its peers half as long again.
-pub(super) async fn end_calls(node: Node, until: Time) {
+/// Ends the jobs and the calls, and then lets the leave continue. Half of its time remains at
+/// `halfway`.
+pub(super) async fn end_calls(node: Node, halfway: Time) {
     let node = &node;
-    let deadline = until + until.since(node.runtime().now()) / 2;
-    node.scheduler().until(until, node.open_calls().ended()).await;
+    let runtime = node.runtime();
+    let half = halfway.since(runtime.now());
+    node.entity_store().stop_jobs(halfway);
+    node.wait_for_jobs(halfway + half / 4).await;
+    node.open_calls().close();
+    // The calls get half of the rest. The store and the peers get a further quarter.
+    let rest = (halfway + half).since(runtime.now());
+    let deadline = runtime.now() + rest / 4 * 3;
+    node.scheduler().until(runtime.now() + rest / 2, node.open_calls().ended()).await;
     if let Some(store) = node.entity_store().embedded() {
         node.scheduler().until(deadline, store.hand_over()).await;
     }

@@ -1,5 +1,6 @@
 //! The state machine of a node, with its clocks, its flight recorder and its effects.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
@@ -27,6 +28,7 @@ pub(crate) struct Machine {
     /// Whether the core has received an input after the last [`Input::Flush`].
     is_unflushed: bool,
     is_aborted: bool,
+    is_ending_calls: Cell<bool>,
     longest_input: Peak,
 }
 
@@ -46,9 +48,21 @@ impl Machine {
         let wall = None;
         let is_unflushed = false;
         let is_aborted = false;
+        let is_ending_calls = Cell::new(false);
         let longest_input = Peak::default();
         node.engine().post(Mail::Input(Input::HoldLeave(true)));
-        Self { node, core, flight, effects, now, wall, is_unflushed, is_aborted, longest_input }
+        Self {
+            node,
+            core,
+            flight,
+            effects,
+            now,
+            wall,
+            is_unflushed,
+            is_aborted,
+            is_ending_calls,
+            longest_input,
+        }
     }
 
     /// Reads the clocks. Reports the wall time to the core once at the start, and after each change
@@ -116,10 +130,13 @@ impl Machine {
     }
 
     fn update_phase(&self) {
-        // A leaving node refuses new calls once it has handed over its children.
+        // A leaving node refuses new calls once it has handed over its children, and ended its jobs.
         if let Some(until) = self.core.held_leave()
-            && self.node.open_calls().close()
+            && !self.is_ending_calls.replace(true)
         {
+            if !self.node.entity_store().has_jobs() {
+                self.node.open_calls().close();
+            }
             self.node.runtime().spawn(Box::pin(end_calls(self.node.clone(), until)));
         }
         if !self.has_ended() {

@@ -77,8 +77,8 @@ pub enum CopyError {
     TargetInUse,
 }
 
-/// Copies all states, maps, logs, timers and idempotency keys into an empty store, while the
-/// service is stopped.
+/// Copies all states, maps, logs, timers, messages, jobs and idempotency keys into an empty store,
+/// while the service is stopped.
 ///
 /// The target gets the cluster of the source, and its number of shards unless `shards` is given.
 /// The rows of the source stay as they are. Repeat a copy that was interrupted.

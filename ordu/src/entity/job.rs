@@ -7,7 +7,7 @@ use ordu_core::transport::BoxFuture;
 
 use crate::encoding::message::{AnyData, Message};
 use crate::entity::turn::shortened;
-use crate::instance::current::{Caller, run_as};
+use crate::instance::current::{Aside, Caller, run_as};
 use crate::process::entity::Entity;
 use crate::process::entity::job::{Job, JobScope};
 
@@ -20,7 +20,7 @@ pub(super) type JobFn = fn(JobScope) -> BoxFuture<JobReport>;
 pub(super) fn run<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
     Box::pin(async move {
         let message = Message::Encoded(scope.run.call.message.clone().into());
-        let caller = Caller::of_job(scope.fence.attempt(), scope.run.call.trace);
+        let caller = Caller::aside(Aside::Job).with_trace(scope.run.call.trace);
         let (name, offset) = message.header().map_or(("", 0), |((_, name), at)| (name, at));
         let Some(handler) = E::JOBS.iter().find(|handler| handler.name == name) else {
             return JobReport::Refused(format!("this release has no job {name:?}"));

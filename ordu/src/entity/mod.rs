@@ -11,7 +11,7 @@ mod peers;
 pub(crate) mod placement;
 mod shard;
 mod store_calls;
-mod stranded;
+pub(crate) mod stranded;
 pub(crate) mod sweep;
 mod turn;
 

@@ -51,6 +51,23 @@ pub(crate) async fn wait_for_first_round(node: &Node, deadline: Time) {
     }
 }
 
+/// Returns whether a member has the kind of entity `kind`. One that is down counts too.
+pub(crate) fn has_kind(node: &Node, kind: &str) -> bool {
+    let shards = shard_kind(kind);
+    node.view().read().members.values().any(|member| member.kinds.contains(&shards))
+}
+
+/// Returns whether other members can take all shards of this node.
+pub(crate) fn has_heir(node: &Node) -> bool {
+    let members = &node.view().read().members;
+    let is_taken = |kind: &String| {
+        let mut others = members.values().filter(|member| member.node != *node.id());
+        others.any(|member| member.status == MemberStatus::Alive && member.kinds.contains(kind))
+    };
+    let own = members.get(node.id()).into_iter().flat_map(|own| &own.kinds);
+    own.filter(|kind| kind.ends_with(KIND_SUFFIX)).all(is_taken)
+}
+
 /// Keeps `count` shards of each of `kinds` running, because a shard without callers must still fire
 /// its timers. The arguments of a shard are its number and `store_id`. Never completes.
 pub(super) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store_id: u64) {

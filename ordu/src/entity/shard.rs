@@ -137,7 +137,11 @@ impl ShardChild {
     fn grace(&self, reason: &StopReason) -> Duration {
         let gauges = self.local.node().entity_store().gauges();
         if *reason == StopReason::Leaving {
-            gauges.begin_leave(None)
+            // A leave after an eviction has not done this yet.
+            let grace = gauges.begin_leave(None);
+            let node = self.local.node();
+            node.entity_store().stop_jobs(node.runtime().now() + grace / 3 * 2);
+            grace
         } else if *reason == StopReason::Moving {
             let unhurried = MOVE_GRACE_MIN.max(MOVE_GRACE_IN_TURNS * self.kind.turn_timeout());
             gauges.leave_grace().unwrap_or(unhurried)

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use ordu_core::entity::FailedMessage;
+use ordu_core::{Blob, CallError, Time};
 
-use crate::entity::placement::shard_kind;
+use crate::entity::placement::has_kind;
 use crate::entity::store_calls;
 use crate::node::Node;
-use crate::store::{Read, Selection, Shard, Store, StoreError};
+use crate::store::{Commit, Key, Read, Selection, Shard, Store, StoreError};
 
 const PERIOD: Duration = Duration::from_secs(5);
 
@@ -18,8 +19,7 @@ pub(super) async fn watch(node: &Node, store: &dyn Store) {
         runtime.sleep_until(runtime.now() + PERIOD).await;
         let mut stranded = Vec::new();
         for kind in node.entity_store().receivers() {
-            let shards = shard_kind(&kind);
-            if node.view().read().members.values().any(|member| member.kinds.contains(&shards)) {
+            if has_kind(node, &kind) {
                 continue;
             }
             let first = first_message(node, store, &kind);
@@ -28,6 +28,33 @@ pub(super) async fn watch(node: &Node, store: &dyn Store) {
         }
         node.entity_store().gauges().set_stranded(stranded);
     }
+}
+
+/// Removes such a message, as an owner of its shard. A node that has got the kind meanwhile is fenced
+/// for a moment. Returns whether the message was there.
+pub(crate) async fn discard(
+    node: &Node,
+    store: &dyn Store,
+    (kind, key, id): (&str, Key, Blob),
+    deadline: Time,
+) -> Result<bool, CallError> {
+    let count = node.entity_store().shards();
+    let shard = Shard::new(kind, key.shard(count), count);
+    let read = Read { shard: shard.clone(), key: key.clone(), rows: Selection::One(id.clone()) };
+    let removal = async {
+        let pages = store.read(&[read]).await?;
+        if !FailedMessage::is_id(&id) || pages.iter().all(|page| page.rows.is_empty()) {
+            return Ok(false);
+        }
+        let epoch = store.open(std::slice::from_ref(&shard)).await?.pop().unwrap_or_default();
+        let writes = vec![(shard.row_id(key, id), None)];
+        match store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?[..] {
+            [true] => Ok(true),
+            _ => Err(StoreError::new("another node has opened the shard; try again")),
+        }
+    };
+    let result = store_calls::limited(node, deadline, removal).await;
+    result.map_err(|failure| CallError::StoreUnavailable { reason: failure.to_string() })
 }
 
 async fn first_message(

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use futures_util::future::{self, Either};
 use ordu_core::entity::{
-    self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobView, Outcome,
-    Reply, RowChanges, Shell, Work,
+    self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobOrder, JobView,
+    Outcome, Reply, RowChanges, Shell, Work,
 };
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, NodeId, WallTime, hash64};
 use serde::{Deserialize, Serialize};
 
 use crate::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
+use crate::collections::value::note_stored_reply;
 use crate::encoding::message::{AnyData, Message};
 use crate::encoding::{EncodingError, encode};
 use crate::entity::sweep::{Sweep, Tally};
@@ -195,7 +196,9 @@ impl<E: Entity> Awake<E> {
                     // No caller would wait for this work, so it belongs to the turn.
                     Either::Right(mut later) => run_as(self.caller(run), later.as_mut()).await,
                 };
-                Reply::Now(if wants_reply { encode_reply(&*reply)? } else { Blob::default() })
+                let reply = if wants_reply { encode_reply(&*reply)? } else { Blob::default() };
+                note_stored_reply(&reply);
+                Reply::Now(reply)
             }
             Ok(Either::Left(reply)) => run.reply_with(encode_reply(&*reply)?),
             Ok(Either::Right(later)) => {
@@ -271,6 +274,12 @@ impl<E: Entity> Awake<E> {
         }
         let end = self.cx.take_end();
         let (messages, jobs) = self.cx.take_stored_calls();
+        let starts_job = jobs.iter().any(|order| matches!(order, JobOrder::Start { .. }));
+        if starts_job && run.turn.work == Work::Start {
+            let reason = "its start hook runs at each wake, so it cannot start a job; start the job in \
+                          a method, and it outlasts each sleep";
+            return Err(DiscardCause::StartFailed { reason: reason.into() });
+        }
         let mut rows = RowChanges::default();
         let change = match &end {
             Some(TurnEnd::Fail(reason)) => {

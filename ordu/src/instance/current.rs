@@ -12,7 +12,6 @@ use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use ordu_core::entity::AttemptId;
 use ordu_core::messages::TraceContext;
 use ordu_core::{CallError, MemberKey, Name, ProcessId, Time, hash64};
 
@@ -24,7 +23,7 @@ thread_local! {
     static CURRENT: RefCell<Option<Caller>> = const { RefCell::new(None) };
 }
 
-/// Identifies a process, an entity or an attempt of a job.
+/// Identifies a process or an entity.
 pub(crate) type PathEntry = (MemberKey, u64);
 
 /// A process that runs one of its methods, and can make calls there.
@@ -36,7 +35,14 @@ pub(crate) struct Caller {
     gate: Option<Arc<Gate>>,
     /// The trace of a stored message or a job, for which nothing waits.
     trace: Option<Box<TraceContext>>,
-    is_job: bool,
+    /// Set in code of an entity that runs outside its turns.
+    aside: Option<Aside>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Aside {
+    Job,
+    LaterReply,
 }
 
 /// What waits for the reply to a call.
@@ -62,7 +68,7 @@ impl Waiting {
 
 impl Caller {
     pub(crate) fn new(process: &ProcessId, waiting: Option<Waiting>) -> Self {
-        Self { process: entry(process), waiting, gate: None, trace: None, is_job: false }
+        Self { process: entry(process), waiting, gate: None, trace: None, aside: None }
     }
 
     pub(crate) fn of_entity(
@@ -76,14 +82,14 @@ impl Caller {
             waiting,
             gate: Some(gate),
             trace: None,
-            is_job: false,
+            aside: None,
         }
     }
 
-    pub(crate) fn of_job(attempt: AttemptId, trace: Option<TraceContext>) -> Self {
-        // The entity does not wait for its job, and no member has this key.
-        let process = (MemberKey(0), attempt.number);
-        Self { process, waiting: None, gate: None, trace: trace.map(Box::new), is_job: true }
+    pub(crate) fn aside(aside: Aside) -> Self {
+        // The entity does not wait for this code, and no member has this key.
+        let process = (MemberKey(0), 0);
+        Self { process, waiting: None, gate: None, trace: None, aside: Some(aside) }
     }
 
     pub(crate) fn with_trace(self, trace: Option<TraceContext>) -> Self {
@@ -127,8 +133,8 @@ pub(crate) fn current_trace() -> Option<TraceContext> {
     })
 }
 
-pub(crate) fn is_job() -> bool {
-    CURRENT.with_borrow(|caller| caller.as_ref().is_some_and(|caller| caller.is_job))
+pub(crate) fn current_aside() -> Option<Aside> {
+    CURRENT.with_borrow(|caller| caller.as_ref()?.aside)
 }
 
 pub(crate) fn current_process() -> Option<PathEntry> {

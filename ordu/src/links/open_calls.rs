@@ -45,10 +45,12 @@ impl OpenCalls {
         Owned(Arc::clone(self))
     }
 
-    /// Refuses new calls. Returns `false` if they were already refused.
-    pub(crate) fn close(&self) -> bool {
+    /// Refuses new calls.
+    pub(crate) fn close(&self) {
         self.closed.set(()).ok();
-        self.state.all().all(|state| state.fetch_or(CLOSED, Ordering::AcqRel) < CLOSED)
+        for state in self.state.all() {
+            state.fetch_or(CLOSED, Ordering::AcqRel);
+        }
     }
 
     /// Waits until new calls are refused.

@@ -10,7 +10,7 @@ use ordu_core::{LeaveError, Time, WallTime};
 use tokio::sync::SetOnce;
 
 use crate::node::awaited_reads::AwaitedReads;
-use crate::store::Embedded;
+use crate::store::{Embedded, Store};
 use crate::telemetry::entity_gauges::{EntityGauges, EntityStats};
 use crate::telemetry::failed_message::FailedMessage;
 use crate::telemetry::problem::Problem;
@@ -18,6 +18,8 @@ use crate::telemetry::queues::Queues;
 
 /// The shards that run on a node.
 pub(crate) trait LocalShards: Send + Sync {
+    fn store(&self) -> Arc<dyn Store>;
+
     fn report(&self) -> Report;
 
     fn queues(&self, now: Time) -> Queues;
@@ -93,6 +95,11 @@ impl EntityStore {
             return Err(self.gauges.meet_other_store());
         }
         Ok(())
+    }
+
+    /// Returns the store, once this node has checked it.
+    pub(crate) fn store(&self) -> Option<Arc<dyn Store>> {
+        self.id().and(self.local_shards()).map(|shards| shards.store())
     }
 
     pub(crate) fn embedded(&self) -> Option<&Arc<dyn Embedded>> {

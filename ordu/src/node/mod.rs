@@ -308,6 +308,15 @@ impl Node {
         queues
     }
 
+    /// Waits until all attempts of jobs have reported their ends, or until `deadline`.
+    pub(crate) async fn wait_for_jobs(&self, deadline: Time) {
+        const CHECK_PERIOD: Duration = Duration::from_millis(20);
+        let runtime = self.runtime();
+        while self.entity_store().has_jobs() && runtime.now() < deadline {
+            runtime.sleep_until(runtime.now() + CHECK_PERIOD).await;
+        }
+    }
+
     /// Shows in the health that a value cannot be decoded. Returns `reason`.
     pub(crate) fn record_undecodable(&self, reason: String) -> String {
         self.note(|| Fact::Undecodable(reason.clone()));

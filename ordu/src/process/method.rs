@@ -17,8 +17,8 @@ use crate::process::{Actor, Process};
 /// A method of the process or entity `P`. The implementing type contains the arguments.
 pub trait Method<P: Actor>: Data {
     /// The name in messages, which must differ from those of the other methods. The method with the
-    /// empty name receives what is [published](crate::Groups::publish_at_most_once) to the groups of the
-    /// process.
+    /// empty name receives what is [published](crate::Groups::publish_at_most_once) to the groups
+    /// of the process.
     const NAME: &'static str;
 
     /// Whether the method changes neither the state nor the timers. An entity then writes

@@ -287,7 +287,11 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::StoreUnavailable { .. } => "store_unavailable",
         CallError::Discarded { .. } => "discarded",
         CallError::InDoubt { .. } => "ended",
-        CallError::Request(_) | CallError::IdempotencyKeyReused => "other",
+        CallError::Request(_)
+        | CallError::IdempotencyKeyReused
+        | CallError::WriteInTurn { .. }
+        | CallError::WriteWithoutKey { .. }
+        | CallError::JobSuperseded => "other",
         _ => "other",
     }
 }

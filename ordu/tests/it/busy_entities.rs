@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::harness::{Network, codes, pass, problems, started};
+use crate::harness::{Counter, CounterHandle, Network, codes, pass, problems, started};
 use crate::logs::Log;
 use crate::stats::check;
 
@@ -47,16 +47,19 @@ impl Customer {
         cx.set_timer("charge", SECOND, cx.handle().charge(takes));
     }
 
-    fn charge_other(&self, key: String, takes: Duration, cx: &Turn<Self>) {
+    fn charge_other(&self, key: String, takes: Duration, cx: &mut Turn<Self>) {
         cx.send(cx.entity::<Self>(key).charge(takes));
+    }
+
+    async fn call_clerk(&mut self, clerk: CounterHandle) {
+        clerk.hang().send_at_most_once().await.unwrap();
     }
 
     fn charge_at_stop(&mut self, takes: Duration) {
         self.stop_takes = takes;
     }
 
-    fn start_endless_work(&self, cx: &Turn<Self>) -> Later<()> {
-        cx.spawn(pending());
+    fn start_endless_work(&self) -> Later<()> {
         Later::new(pending())
     }
 
@@ -227,17 +230,30 @@ async fn leave_that_cuts_a_turn_off_says_so_also_if_the_shard_was_already_moving
 }
 
 #[tokio::test(start_paused = true)]
-async fn leave_that_drops_committed_sends_says_so() {
+async fn leave_keeps_the_messages_to_entities() {
     let shop = Shop::new(1);
     let [leaving, staying] = shop.pair().await;
     for _ in 0..10 {
         customer(&staying, 1).charge_other("2".into(), 10 * SECOND).await.unwrap();
     }
+    assert_eq!((leaving.leave().await, leaving.dropped_messages()), (Ok(()), 0));
+    pass(100).await;
+    assert_eq!((shop.charges(), customer(&staying, 2).payments().await), (10, Ok(10)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn leave_that_drops_messages_to_a_child_says_so() {
+    let shop = Shop::new(1);
+    let leaving = started(shop.node("a")).await;
+    let other = started(shop.network.node("b").mailbox_capacity(1).seeds(["a"])).await;
+    let clerk = other.spawn::<Counter>((), ()).await.unwrap();
+    for _ in 0..10 {
+        customer(&other, 1).call_clerk(clerk.clone()).await.unwrap();
+    }
     let result = leaving.leave().await;
     let Err(LeaveError::CutOff { turns: 0, messages }) = result else { panic!("{result:?}") };
     assert_eq!(leaving.dropped_messages(), messages as u64);
     pass(100).await;
-    assert!(10 <= shop.charges() + messages);
     assert_eq!(leaving.dropped_messages(), messages as u64);
 }
 
@@ -249,19 +265,19 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
     let error = customer(&node, 1).charge(HOUR).await.unwrap_err();
     let expected = DiscardCause::TimedOut { limit: 2 * SECOND };
     assert!(matches!(error, CallError::Discarded { cause, .. } if cause == expected));
-    customer(&node, 2).charge_other("9".into(), HOUR).await.unwrap();
+    let clerk = node.supervisor("default").get::<Counter>("nobody");
+    customer(&node, 2).call_clerk(clerk).await.unwrap();
     customer(&node, 3).start_endless_work().await.unwrap_err();
     pass(10).await;
     for line in [
         "may have run kind=\"customer\" key=1 cause=its turn did not end within 2s",
-        "dropped a message kind=\"customer\" key=2 cause=it was for customer 9: ",
+        "dropped a message kind=\"customer\" key=2 cause=it was for ",
         "dropped a task kind=\"customer\" key=3 cause=its caller has stopped waiting",
-        "dropped a task kind=\"customer\" key=3 cause=its entity has left the memory",
     ] {
         assert_eq!(log.counts(line), [1], "{line}");
     }
     let totals = node.stats().totals;
-    assert_eq!([totals.dropped_turns, totals.dropped_tasks, node.dropped_messages()], [2, 2, 1]);
+    assert_eq!([totals.dropped_turns, totals.dropped_tasks, node.dropped_messages()], [1, 1, 1]);
 }
 
 #[tokio::test(start_paused = true)]

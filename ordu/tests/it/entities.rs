@@ -75,7 +75,7 @@ impl Tally {
     }
 
     async fn ask(&self, other: TallyHandle) -> Result<u64, CallError> {
-        other.add(self.sum).await
+        other.sum().await
     }
 
     async fn tell_process(&mut self, to: MeterHandle, cx: &mut Turn<Self>) {

@@ -24,7 +24,7 @@ impl Note {
         self.0.clone()
     }
 
-    fn forward(&mut self, to: String, bytes: usize, cx: &Turn<Self>) {
+    fn forward(&mut self, to: String, bytes: usize, cx: &mut Turn<Self>) {
         self.0 += "sent";
         cx.send(cx.entity::<Self>(to).append("x".repeat(bytes)));
     }

@@ -43,6 +43,7 @@ mod slow_links;
 #[cfg(unix)]
 mod sockets;
 mod stats;
+mod stored_calls;
 mod subscriptions;
 mod threads;
 mod upgrades;

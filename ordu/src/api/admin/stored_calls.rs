@@ -1,11 +1,14 @@
 //! What operators do about messages and jobs that keep failing.
 
 use ordu_core::entity::Action;
-use ordu_core::{CallError, Name, NameError};
+use ordu_core::{CallError, Name, NameError, RequestError};
 
 use crate::api::admin::Admin;
 use crate::call::entity::{self, Query};
-use crate::node::operation::Operation;
+use crate::entity::placement::has_kind;
+use crate::entity::stranded;
+use crate::node::operation::{Operation, TIMEOUT};
+use crate::store::Key;
 use crate::telemetry::failed_message::{FailedMessage, parse_id};
 
 impl Admin {
@@ -31,6 +34,7 @@ impl Admin {
     /// Like [`retry_message`](Self::retry_message), but removes the message. **It never takes effect,
     /// and its sender gets no reply.** The later messages of that sender then run.
     ///
+    /// If no member has the kind, this needs a node with the store.
     /// After a failover, the result can be `false` although this operation has removed the message.
     pub fn discard_message(
         &self,
@@ -38,8 +42,19 @@ impl Admin {
         key: impl TryInto<Name, Error: Into<NameError>>,
         id: &str,
     ) -> Operation<Result<bool, CallError>> {
-        let action = Action::Repair { message: parse_id(id), discards: true };
-        entity::operation(&self.node, kind, Name::new(key), Query::Entity(action))
+        let node = self.node.clone();
+        let key = Name::new(key);
+        let message = parse_id(id);
+        let Some(store) = node.entity_store().store().filter(|_| !has_kind(&node, kind)) else {
+            let action = Action::Repair { message, discards: true };
+            return entity::operation(&node, kind, key, Query::Entity(action));
+        };
+        let kind = kind.to_owned();
+        Operation::new((), TIMEOUT, |(), timeout| async move {
+            let key = Key::new(key.map_err(RequestError::from)?.as_bytes());
+            let deadline = node.runtime().now() + timeout;
+            stranded::discard(&node, &*store, (&kind, key, message), deadline).await
+        })
     }
 
     /// Cancels the job `name` of the entity `key` of `kind`, as

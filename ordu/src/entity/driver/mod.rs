@@ -412,6 +412,10 @@ impl DriverState {
 }
 
 impl LocalShards for ShardDriver {
+    fn store(&self) -> Arc<dyn Store> {
+        Arc::clone(&self.store)
+    }
+
     fn report(&self) -> Report {
         self.read(|machine| machine.report(read_clocks(&self.node)))
     }

@@ -17,6 +17,7 @@ use tokio::sync::SetOnce;
 use crate::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::{Duty, ShardDriver, ShardProcess};
 use crate::entity::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
+use crate::instance::current::{Aside, Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
 use crate::links::publications::Author;
 use crate::node::Node;
@@ -136,7 +137,8 @@ impl TurnTask {
         let signals = &self.signals;
         let reply = Box::pin(async move {
             signals.reply_allowed.wait().await;
-            encode_reply(&*later.as_mut().await).map_err(|cause| cause.to_string())
+            let reply = run_as(Caller::aside(Aside::LaterReply), later.as_mut()).await;
+            encode_reply(&*reply).map_err(|cause| cause.to_string())
         });
         let reply = match signals.guard(deadline, reply).await {
             Ok(reply) => reply,

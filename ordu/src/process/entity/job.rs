@@ -83,8 +83,8 @@ impl<E: Entity> Job<E> {
         &self.scope.node
     }
 
-    /// Returns a handle to the entity of the job, to store progress or to read it. Its calls need no
-    /// idempotency key, but a later attempt can make them again.
+    /// Returns a handle to the entity of the job, to store progress or to read it. An awaited call
+    /// needs no idempotency key, because a later attempt sees its effect.
     ///
     /// The entity accepts calls only from the current attempt, and none after its deletion. Such a
     /// call ends the attempt.

@@ -5,7 +5,7 @@ use std::fmt;
 use croner::Cron;
 use croner::parser::{CronParser, Year};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use ordu_core::WallTime;
 
 /// A late timer counts at most so many missed moments.
@@ -63,7 +63,8 @@ impl Schedule {
         let parser = CronParser::builder().year(Year::Disallowed).build();
         let cron = parser.parse(expression).map_err(|error| invalid(error.to_string()))?;
         let unknown = || ScheduleError::Zone { zone: zone.into() };
-        let found = TimeZone::get(zone).map_err(|_| unknown())?;
+        // With the features that another crate can enable, jiff prefers the rules of the host.
+        let found = TimeZoneDatabase::bundled().get(zone).map_err(|_| unknown())?;
         let fields = Vec::from_iter(expression.split_whitespace()).join(" ");
         let rule = format!("{} {fields}", found.iana_name().ok_or_else(unknown)?);
         let schedule = Self { cron: Box::new(cron), zone: found, rule };
@@ -76,7 +77,7 @@ impl Schedule {
     /// Returns the first moment after `time`; `None` beyond the year 5000.
     pub fn next_after(&self, time: WallTime) -> Option<WallTime> {
         let seconds = i64::try_from(time.as_millis() / 1_000).ok()?;
-        let start = Timestamp::from_second(seconds).ok()?.to_zoned(self.zone.clone());
+        let start = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(self.zone.clone());
         let next = self.cron.find_next_occurrence(&start, false).ok()?;
         Some(WallTime::from_millis(u64::try_from(next.timestamp().as_second()).ok()? * 1_000))
     }

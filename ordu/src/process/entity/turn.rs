@@ -83,7 +83,7 @@ impl<E: Entity> Turn<E> {
         self.kind.env()
     }
 
-    /// Returns the key of this entity.
+    /// Returns the key of this entity. [`Name::to_text`] makes a `String` of it.
     pub fn key(&self) -> &Name {
         &self.key
     }
@@ -198,7 +198,8 @@ impl<E: Entity> Turn<E> {
     /// meanwhile, and can sleep or move. If it is deleted, the job runs on, and has no way back.
     ///
     /// `name` serves to [cancel](Self::cancel_job) the job. The turn is discarded if a job of that
-    /// name has not ended and is not cancelled, or if the arguments cannot be encoded. They count
+    /// name has not ended. If that job is cancelled, the new one waits for its end instead. The turn
+    /// is also discarded if it is the start hook, or if the arguments cannot be encoded. They count
     /// towards the 2 MiB of the entity, and each of its commits writes them.
     ///
     /// ```
