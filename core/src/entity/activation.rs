@@ -148,7 +148,8 @@ impl<V> Activation<V> {
         self.message_credit = match (has_delayed, is_message) {
             (false, _) => 0,
             (true, true) => self.message_credit.saturating_sub(micros),
-            (true, false) => self.message_credit.saturating_add(micros),
+            // Credit that was left at the end of a page does not add up.
+            (true, false) => self.message_credit.min(0).saturating_add(micros),
         };
     }
 

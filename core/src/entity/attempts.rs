@@ -32,10 +32,11 @@ struct LocalAttempt {
 }
 
 impl Attempts {
-    /// Returns whether a member has gone.
+    /// Returns whether a runner can have gone since the last list.
     pub(super) fn set_members(&mut self, own: u64, members: Vec<u64>) -> bool {
         let members = Set::from_iter(members.into_iter().chain([own]));
-        let has_lost = self.members.iter().any(|member| !members.contains(member));
+        let has_lost =
+            !self.knows_members() || self.members.iter().any(|member| !members.contains(member));
         self.own = Some(own);
         self.members = members;
         has_lost

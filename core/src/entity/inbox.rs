@@ -17,7 +17,7 @@ use crate::entity::rows::Rows;
 use crate::entity::store::{RowRange, Selection};
 use crate::types::{Blob, Map, Time, WallTime};
 
-/// The number of rows in a read. It adapts, so that a page takes about [`PAGE_TIME`].
+/// The number of rows in a read. It adapts, so that its turns take about [`PAGE_TIME`].
 const LIMIT_MIN: usize = 2;
 const LIMIT_FIRST: usize = 32;
 const LIMIT_MAX: usize = 512;
@@ -41,7 +41,11 @@ pub(super) struct Inbox {
     /// The messages of the last read that may run, with the keys of their rows.
     page: VecDeque<(Blob, Envelope)>,
     page_bytes: usize,
+    /// How many messages the page has had. A short one tells nothing about the limit.
+    page_length: usize,
     page_began: Time,
+    /// How long the turns for this page have taken. The calls between them do not count.
+    page_work: Duration,
 }
 
 /// A message that has failed before, or why its row cannot be decoded.
@@ -60,7 +64,9 @@ impl Inbox {
             limit: LIMIT_FIRST,
             page: VecDeque::new(),
             page_bytes: 0,
+            page_length: 0,
             page_began: Time::ZERO,
+            page_work: Duration::ZERO,
         }
     }
 
@@ -106,6 +112,10 @@ impl Inbox {
         rows: &Rows,
         free_bytes: &mut usize,
     ) -> Vec<Obstacle> {
+        // Each cursor adds a read to each sweep, so it goes once its lane is empty.
+        if rows.found.first().is_none_or(|(row, _)| !row.starts_with(&self.position)) {
+            self.cursors.remove(&self.position);
+        }
         let mut obstacles = Vec::new();
         let mut rest = rows.rest.as_ref().map(|rest| &rest.start);
         let mut last_lane = None;
@@ -138,6 +148,7 @@ impl Inbox {
                 None => held_lane = Some(lane),
             }
         }
+        self.page_length = self.page.len();
         self.page_began = now;
         self.position = match (rest, last_lane) {
             (None, _) => range.end.clone(),
@@ -170,6 +181,10 @@ impl Inbox {
         self.page_began
     }
 
+    pub(super) fn add_work(&mut self, time: Duration) {
+        self.page_work = self.page_work.saturating_add(time);
+    }
+
     /// Takes the first message, whose row the next commit removes.
     pub(super) fn pop_handled(&mut self) -> (Blob, Envelope) {
         let (row, envelope) = self.page.pop_front().expect("a message has run");
@@ -189,11 +204,11 @@ impl Inbox {
     }
 
     /// Ends the page, and returns its memory.
-    pub(super) fn end_page(&mut self, now: Time) -> usize {
-        let took = now.since(self.page_began);
+    pub(super) fn end_page(&mut self) -> usize {
+        let took = mem::take(&mut self.page_work);
         if PAGE_TIME < took {
             self.limit = LIMIT_MIN.max(self.limit / 4);
-        } else if 0 < self.page_bytes && took < PAGE_TIME / 2 {
+        } else if self.limit / 2 < self.page_length && took < PAGE_TIME / 2 {
             self.limit = LIMIT_MAX.min(self.limit.saturating_mul(2));
         }
         self.page.clear();

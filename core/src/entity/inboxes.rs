@@ -116,18 +116,19 @@ impl<W> Inboxes<W> {
 
     fn open_hinted(&mut self, key: &Key) -> Option<&mut OpenInbox<W>> {
         let has_room = self.open.len() - self.polled < HINTED_MAX;
-        (has_room || self.open.contains_key(key)).then(|| self.open_inbox(key, false))
+        let open =
+            (has_room || self.open.contains_key(key)).then(|| self.open_inbox(key, false))?;
+        open.inbox.hint();
+        Some(open)
     }
 
     fn open_inbox(&mut self, key: &Key, is_polled: bool) -> &mut OpenInbox<W> {
-        let open = self.open.get_or_insert_with(key.clone(), || {
+        self.open.get_or_insert_with(key.clone(), || {
             self.queued.push_back(key.clone());
             self.polled += usize::from(is_polled);
             let repairs = VecDeque::new();
             OpenInbox { inbox: Inbox::new(), stage: Stage::Queued, is_polled, repairs }
-        });
-        open.inbox.hint();
-        open
+        })
     }
 
     /// Returns the page of the index that the shard must read now.
@@ -151,6 +152,7 @@ impl<W> Inboxes<W> {
         self.poll.after = page.get(PAGE - 1).map(skip);
         page.dedup_by(|next, first| next.key == first.key);
         self.poll.found += page.len();
+        // An open inbox gets no hint. In a crowd, it would then want the next round at once.
         for DueRow { key, .. } in page.iter().filter(|row| is_entity_of(shard, &row.key)) {
             self.open_inbox(key, true);
         }
@@ -191,7 +193,7 @@ impl<W> Inboxes<W> {
             open.stage = Stage::Paused;
             self.active -= 1;
         } else {
-            self.settle(key, clocks.0, free_bytes);
+            self.settle(key, free_bytes);
         }
         obstacles
     }
@@ -212,12 +214,16 @@ impl<W> Inboxes<W> {
         self.open.get(key)?.inbox.first()
     }
 
+    /// Records that a turn for the first message of an entity has taken `time`.
+    pub(super) fn add_work(&mut self, key: &Key, time: Duration) {
+        self.get_mut(key).inbox.add_work(time);
+    }
+
     /// Takes the first message of an entity, which has been handled or has failed.
     pub(super) fn pop(
         &mut self,
         key: &Key,
         is_handled: bool,
-        now: Time,
         free_bytes: &mut usize,
     ) -> (Blob, Envelope) {
         let inbox = &mut self.get_mut(key).inbox;
@@ -225,18 +231,18 @@ impl<W> Inboxes<W> {
         if envelope.failure().is_some() {
             self.forget_failure(key, &row);
         }
-        self.settle(key, now, free_bytes);
+        self.settle(key, free_bytes);
         (row, envelope)
     }
 
     /// Lets an inbox without a message read again, or closes it.
-    fn settle(&mut self, key: &Key, now: Time, free_bytes: &mut usize) {
+    fn settle(&mut self, key: &Key, free_bytes: &mut usize) {
         let is_crowded = POLLED_MAX <= self.open.len() + PAGE;
         let open = self.open.get_mut(key).expect("the inbox is open");
         if open.inbox.first().is_some() {
             return;
         }
-        *free_bytes += open.inbox.end_page(now);
+        *free_bytes += open.inbox.end_page();
         self.active -= usize::from(open.stage == Stage::Active);
         // In a crowd, each inbox makes room after one sweep. The poll comes back to it.
         let goes_on = !open.inbox.has_ended_sweep() || open.inbox.has_more() && !is_crowded;
@@ -285,10 +291,10 @@ impl<W> Inboxes<W> {
     }
 
     /// Gives the memory of all pages back. Returns the callers of the repairs.
-    pub(super) fn end(&mut self, now: Time, free_bytes: &mut usize) -> Vec<W> {
+    pub(super) fn end(&mut self, free_bytes: &mut usize) -> Vec<W> {
         let mut waiters = Vec::new();
         for open in self.open.values_mut() {
-            *free_bytes += open.inbox.end_page(now);
+            *free_bytes += open.inbox.end_page();
             waiters.extend(open.repairs.drain(..).map(|repair| repair.waiter));
         }
         waiters

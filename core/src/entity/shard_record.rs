@@ -121,7 +121,7 @@ impl LiveShardRecord {
         &self.saved.receivers
     }
 
-    /// Returns when a new key expires. A returned row must commit with that key.
+    /// Returns when a new key expires. A returned row must commit no later than that key.
     pub(super) fn add_key(
         &mut self,
         now: Time,

@@ -415,7 +415,7 @@ impl<S: Shell> ShardEpoch<S> {
             return self.postpone_message(cx, key, &DiscardCause::Undecodable { reason });
         }
         if envelope.is_stale(entity.record().life()) {
-            let (row, _) = self.inboxes.pop(key, true, cx.now, cx.inbox_bytes);
+            let (row, _) = self.inboxes.pop(key, true, cx.inbox_bytes);
             self.commits.write([(key.clone(), row, None)]);
             return;
         }

@@ -566,7 +566,7 @@ impl<S: Shell> ShardEpoch<S> {
             entity.end_idle(cx.kind.idle_mut());
             cx.outputs.drop_value(entity.take_value());
         }
-        for waiter in self.inboxes.end(cx.now, cx.inbox_bytes) {
+        for waiter in self.inboxes.end(cx.inbox_bytes) {
             cx.outputs.respond(waiter.caller, Response::NotOwner);
         }
         cx.kind.timers().give_back(self.timers.firing());

@@ -63,9 +63,13 @@ impl<S: Shell> ShardEpoch<S> {
             matches!(running.purpose, Purpose::Message | Purpose::Start { mail: None });
         let has_delayed = self.inboxes.first(&key).is_some()
             && (!is_message || self.mailboxes.first(&key).is_some());
+        let took = cx.now.since(running.began);
+        if is_message {
+            self.inboxes.add_work(&key, took);
+        }
         let entity = self.activation(&key);
         entity.end_turn(value);
-        entity.charge(is_message, cx.now.since(running.began), has_delayed);
+        entity.charge(is_message, took, has_delayed);
         if !matches!(outcome, Outcome::Refused(_) | Outcome::TooLate) {
             entity.service_times_mut().record(routine, running.began, cx.now);
             cx.kind.service_times().record(routine, running.began, cx.now);
@@ -246,11 +250,11 @@ impl<S: Shell> ShardEpoch<S> {
         let calls = self.activation(key).record_mut().calls_mut();
         calls.insert(cx.wall, call.id, generation, reply.clone());
         if let Some(own) = &call.idempotency_key {
-            changes.writes.extend(self.keep_key(cx, key, own, generation, reply));
+            changes.writes.push(self.keep_key(cx, key, own, generation, reply));
         }
     }
 
-    /// Returns the writes that remember the idempotency key `own` of a call.
+    /// Returns the write that remembers the idempotency key `own` of a call.
     fn keep_key(
         &mut self,
         cx: &mut Context<'_, S>,
@@ -258,16 +262,22 @@ impl<S: Shell> ShardEpoch<S> {
         own: &IdempotencyKey,
         generation: Generation,
         reply: Option<Blob>,
-    ) -> impl Iterator<Item = Write> + use<S> {
+    ) -> Write {
         let retention = cx.kind.config().idempotency_retention;
         let (expiry, shard_record) = self.own_record().add_key(cx.now, cx.wall, retention);
+        self.write_own_record(shard_record);
         let now = self.clocks(cx);
         self.activation(key).record_mut().cleanup_mut().add_key(now, expiry);
         let row = own.handled(expiry, generation, reply);
         self.mailboxes.handle_keyed_call(key, own.row(), &row.bytes);
-        let shard_record =
-            shard_record.map(|row| (self.shard.own_key(), Blob::default(), Some(row)));
-        shard_record.into_iter().chain([(key.clone(), own.row().clone(), Some(row))])
+        (key.clone(), own.row().clone(), Some(row))
+    }
+
+    /// Stages a new version of the record of the shard at once, so that it replaces no later one.
+    fn write_own_record(&mut self, row: Option<Row>) {
+        if let Some(row) = row {
+            self.commits.write([(self.shard.own_key(), Blob::default(), Some(row))]);
+        }
     }
 
     /// Fails if the entity may not add to its unsent messages.
@@ -369,9 +379,7 @@ impl<S: Shell> ShardEpoch<S> {
     /// Returns the next stamp of the shard, for a message to the kind of `to` (rule 10).
     fn stamp(&mut self, cx: &Context<'_, S>, to: &EntityName) -> Stamp {
         let (stamp, own) = self.own_record().stamp(cx.now, &to.kind);
-        if let Some(own) = own {
-            self.commits.write([(self.shard.own_key(), Blob::default(), Some(own))]);
-        }
+        self.write_own_record(own);
         stamp
     }
 
@@ -437,7 +445,7 @@ impl<S: Shell> ShardEpoch<S> {
         reply: Blob,
         changes: &mut Changes,
     ) {
-        let (row, envelope) = self.inboxes.pop(key, true, cx.now, cx.inbox_bytes);
+        let (row, envelope) = self.inboxes.pop(key, true, cx.inbox_bytes);
         changes.writes.push((key.clone(), row, None));
         if let Some((to, reply)) = envelope.into_reply(self.name_of(key), cx.wall, reply) {
             self.post(cx, to, &reply, changes);
@@ -452,7 +460,7 @@ impl<S: Shell> ShardEpoch<S> {
         key: &Key,
         cause: &DiscardCause,
     ) {
-        let (row, mut envelope) = self.inboxes.pop(key, false, cx.now, cx.inbox_bytes);
+        let (row, mut envelope) = self.inboxes.pop(key, false, cx.inbox_bytes);
         envelope.postpone(cx.wall, cx.random, cause.to_string());
         self.commits.write([(key.clone(), row.clone(), Some(envelope.encode()))]);
         self.inboxes.note_failure(envelope.describe(self.name_of(key), row, cause.to_string()));
