@@ -57,8 +57,16 @@ fn run(turn: Turn<Counters>) -> Input<Counters> {
     }
     let reply = Reply::Now(encode(count));
     let rows = RowChanges::default();
-    let finished =
-        Finished { change, rows, timers: turn.timers, reply, effects: vec![], sleeps: false };
+    let finished = Finished {
+        change,
+        rows,
+        timers: turn.timers,
+        messages: vec![],
+        jobs: vec![],
+        reply,
+        effects: vec![],
+        sleeps: false,
+    };
     Input::TurnEnded { turn: turn.id, value: Some(count), outcome: Outcome::Finished(finished) }
 }
 
@@ -105,7 +113,7 @@ impl Node {
         let result = loop {
             let action = Action::Call { message: encode(more), idempotency_key: None };
             let store_id = Some(STORE_ID);
-            let request = Request { store_id, key: name.clone(), id, action, is_from_turn: false };
+            let request = Request { store_id, key: name.clone(), id, action, attempt: None };
             let response = self.serve(store, request, deadline);
             match retries.handle(self.now(), Ok(response)) {
                 Next::Reply(reply) => break Ok(decode(&reply)),

@@ -99,11 +99,3 @@ fn call_tries_a_full_mailbox_a_few_times_in_the_first_half_of_its_time() {
         assert!((400..600).contains(&attempts.len()), "{}", attempts.len());
     }
 }
-
-#[test]
-fn message_of_a_turn_tries_an_overloaded_entity_until_its_deadline() {
-    let now = Time::from_millis(2_900);
-    assert!(error_of(retries(0).handle(now, Ok(Response::TooLate))).is_overloaded());
-    let next = retries(0).insistent().handle(now, Ok(Response::TooLate));
-    assert!(matches!(next, Next::Repeat { .. }));
-}

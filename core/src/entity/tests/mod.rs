@@ -1,13 +1,18 @@
 //! Tests of the machine alone, on virtual time.
 
+mod backlogs;
 mod callers;
 mod cleanup;
 mod faults;
+mod jobs;
+mod messages;
 mod model;
 mod moves;
 mod overload;
 mod records;
 mod rows;
+mod runners;
+mod stored_calls;
 mod stores;
 mod timers;
 mod turns;

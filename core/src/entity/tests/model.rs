@@ -1,20 +1,24 @@
 //! An entity that lists tokens, also as rows, and a store that knows the history of each entity.
 
 use alloc::collections::BTreeMap;
-use alloc::vec;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
 use crate::codec::{decode_state, encode};
+use crate::entity::message::inbox_rows;
 use crate::entity::store::{
-    Answer, Commit, DueQuery, DueRow, Operation, Page, Read, Row, RowId, RowRange, Selection, Shard,
+    Answer, Commit, DueQuery, DueRow, Key, Operation, Page, Read, Row, RowId, RowRange, Selection,
+    Shard,
 };
+use crate::entity::tests::stored_calls::{StoredCalls, Traffic, entity_of};
 use crate::entity::{
-    Change, Collection, EntityId, EntityRecord, Feed, Finished, Generation, Outcome, Reply,
-    RowChanges, Shell, Timers,
+    Change, Collection, EntityId, EntityName, EntityRecord, Feed, Finished, Generation, JobOrder,
+    JobPolicy, Message, Outcome, Reply, RowChanges, Shell, StoredCall, Timers,
 };
 use crate::types::{Blob, WallTime};
 use crate::wire::message::CallFailure;
@@ -23,9 +27,14 @@ pub(super) type Tokens = Vec<u64>;
 
 pub(super) struct Model;
 
+/// Has the index of a call, or of an attempt.
+pub(super) enum Caller {
+    Call(usize),
+    Report { attempt: usize, is_last: bool },
+}
+
 impl Shell for Model {
-    /// The index of the call.
-    type Caller = usize;
+    type Caller = Caller;
     type Context = ();
     type Value = Tokens;
     /// The tokens after the turn.
@@ -88,6 +97,21 @@ pub(super) enum Do {
     Truncate(usize),
     /// Replies with the rows of the tokens from this index, or waits for a write.
     Follow(usize),
+    /// Sends a message. The sender runs `on_reply` with the reply.
+    Tell {
+        kind: usize,
+        key: u64,
+        code: Code,
+        on_reply: Option<Code>,
+    },
+    /// Starts the job with this name.
+    Start(u64, JobCode),
+    Cancel(u64),
+    /// Only makes the code larger.
+    Carry(Blob),
+    /// Fails while the world is broken.
+    Break,
+    /// Has an effect that leaves at most once.
     Send,
     Call,
     ReplyLater,
@@ -96,6 +120,33 @@ pub(super) enum Do {
     Fail,
     Refuse,
     BeLate,
+}
+
+/// What a job does.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct JobCode {
+    pub(super) takes_ms: u64,
+    /// So many attempts fail, and the next one has a result.
+    pub(super) failures: u32,
+    pub(super) policy: JobPolicy,
+    pub(super) on_outcome: Code,
+}
+
+pub(super) fn tell(key: u64, code: Code) -> Do {
+    Do::Tell { kind: 0, key, code, on_reply: None }
+}
+
+pub(super) fn ask(key: u64, code: Code, on_reply: Code) -> Do {
+    Do::Tell { kind: 0, key, code, on_reply: Some(on_reply) }
+}
+
+pub(super) fn carry(bytes: usize) -> Do {
+    Do::Carry(vec![0; bytes].into())
+}
+
+/// The world [numbers](super::stored_calls) it later.
+pub(super) fn stored(code: &impl Serialize) -> StoredCall {
+    StoredCall { method: String::new(), message: encode(code).into(), trace: None }
 }
 
 pub(super) fn code(steps: impl Into<Vec<Do>>) -> Code {
@@ -123,6 +174,10 @@ impl Code {
         self.steps.iter().any(|step| matches!(step, Do::ReadRows))
     }
 
+    pub(super) fn can_break(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Do::Break))
+    }
+
     pub(super) fn run(
         &self,
         generation: Generation,
@@ -136,6 +191,8 @@ impl Code {
             change: Change::None,
             rows,
             timers,
+            messages: Vec::new(),
+            jobs: Vec::new(),
             reply,
             effects: Vec::new(),
             sleeps: false,
@@ -153,7 +210,7 @@ impl Code {
                 Do::PadReply(bytes) => turn.reply = Reply::Now(vec![0; *bytes].into()),
                 Do::Arm(name, delay, code) => {
                     let due = wall.saturating_add(Duration::from_millis(*delay));
-                    turn.timers.set(&alloc::format!("{name}"), due, encode(code).into());
+                    turn.timers.set(&format!("{name}"), due, encode(code).into());
                 }
                 Do::Send => turn.effects.push(tokens.clone()),
                 Do::Fill { id, rows, bytes } => {
@@ -178,7 +235,22 @@ impl Code {
                     };
                     turn.reply = Reply::Feed(pack(tokens, 0), feed);
                 }
-                Do::Call | Do::ReadRows => (),
+                Do::Tell { kind, key, code, on_reply } => turn.messages.push(Message {
+                    to: EntityName {
+                        kind: format!("k{kind}").into(),
+                        key: Key::new(key.to_string()),
+                    },
+                    call: stored(code),
+                    reply_to: on_reply.as_ref().map(stored),
+                }),
+                Do::Start(name, job) => turn.jobs.push(JobOrder::Start {
+                    name: name.to_string(),
+                    call: stored(job),
+                    reply_to: stored(&job.on_outcome),
+                    policy: job.policy,
+                }),
+                Do::Cancel(name) => turn.jobs.push(JobOrder::Cancel(name.to_string())),
+                Do::Call | Do::ReadRows | Do::Carry(_) | Do::Break => (),
                 Do::ReplyLater => turn.reply = Reply::Later,
                 Do::Sleep => turn.sleeps = true,
                 Do::Delete => {
@@ -211,6 +283,7 @@ pub(super) struct Transition {
     /// `None` for a deletion from outside, which reads no tokens.
     pub(super) before: Option<Tokens>,
     pub(super) after: Tokens,
+    pub(super) traffic: Traffic,
 }
 
 #[derive(Default)]
@@ -220,6 +293,9 @@ pub(super) struct ModelStore {
     pub(super) records: BTreeMap<EntityId, Row>,
     /// All other rows.
     pub(super) rows: BTreeMap<(EntityId, Blob), Blob>,
+    /// The due times of those rows.
+    pub(super) due: BTreeMap<(EntityId, Blob), WallTime>,
+    pub(super) calls: StoredCalls,
     /// The turns of each commit, by its shard, its epoch and its sequence.
     pub(super) staged: BTreeMap<(Shard, u64, u64), Vec<Transition>>,
     history: BTreeMap<EntityId, Vec<Transition>>,
@@ -282,14 +358,16 @@ impl ModelStore {
         for turn in self.staged.remove(&(shard.clone(), *epoch, *sequence)).unwrap_or_default() {
             let tokens = self.tokens(&turn.entity);
             assert!(turn.before.as_ref().is_none_or(|before| *before == tokens), "{turn:?} forks");
+            self.calls.commit_turn(&turn.entity, &turn.traffic);
             self.history.entry(turn.entity.clone()).or_default().push(turn);
         }
-        let entity_of = |id: &RowId| EntityId { key: id.key.clone(), shard: shard.clone() };
-        for (id, row) in writes.iter().filter(|(id, _)| !id.is_record()) {
-            match row {
-                Some(row) => self.rows.insert((entity_of(id), id.row.clone()), row.bytes.clone()),
-                None => self.rows.remove(&(entity_of(id), id.row.clone())),
-            };
+        let entity_of = |id: &RowId| entity_of(&id.kind, &id.key, shard.count());
+        for (id, row) in writes {
+            let is_message = row.is_some() && inbox_rows().contains(&id.row);
+            assert!(is_message || entity_of(id).shard == *shard, "no epoch fences {id:?}");
+            if !id.is_record() {
+                self.write_row(entity_of(id), id, row.as_ref());
+            }
         }
         for (id, record) in writes.iter().filter(|(id, _)| id.is_record()) {
             if id.key != shard.own_key() {
@@ -303,26 +381,44 @@ impl ModelStore {
         true
     }
 
-    fn check_record(&self, entity: &EntityId, record: Option<&Row>) {
+    fn write_row(&mut self, entity: EntityId, id: &RowId, row: Option<&Row>) {
+        let place = (entity, id.row.clone());
+        self.due.remove(&place);
+        let old = self.rows.remove(&place);
+        let Some(row) = row else { return };
+        if inbox_rows().contains(&id.row) {
+            self.calls.write_row(&place.0, id, &row.bytes, old.is_some());
+        }
+        self.due.extend(row.due.map(|due| (place.clone(), due)));
+        self.rows.insert(place, row.bytes.clone());
+    }
+
+    fn check_record(&mut self, entity: &EntityId, record: Option<&Row>) {
         let Some(record) = record.map(|record| EntityRecord::decode(&record.bytes).unwrap()) else {
-            assert!(
-                self.rows.keys().all(|(owner, _)| owner != entity),
-                "rows outlast their record"
-            );
+            let all = RowRange { start: Blob::default(), end: [u8::MAX].into() };
+            let are_messages =
+                self.rows_in(entity, &all).all(|(row, _)| inbox_rows().contains(&row));
+            assert!(are_messages, "rows outlast their record");
             return assert_eq!(self.tokens(entity), []);
         };
+        self.calls.write_jobs(entity, record.jobs());
         assert_eq!(unpack(record.state()), self.tokens(entity));
         let rows = Vec::from_iter(self.rows_in(entity, &mirror(record.generation()).rows()));
         assert_eq!(tokens_in(&rows), self.tokens(entity), "the rows commit with their record");
     }
 
     fn due(&self, query: &DueQuery) -> Vec<DueRow> {
-        let records = self.records.iter().filter(|(entity, _)| entity.shard == query.shard);
-        let due_row = |(entity, record): (&EntityId, &Row)| {
-            Some(DueRow { due: record.due?, key: entity.key.clone(), row: Blob::default() })
-        };
-        let mut page = Vec::from_iter(records.filter_map(due_row));
-        page.retain(|found| found.due < query.until && query.after.as_ref() < Some(found));
+        let none = Blob::default();
+        let records =
+            self.records.iter().filter_map(|(entity, row)| Some((entity, &none, row.due?)));
+        let rows = self.due.iter().map(|((entity, row), due)| (entity, row, *due));
+        let mut page = Vec::new();
+        for (entity, row, due) in records.chain(rows) {
+            if due < query.until && entity.shard == query.shard {
+                page.push(DueRow { due, key: entity.key.clone(), row: row.clone() });
+            }
+        }
+        page.retain(|found| query.after.as_ref() < Some(found));
         page.sort();
         page.truncate(query.limit);
         page

@@ -2,7 +2,7 @@
 
 use crate::api::DiscardCause;
 use crate::entity::tests::model::{Do, code, push, read};
-use crate::entity::tests::world::{Fate, World, action, ms, reply};
+use crate::entity::tests::world::{Fate, World, ms, reply};
 use crate::entity::{Action, Response};
 use crate::types::Time;
 
@@ -139,17 +139,14 @@ fn no_turn_begins_while_three_batches_wait() {
 }
 
 #[test]
-fn entity_with_many_unsent_messages_sends_no_more_but_for_other_entities() {
+fn entity_with_many_unsent_messages_sends_no_more() {
     let mut world = World::with(|config| config.mailbox_capacity = 2);
     world.send_ms = 1_000;
     let send = code([Do::Send]);
     (0..3).for_each(|_| assert_eq!(world.call(0, &send), reply(&[])));
     assert_eq!(world.call(0, &send), Response::Discarded(DiscardCause::Backlog { unsent: 2 }));
     assert_eq!(world.call(0, &push(1)), reply(&[1]));
-    let call = world.prepare(0, action(&send), 0);
-    world.calls[call].request.is_from_turn = true;
-    assert_eq!(world.repeat(call), reply(&[1]));
     world.pass(9_000);
     world.call(0, &send);
-    assert_eq!(world.sent.len(), 5);
+    assert_eq!(world.sent.len(), 4);
 }

@@ -28,7 +28,8 @@ fn state_and_timers_share_their_limit() {
     let largest = ENTITY_BYTES_MAX - 32 - 4 - 7;
     let mut record = EntityRecord::empty(0);
     let mut apply = |bytes| {
-        record.apply(at(0), Change::State(vec![1; bytes].into()), timers.clone(), &Blob::default())
+        let change = Change::State(vec![1; bytes].into());
+        record.apply(at(0), change, timers.clone(), None, &Blob::default())
     };
     let bytes = ENTITY_BYTES_MAX + 1;
     assert_eq!(apply(largest + 1), Err(DiscardCause::StateTooLarge { bytes, limit: 2_097_152 }));
@@ -85,7 +86,8 @@ fn rows_beside_a_record_keep_their_golden_bytes() {
 
     let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default());
     shard.add_key(Time::ZERO, at(5), Duration::from_millis(19));
-    assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, [1, 8, 5, 0xfb, 0, 4]);
+    shard.stamp(Time::ZERO, &"k".into());
+    assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k']);
 
     let reply = FeedReply { head: "h".into(), rows: vec![("k".into(), "v".into())] };
     assert_eq!(*reply.encode(), [1, b'h', 1, 1, b'k', 1, b'v']);

@@ -79,7 +79,7 @@ fn outage_piles_up_no_reads_of_ended_turns() {
     world.pass(1_000);
     world.operations.clear();
     world.pass(1_500);
-    assert!(world.operations.is_empty());
+    assert!(!world.operations.iter().any(|(_, operation)| matches!(operation, Operation::Read(_))));
 }
 
 #[test]

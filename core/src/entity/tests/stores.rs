@@ -8,6 +8,7 @@ use crate::api::DiscardCause;
 use crate::entity::request_queue::{Batched, RequestQueue};
 use crate::entity::store::{Failure, Key, Operation, Row, Shard};
 use crate::entity::tests::model::{Do, code, push, read};
+use crate::entity::tests::turns::commits;
 use crate::entity::tests::world::{Fate, World, config, reply};
 use crate::entity::{EntityId, EventKind, Input, Response};
 use crate::types::{Blob, Time};
@@ -40,9 +41,11 @@ fn idle_node_makes_as_many_operations_for_thirty_kinds_as_for_one() {
     for kinds in [1, 30] {
         let mut world = World::new(&config(kinds), 1, 4);
         world.pass(31_000);
-        // One open, the own records, two pages of timers, and ten checks of the epochs.
-        assert_eq!(world.operations.len(), 14);
-        assert!(batches(&world).iter().all(|(_, length)| *length == 4 * kinds));
+        // One open, the own records, ten checks of the epochs, and a poll in each second. Two
+        // polls have the pages of timers and jobs, and the first one those of attempts.
+        assert_eq!(world.operations.len(), 12 + 32);
+        let requests: usize = batches(&world).iter().map(|(_, length)| length).sum();
+        assert_eq!(requests, (12 + 32 + 5) * 4 * kinds);
         assert_eq!(world.report().shards, 4 * kinds);
     }
 }
@@ -92,11 +95,11 @@ fn split_batches_join_again_after_an_outage() {
     world.set_fate(Fate::Refuse(0));
     let calls = Vec::from_iter(keys.iter().map(|key| world.begin(*key, &push(1))));
     world.pass(4_000);
-    assert!(world.operations.len() < 30);
+    assert!(commits(&world) < 30);
     world.operations.clear();
     world.set_fate(Fate::Answer(10, 10));
     calls.into_iter().for_each(|call| assert_eq!(world.wait(call), reply(&[1])));
-    assert_eq!(world.operations.len(), 3);
+    assert_eq!(commits(&world), 3);
 }
 
 #[test]
@@ -175,6 +178,7 @@ fn outage_piles_up_no_loads_and_loses_none_that_is_awaited() {
         world.operations.clear();
         world.set_fate(Fate::Answer(0, 0));
         assert_eq!(world.wait(awaited), reply(&[]));
+        world.operations.retain(|(_, operation)| !matches!(operation, Operation::Due(_)));
         let loads: usize = batches(&world).iter().map(|(_, length)| length).sum();
         assert_eq!(loads, if has_own_record { 1 } else { 2 });
     }
@@ -263,5 +267,7 @@ fn operation_has_at_most_4096_shards() {
     let mut world = World::new(&config(1), 1, 4_097);
     world.pass(3_000);
     let lengths = Vec::from_iter(batches(&world).into_iter().map(|(_, length)| length));
-    assert_eq!(lengths, [4_096, 1].repeat(4));
+    // The first queries of a shard, for four bands, share operations.
+    let first_queries = vec![4_096, 4_096, 4_096, 4_096, 4];
+    assert_eq!(lengths, [[4_096, 1].repeat(2), first_queries, [4_096, 1].repeat(4)].concat());
 }

@@ -8,13 +8,14 @@ use core::iter::from_fn;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use crate::entity::due_index::Band;
 use crate::entity::store::{DueQuery, DueRow, Key, Shard};
 use crate::entity::tests::model::{Code, Do, code, push, read};
 use crate::entity::tests::turns::runs_of;
 use crate::entity::tests::world::{Fate, World, config, ms};
 use crate::entity::timer_queue::TimerQueue;
 use crate::entity::{EventKind, Routine, Timers};
-use crate::types::{Random, WallTime};
+use crate::types::{Blob, Random, WallTime};
 
 fn arm(delay: u64, work: Code) -> Code {
     code([Do::Arm(1, delay, work)])
@@ -138,8 +139,28 @@ fn periodic_timer_keeps_its_schedule_and_counts_missed_periods() {
 }
 
 #[test]
+fn schedule_keeps_its_time_and_its_pause_until_its_rule_changes() {
+    let at = WallTime::from_millis;
+    let mut timers = Timers::default();
+    timers.set_scheduled("report", at(100), "daily".into(), "old".into());
+    timers.postpone_first(at(100));
+    timers.set_scheduled("report", at(900), "daily".into(), "new".into());
+    assert_eq!(timers.next_attempt(), Some(at(1_100)));
+    let mut fired = timers.clone();
+    let firing = fired.fire_first(at(1_100));
+    assert_eq!((firing.due, firing.message), (at(100), "new".into()));
+    assert_eq!((firing.schedule.as_deref(), fired.next_attempt()), (Some("daily"), None));
+    timers.set_scheduled("report", at(900), "weekly".into(), "new".into());
+    assert_eq!(timers.next_attempt(), Some(at(900)));
+}
+
+fn timer_queue() -> TimerQueue {
+    TimerQueue::new(Band::Timers, Blob::default())
+}
+
+#[test]
 fn queue_remembers_a_bounded_number_of_failures() {
-    let mut queue = TimerQueue::default();
+    let mut queue = timer_queue();
     (0..300).for_each(|key| queue.record_failure(&Key::new(key.to_string()), "broken".into()));
     assert_eq!(queue.overdue(WallTime::default(), "k").unwrap().0, 256);
 }
@@ -163,13 +184,13 @@ proptest! {
         let shard = Shard::new("k", 0, 1);
         let mut random = Random::new(seed);
         let mut stored = BTreeMap::new();
-        let mut queue = TimerQueue::default();
+        let mut queue = timer_queue();
         for [before, during] in rounds.into_iter().chain([[0, 0]; 9]) {
             let mut commit = |count, queue: &mut TimerQueue, stored: &mut BTreeMap<_, _>| {
                 for _ in 0..count {
                     let key = Key::new(random.below(900).to_string());
                     let due = WallTime::from_millis(random.below(70) * 1_000);
-                    queue.set(&key, Some(due));
+                    queue.handle_write(&key, &Blob::default(), Some(due));
                     stored.insert(key, due);
                 }
             };
@@ -195,7 +216,7 @@ proptest! {
 #[test]
 fn queue_ignores_keys_that_are_no_entities_of_its_shard() {
     let shard = Shard::new("k", 0, 2);
-    let mut queue = TimerQueue::default();
+    let mut queue = timer_queue();
     queue.poll_query(WallTime::default(), &shard).unwrap();
     let keys = [shard.own_key(), Key::from_parts(u32::MAX, "other".into())];
     queue.handle_page(
@@ -209,11 +230,12 @@ fn queue_ignores_keys_that_are_no_entities_of_its_shard() {
 fn queue_keeps_256_entries_and_reads_on_when_a_page_fits() {
     let shard = Shard::new("k", 0, 1);
     let now = WallTime::default();
-    let mut queue = TimerQueue::default();
+    let mut queue = timer_queue();
     queue.poll_query(now, &shard).unwrap();
     queue.handle_page(Vec::new(), &shard);
     for key in 0..300 {
-        queue.set(&Key::new(key.to_string()), Some(WallTime::from_millis(key)));
+        let due = Some(WallTime::from_millis(key));
+        queue.handle_write(&Key::new(key.to_string()), &Blob::default(), due);
     }
     for _ in 0..128 {
         assert_eq!(queue.poll_query(now, &shard), None);

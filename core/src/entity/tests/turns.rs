@@ -15,7 +15,7 @@ pub(super) fn runs_of(world: &World, wanted: Routine) -> Vec<u64> {
     world.times(|kind| matches!(kind, EventKind::TurnBegan { routine, .. } if *routine == wanted))
 }
 
-fn commits(world: &World) -> usize {
+pub(super) fn commits(world: &World) -> usize {
     let operations = world.operations.iter();
     operations.filter(|(_, operation)| matches!(operation, Operation::Commit(_))).count()
 }

@@ -11,12 +11,15 @@ use crate::api::CallError;
 use crate::codec::{decode_state, encode};
 use crate::entity::store::{Attempt, Failure, Key, Operation, Shard};
 use crate::entity::tests::model::{
-    Code, Model, ModelStore, Tokens, Transition, all_of, mirror, pack, tokens_in, unpack,
+    Caller, Code, Model, ModelStore, Tokens, Transition, all_of, failure, mirror, pack, stored,
+    tokens_in, unpack,
 };
+use crate::entity::tests::runners::JobAttempt;
+use crate::entity::tests::stored_calls::{Traffic, entity_of, number_of};
 use crate::entity::{
-    Action, Arrival, CallIds, Config, Correction, EntityId, Event, EventKind, Input, KindConfig,
-    Next, Now, Outcome, Output, Report, Request, Response, Retries, ShardId, Shards, Turn, TurnId,
-    Work,
+    Action, Arrival, CallIds, Change, Config, Correction, Delivery, EntityId, Event, EventKind,
+    Finished, Input, JobOrder, JobReport, KindConfig, Next, Now, Outcome, Output, Reply, Report,
+    Request, Response, Retries, ShardId, Shards, StoredCall, Turn, TurnId, Work,
 };
 use crate::types::{Name, Random, Time};
 
@@ -69,20 +72,27 @@ pub(super) struct Call {
     pub(super) runs: usize,
 }
 
-enum Step {
+pub(super) enum Step {
     Input(usize, Input<Model>),
     /// An attempt reaches the store. Its answer takes so long, if it returns.
     Apply(usize, Attempt, Option<u64>),
     EndTurn(usize, TurnId),
     Attempt(usize),
+    Hint(Shard, Vec<Key>),
+    /// The code of the attempt of a job returns, or is dropped.
+    EndAttempt(usize, JobReport),
+    Report(usize, JobReport),
 }
 
 pub(super) struct World {
-    now: Time,
+    pub(super) now: Time,
     /// How far the wall clock of each node is ahead.
     pub(super) ahead: Vec<Duration>,
     pub(super) random: Random,
+    config: Config,
     machines: Vec<Shards<Model>>,
+    /// The member that each node is.
+    pub(super) members: Vec<u64>,
     shard_count: u32,
     owned: BTreeMap<(usize, Shard), ShardId>,
     steps: BTreeMap<(Time, u64), Step>,
@@ -90,11 +100,20 @@ pub(super) struct World {
     running: BTreeMap<(usize, TurnId), Box<Turn<Model>>>,
     /// The turns that have ended, by their node and their number.
     ended: BTreeMap<(usize, u64), Transition>,
-    call_ids: CallIds,
+    pub(super) call_ids: CallIds,
     pub(super) store: ModelStore,
     pub(super) fate: Box<dyn FnMut(&Operation) -> Fate>,
+    /// Returns the delay of each copy of a hint to another node.
+    pub(super) hint_delays: Box<dyn FnMut() -> Vec<u64>>,
+    /// Whether code with [`Do::Break`](super::model::Do::Break) fails.
+    pub(super) is_broken: bool,
+    pub(super) refuses_jobs: bool,
+    /// Whether some answers to the reports of jobs get lost.
+    pub(super) loses_verdicts: bool,
     pub(super) start_hook: Code,
     pub(super) stop_hook: Code,
+    /// The node that gets the next calls, and whose machine a test sees.
+    pub(super) node: usize,
     /// The kind that the next calls address, and their timeout in milliseconds.
     pub(super) kind: usize,
     pub(super) timeout: u64,
@@ -105,6 +124,9 @@ pub(super) struct World {
     /// Each with its time in milliseconds.
     pub(super) operations: Vec<(u64, Operation)>,
     pub(super) sent: Vec<Tokens>,
+    /// Each turn that has begun for a message, with its time in milliseconds.
+    pub(super) deliveries: Vec<(u64, EntityId, Delivery)>,
+    pub(super) attempts: Vec<JobAttempt>,
     /// The values and the effects that have not been dropped or sent.
     pub(super) alive: usize,
 }
@@ -136,6 +158,8 @@ impl World {
             machines: (0..nodes)
                 .map(|node| Shards::new(config.clone(), node as u64, start))
                 .collect(),
+            config: config.clone(),
+            members: Vec::from_iter((0..nodes as u64).map(|node| u64::MAX - node)),
             shard_count,
             owned: BTreeMap::new(),
             steps: BTreeMap::new(),
@@ -145,6 +169,13 @@ impl World {
             call_ids: CallIds::default(),
             store: ModelStore::default(),
             fate: Box::new(|_| Fate::Answer(0, 0)),
+            hint_delays: Box::new(|| vec![0]),
+            is_broken: false,
+            refuses_jobs: false,
+            loses_verdicts: false,
+            node: 0,
+            deliveries: Vec::new(),
+            attempts: Vec::new(),
             start_hook: Code::default(),
             stop_hook: Code::default(),
             kind: 0,
@@ -156,6 +187,7 @@ impl World {
             sent: Vec::new(),
             alive: 0,
         };
+        world.announce_members();
         for kind in &config.kinds {
             for number in 0..shard_count {
                 world.own(0, &Shard::new(&kind.name, number, shard_count));
@@ -169,7 +201,7 @@ impl World {
         self.now.as_micros() / 1_000
     }
 
-    fn clock(&self, node: usize) -> Now {
+    pub(super) fn clock(&self, node: usize) -> Now {
         Now::new(ms(self.millis()), ms(self.millis()) + self.ahead[node])
     }
 
@@ -179,8 +211,7 @@ impl World {
 
     pub(super) fn entity(&self, key: u64) -> EntityId {
         let key = Key::new(key.to_string());
-        let kind = format!("k{}", self.kind);
-        EntityId { shard: Shard::new(&kind, key.shard(self.shard_count), self.shard_count), key }
+        entity_of(&format!("k{}", self.kind), &key, self.shard_count)
     }
 
     /// Returns the shard of the entity 0.
@@ -193,7 +224,7 @@ impl World {
     }
 
     pub(super) fn report(&self) -> Report {
-        self.machines[0].report(self.clock(0))
+        self.machine().report(self.clock(self.node))
     }
 
     pub(super) fn queued(&self) -> usize {
@@ -201,7 +232,7 @@ impl World {
     }
 
     pub(super) fn machine(&self) -> &Shards<Model> {
-        &self.machines[0]
+        &self.machines[self.node]
     }
 
     /// Returns the time of each such event, in milliseconds.
@@ -215,8 +246,7 @@ impl World {
     }
 
     pub(super) fn own(&mut self, node: usize, shard: &Shard) {
-        self.last_number += 1;
-        let id = ShardId(self.last_number);
+        let id = ShardId(self.next_number());
         self.owned.insert((node, shard.clone()), id);
         self.input(node, Input::Own { id, shard: shard.clone(), store_id: STORE_ID });
     }
@@ -227,13 +257,97 @@ impl World {
         }
     }
 
+    /// Gives a shard to `node` in an orderly way. That node gets the next calls.
+    pub(super) fn move_to(&mut self, node: usize, shard: &Shard) {
+        for (owner, _) in self.owners(shard) {
+            self.release(owner, shard, 5_000);
+        }
+        while !self.owners(shard).is_empty() {
+            self.pass(1);
+        }
+        self.own(node, shard);
+        self.node = node;
+        self.pass(0);
+    }
+
+    pub(super) fn owners(&self, shard: &Shard) -> Vec<(usize, ShardId)> {
+        let owned = self.owned.iter().filter(|((_, owned), _)| owned == shard);
+        owned.map(|((node, _), id)| (*node, *id)).collect()
+    }
+
+    /// Replaces a node by a new member without shards. No node knows that yet. The operations of
+    /// the old one can still reach the store.
+    pub(super) fn crash(&mut self, node: usize) {
+        self.input(node, Input::Stop);
+        for attempt in self.attempts.iter_mut().filter(|attempt| attempt.node == node) {
+            attempt.is_over = true;
+        }
+        self.steps.retain(|_, step| match step {
+            Step::Input(owner, _) | Step::EndTurn(owner, _) => *owner != node,
+            Step::Apply(owner, _, way_back) => {
+                way_back.take_if(|_| *owner == node);
+                true
+            }
+            Step::Attempt(_) | Step::Hint(..) | Step::EndAttempt(..) | Step::Report(..) => true,
+        });
+        self.running.retain(|(owner, _), turn| {
+            self.alive -= usize::from(*owner == node && turn.value.is_some());
+            *owner != node
+        });
+        self.members[node] = self.next_number();
+        // The same seed again must do no harm.
+        self.machines[node] = Shards::new(self.config.clone(), node as u64, self.clock(node));
+    }
+
+    /// Tells each owner of the entity `key` to read.
+    pub(super) fn hint(&mut self, key: u64) {
+        let EntityId { key, shard } = self.entity(key);
+        self.schedule(0, Step::Hint(shard, vec![key]));
+    }
+
+    /// Waits until all messages and jobs have ended, and have left nothing behind.
+    pub(super) fn settle(&mut self) {
+        let end = self.millis() + 300_000;
+        self.pass(0);
+        while self.store.calls.unsettled().is_some()
+            || !self.store.due.is_empty()
+            || self.machines.iter().any(|machine| 0 < machine.attempts())
+        {
+            let open = self.store.calls.unsettled();
+            assert!(self.millis() < end, "call {open:?} and rows {:?} remain", self.store.due);
+            self.pass(250);
+        }
+    }
+
+    /// Returns the request that stores a message from outside.
+    pub(super) fn sending(&mut self, code: &Code, key: Option<&str>) -> Action {
+        let mut call = stored(code);
+        let number = self.give_number(&mut call);
+        self.store.calls.from_outside.insert(number);
+        Action::Send { call, idempotency_key: key.map(|key| Name::new(key.to_string()).unwrap()) }
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn give_number(&mut self, call: &mut StoredCall) -> u64 {
+        let number = self.next_number();
+        call.method = number.to_string();
+        number
+    }
+
     /// Returns the index of a new call, which has no attempt yet.
     pub(super) fn prepare(&mut self, key: u64, action: Action, method: u16) -> usize {
         let entity = self.entity(key);
         let id = self.call_ids.open(1, &entity.key, self.clock(0).wall(), 0);
         let key = Name::new(key.to_string()).unwrap();
+        if let Action::Repair { message, discards: true } = &action {
+            self.store.calls.allow_loss(&entity.shard.row_id(entity.key.clone(), message.clone()));
+        }
         self.calls.push(Call {
-            request: Request { store_id: Some(STORE_ID), key, id, action, is_from_turn: false },
+            request: Request { store_id: Some(STORE_ID), key, id, action, attempt: None },
             method,
             deadline: self.now + ms(self.timeout),
             turns_before: self.store.history(&entity).len(),
@@ -248,10 +362,10 @@ impl World {
         self.calls.len() - 1
     }
 
-    /// Makes one attempt on the first node. Code of each duration counts as a method of its own.
+    /// Makes one attempt. Code of each duration counts as a method of its own.
     pub(super) fn begin(&mut self, key: u64, code: &Code) -> usize {
         let call = self.prepare(key, action(code), code.takes_ms as u16);
-        self.attempt(0, call);
+        self.attempt(self.node, call);
         call
     }
 
@@ -276,7 +390,7 @@ impl World {
     /// Sends the request of `call` with a new deadline, and waits for the response.
     pub(super) fn repeat(&mut self, call: usize) -> Response {
         self.calls[call].deadline = self.now + ms(self.timeout);
-        self.attempt(0, call);
+        self.attempt(self.node, call);
         self.wait(call)
     }
 
@@ -295,6 +409,7 @@ impl World {
         let id = self.owned.get(&(node, call.entity.shard.clone())).copied().unwrap_or(ShardId(0));
         let Call { method, deadline, .. } = *call;
         let request = call.request.clone();
+        let caller = Caller::Call(caller);
         let arrival = Arrival { request, method, at: self.now, deadline, caller, context: () };
         self.input(node, Input::Request(id, arrival));
     }
@@ -341,11 +456,18 @@ impl World {
                 let node = self.random.below(self.machines.len() as u64);
                 self.attempt(node as usize, call);
             }
+            Step::Hint(shard, keys) => {
+                for (node, id) in self.owners(&shard) {
+                    self.input(node, Input::Hint(id, keys.clone()));
+                }
+            }
+            Step::EndAttempt(attempt, report) => self.end_attempt(attempt, report),
+            Step::Report(attempt, report) => self.send_report(attempt, report),
         }
         true
     }
 
-    fn schedule(&mut self, delay: u64, step: Step) {
+    pub(super) fn schedule(&mut self, delay: u64, step: Step) {
         self.last_number += 1;
         assert!(self.last_number < 200_000, "the run has no end");
         self.steps.insert((self.now + ms(delay), self.last_number), step);
@@ -369,6 +491,9 @@ impl World {
                 let id = turn.id;
                 if let Some(call) = self.call_of(&turn.work) {
                     self.calls[call].runs += 1;
+                }
+                if let Work::Message(delivery) = &turn.work {
+                    self.deliveries.push((self.millis(), turn.entity.clone(), *delivery.clone()));
                 }
                 if self.code_of(&turn.work).reads() {
                     let rows = all_of(mirror(turn.generation).rows());
@@ -403,7 +528,16 @@ impl World {
             }
             // Like a turn that blocks its thread, a cancelled turn still reports its end.
             Output::Cancel(_) => (),
-            Output::Respond(call, response) => self.respond(node, call, response),
+            Output::Respond(Caller::Call(call), response) => self.respond(node, call, response),
+            Output::Respond(Caller::Report { attempt, is_last }, response) => {
+                self.handle_verdict(attempt, is_last, &response);
+            }
+            Output::Hint(shard, keys) => {
+                for delay in (self.hint_delays)() {
+                    self.schedule(delay, Step::Hint(shard.clone(), keys.clone()));
+                }
+            }
+            Output::Job(id, step) => self.carry_out_job(node, id, step),
             Output::Send(entity, tokens) => {
                 assert!(self.store.has_had(&entity, 0, &tokens), "a send reveals {tokens:?}");
                 self.alive -= 1;
@@ -426,6 +560,7 @@ impl World {
             Work::Stop => self.stop_hook.clone(),
             Work::Call { message, .. } => decode_state(message).unwrap(),
             Work::Timer(firing) => decode_state(&firing.message).unwrap(),
+            Work::Message(delivery) => decode_state(&delivery.call.message).unwrap(),
             Work::Inspect { .. } => Code::default(),
         }
     }
@@ -439,31 +574,63 @@ impl World {
         let Some(turn) = self.running.remove(&(node, id)) else { return };
         let Turn { entity, work, value, state, timers, generation, deadline, .. } = *turn;
         let before = unpack(state.as_ref());
-        if let (Work::Inspect { bytes }, Some(state)) = (&work, &state) {
+        if let (Work::Inspect { bytes, .. }, Some(state)) = (&work, &state) {
             assert!(state.len() < *bytes, "a record contains its state");
         }
         match work {
             Work::Start => assert_eq!(value, None),
             Work::Inspect { .. } if value.is_none() => (),
-            Work::Call { .. } | Work::Timer(_) | Work::Stop | Work::Inspect { .. } => {
+            Work::Call { .. }
+            | Work::Timer(_)
+            | Work::Message(_)
+            | Work::Stop
+            | Work::Inspect { .. } => {
                 assert_eq!(value.as_ref(), Some(&before), "the value differs from its record");
             }
         }
         self.alive += usize::from(work == Work::Start);
         let mut after = before.clone();
-        let mut outcome =
-            self.code_of(&work).run(generation, self.clock(node).wall(), &mut after, timers);
+        let code = self.code_of(&work);
+        let mut outcome = code.run(generation, self.clock(node).wall(), &mut after, timers);
+        if self.is_broken && code.can_break() {
+            outcome = Outcome::Failed(failure());
+        }
         if deadline <= self.now {
             outcome = Outcome::TimedOut;
         }
-        if let Outcome::Finished(finished) = &outcome {
+        let mut traffic = Traffic::default();
+        if let Outcome::Finished(finished) = &mut outcome {
+            traffic = self.number_calls(&work, finished);
             self.alive += finished.effects.len();
         }
         let value = (value.is_some() || work == Work::Start).then(|| after.clone());
         let transition =
-            Transition { entity, call: self.call_of(&work), before: Some(before), after };
+            Transition { entity, call: self.call_of(&work), before: Some(before), after, traffic };
         self.ended.insert((node, id.number), transition);
         self.input(node, Input::TurnEnded { turn: id, value, outcome });
+    }
+
+    fn number_calls(&mut self, work: &Work, finished: &mut Finished<Model>) -> Traffic {
+        let mut traffic =
+            Traffic { deletes: finished.change == Change::Delete, ..Traffic::default() };
+        if let (Work::Message(delivery), Reply::Now(reply)) = (work, &finished.reply) {
+            traffic.handled = Some(*delivery.clone());
+            traffic.reply = reply.clone();
+        }
+        for message in &mut finished.messages {
+            self.give_number(&mut message.call);
+            if let Some(reply_to) = &mut message.reply_to {
+                self.give_number(reply_to);
+            }
+            traffic.messages.push(message.clone());
+        }
+        for order in &mut finished.jobs {
+            if let JobOrder::Start { call, reply_to, .. } = order {
+                traffic.jobs.push(self.give_number(call));
+                reply_to.method.clone_from(&call.method);
+            }
+        }
+        traffic
     }
 
     fn note_staging(&mut self, node: usize, event: &Event) {
@@ -476,7 +643,9 @@ impl World {
         if let EventKind::DeletionStaged { call: id, epoch, sequence } = event.kind {
             let call = self.calls.iter().rposition(|call| call.request.id == id);
             let entity = self.calls[call.unwrap()].entity.clone();
-            stage(epoch, sequence, Transition { entity, call, before: None, after: Vec::new() });
+            let traffic = Traffic { deletes: true, ..Traffic::default() };
+            let deletion = Transition { entity, call, before: None, after: Vec::new(), traffic };
+            stage(epoch, sequence, deletion);
         }
     }
 
@@ -513,11 +682,18 @@ impl World {
         assert_eq!(call.waits_on.take(), Some(node), "a request gets one response");
         call.response = Some(response.clone());
         call.answered_at = answered_at;
+        if let (Action::Send { call, idempotency_key: None }, Response::Reply(_)) =
+            (&call.request.action, &response)
+        {
+            assert!(self.store.calls.is_stored(number_of(call)), "message {index} is not durable");
+        }
         let Some(retries) = &mut call.retries else {
             return self.call_ids.close(&call.entity.key, call.request.id);
         };
         let has_key = matches!(call.request.action, Action::Call { idempotency_key: Some(_), .. });
-        if let Response::Reply(reply) = &response {
+        if let Response::Reply(reply) = &response
+            && !matches!(call.request.action, Action::Send { .. })
+        {
             // A key can stand for an earlier call.
             let turns_before = if has_key { 0 } else { call.turns_before };
             let tokens = unpack(Some(reply));
