@@ -24,7 +24,7 @@ use crate::collections::value::decode_followed;
 use crate::collections::{Cursor, LogHeader, Position, PositionError, entry_number};
 use crate::encoding::{Data, decode_own, encode_onto};
 use crate::node::Node;
-use crate::node::tails::{LogName, Tail};
+use crate::node::tails::{LogName, Tail, TailWriter};
 
 /// How long a follower tries to reach its entity before it reports an error.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -205,14 +205,11 @@ impl Reader {
 
     async fn fill(&mut self) -> Result<(), FollowError> {
         self.has_begun = true;
-        let node = self.source.node.clone();
-        let work = async {
-            if self.has_failed {
-                node.runtime().sleep_until(node.runtime().now() + PAUSE).await;
-            }
-            self.wait_for_entries().await
-        };
-        let result = while_running(&node, work).await;
+        if self.has_failed {
+            let node = &self.source.node;
+            while_running(node, node.runtime().sleep_until(node.runtime().now() + PAUSE)).await?;
+        }
+        let result = self.wait_for_entries().await;
         self.has_failed = result.is_err();
         result
     }
@@ -238,7 +235,9 @@ impl Reader {
 
     /// Asks the entity, and returns the position that the page follows.
     async fn read_own_page(&mut self) -> Result<Position, FollowError> {
-        let (after, entries) = self.source.read(self.after, false).await?;
+        // The box keeps the future small that a follower allocates for each live entry.
+        let read = Box::pin(while_running(&self.source.node, self.source.read(self.after, false)));
+        let (after, entries) = read.await??;
         self.after = Some(after);
         self.page = entries;
         Ok(after)
@@ -298,16 +297,16 @@ impl Source {
         let (tail, is_new) = self.node.tails().join(&self.name, end.place());
         if is_new {
             let source = self.clone();
-            let tail = Arc::clone(&tail);
+            let writer = TailWriter::new(Arc::clone(&tail));
             self.node.runtime().spawn(Box::pin(async move {
-                drop(while_running(&source.node, source.fill_tail(&tail, end)).await);
+                drop(while_running(&source.node, source.fill_tail(writer.tail(), end)).await);
             }));
         }
         tail
     }
 
     /// Runs until a call has ended after the last follower.
-    async fn fill_tail(&self, tail: &Tail, end: Position) -> Result<(), FollowError> {
+    async fn fill_tail(&self, tail: &Tail, end: Position) {
         let runtime = self.node.runtime();
         let mut after = Some(end);
         while !self.node.tails().remove_unused(&self.name) {
@@ -328,20 +327,16 @@ impl Source {
                 }
             }
         }
-        Ok(())
     }
 }
 
 /// Ends `work` when the node stops, or begins to refuse calls for its leave.
-async fn while_running(
-    node: &Node,
-    work: impl Future<Output = Result<(), FollowError>>,
-) -> Result<(), FollowError> {
-    let interrupted = || Err(CallError::from(RequestError::Interrupted).into());
+async fn while_running<T>(node: &Node, work: impl Future<Output = T>) -> Result<T, CallError> {
+    let interrupted = || Err(RequestError::Interrupted.into());
     select! {
         biased;
         () = node.open_calls().closed() => interrupted(),
         _ = node.lifecycle().stopped() => interrupted(),
-        result = work => result,
+        result = work => Ok(result),
     }
 }

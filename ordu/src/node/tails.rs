@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use ordu_core::{Blob, CallError, Map, Name};
+use ordu_core::{Blob, CallError, Map, Name, RequestError};
 use tokio::sync::Notify;
 
 use crate::util::locks::{lock, wait_for};
@@ -29,6 +29,10 @@ pub(crate) struct Tail {
     changed: Notify,
 }
 
+/// The share of the task that fills a tail. Its drop ends the followers that wait there, so they
+/// need not watch the node themselves.
+pub(crate) struct TailWriter(Arc<Tail>);
+
 struct TailState {
     /// Rises with each change.
     version: u64,
@@ -38,6 +42,8 @@ struct TailState {
     bytes: usize,
     /// Why the last call has failed.
     failure: Option<CallError>,
+    /// Whether the [`TailWriter`] is gone.
+    is_closed: bool,
 }
 
 impl Tails {
@@ -53,6 +59,7 @@ impl Tails {
             entries: VecDeque::new(),
             bytes: 0,
             failure: None,
+            is_closed: false,
         };
         let tail = Arc::new(Tail { state: Mutex::new(state), changed: Notify::new() });
         tails.insert(log.clone(), Arc::clone(&tail));
@@ -80,6 +87,9 @@ impl Tail {
     /// Waits for a later version than `seen`.
     pub(crate) async fn changed(&self, seen: u64) -> Result<(), CallError> {
         let result = |state: &mut TailState| {
+            if state.is_closed {
+                return Some(Err(RequestError::Interrupted.into()));
+            }
             (seen < state.version).then(|| state.failure.clone().map_or(Ok(()), Err))
         };
         wait_for(&self.state, &self.changed, result).await
@@ -122,6 +132,23 @@ impl Tail {
         state.failure = Some(error);
         state.version += 1;
         self.changed.notify_waiters();
+    }
+}
+
+impl TailWriter {
+    pub(crate) fn new(tail: Arc<Tail>) -> Self {
+        Self(tail)
+    }
+
+    pub(crate) fn tail(&self) -> &Tail {
+        &self.0
+    }
+}
+
+impl Drop for TailWriter {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.changed.notify_waiters();
     }
 }
 
