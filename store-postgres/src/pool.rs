@@ -2,12 +2,14 @@
 //! The usual pools would hand that connection out again, while it still waits for its answer.
 
 use std::error::Error as _;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::BoxFuture;
 use ordu::store::StoreError;
 #[cfg(feature = "tls")]
 use rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -30,8 +32,10 @@ pub(crate) struct Pool {
 struct Connection {
     client: Client,
     /// Does the I/O of the client, and ends with the connection.
-    socket: BoxFuture<'static, Result<(), Error>>,
+    socket: Socket,
 }
+
+type Socket = BoxFuture<'static, Result<(), Error>>;
 
 /// Closes the idle connections when it is dropped. They probably share the fate of a failed one,
 /// and each could cost another timeout.
@@ -67,6 +71,7 @@ impl Pool {
         })
     }
 
+    /// `operation` must wait for nothing but the client.
     pub(crate) async fn run<T>(
         &self,
         operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
@@ -77,14 +82,7 @@ impl Pool {
             None => Box::pin(self.connect()).await.map_err(explain)?,
         };
         let suspicion = Suspicion(self);
-        let result = match select(pin!(operation(&client)), &mut socket).await {
-            Either::Left((result, _)) => result.map_err(explain)?,
-            Either::Right((end, operation)) => {
-                // The last message of the server has the better reason.
-                let error = operation.now_or_never().and_then(Result::err).or(end.err());
-                return Err(error.map_or(StoreError::new("the connection has closed"), explain));
-            }
-        };
+        let result = drive(operation(&client), &mut socket).await?;
         std::mem::forget(suspicion);
         self.idle().push(Connection { client, socket });
         Ok(result)
@@ -145,6 +143,27 @@ impl Drop for Suspicion<'_> {
     fn drop(&mut self) {
         self.0.idle().clear();
     }
+}
+
+/// Polls `operation` without a waker, each time after the `socket` that brings its answers.
+/// Otherwise the task would wake itself for each answer, and tokio would wake a second thread.
+async fn drive<T>(
+    operation: impl Future<Output = Result<T, Error>>,
+    socket: &mut Socket,
+) -> Result<T, StoreError> {
+    let mut operation = pin!(operation);
+    // The first poll queues the request.
+    if let Some(result) = operation.as_mut().now_or_never() {
+        return result.map_err(explain);
+    }
+    poll_fn(|context| match (socket.poll_unpin(context), operation.as_mut().now_or_never()) {
+        // The last message of the server has the better reason.
+        (_, Some(Err(error))) | (Poll::Ready(Err(error)), _) => Poll::Ready(Err(explain(error))),
+        (Poll::Ready(Ok(())), _) => Poll::Ready(Err(StoreError::new("the connection has closed"))),
+        (Poll::Pending, Some(Ok(result))) => Poll::Ready(Ok(result)),
+        (Poll::Pending, None) => Poll::Pending,
+    })
+    .await
 }
 
 /// Leaves out the URL, and the details of the server, which can quote a row. So only a failure
