@@ -90,11 +90,7 @@ impl Store for Postgres {
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
-        let mut pages = Vec::with_capacity(reads.len());
-        while pages.len() < reads.len() {
-            pages.extend(self.procedures()?.read_first(&reads[pages.len()..]).await?);
-        }
-        Ok(pages)
+        self.procedures()?.read(reads).await
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {

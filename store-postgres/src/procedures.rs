@@ -32,7 +32,7 @@ struct Write<'a> {
 /// A [`Selection`] as `ordu_read` takes it.
 struct Bounds<'a> {
     start: &'a [u8],
-    /// `None` selects only the row `start`.
+    /// `None` for a read of the one row `start`.
     end: Option<&'a [u8]>,
     is_reversed: bool,
     limit: usize,
@@ -106,12 +106,25 @@ impl<'a> Procedures<'a> {
         Ok(in_given_order(&order, call.run(1).await?.array("accepted")))
     }
 
+    pub(crate) async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
+        let mut order = Vec::from_iter(0..reads.len());
+        order.sort_by_key(|index| !is_single(&reads[*index]));
+        let sorted = Vec::from_iter(order.iter().map(|index| &reads[*index]));
+        let mut pages = Vec::with_capacity(reads.len());
+        while pages.len() < reads.len() {
+            pages.extend(self.read_first(&sorted[pages.len()..]).await?);
+        }
+        Ok(in_given_order(&order, pages))
+    }
+
     /// Returns pages for the first `reads`, at least one. That bounds the memory of the server.
-    pub(crate) async fn read_first(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
+    /// The reads of one row must precede the others.
+    async fn read_first(&self, reads: &[&Read]) -> Result<Vec<Page>, StoreError> {
         let bounds = Vec::from_iter(reads.iter().map(|read| Bounds::new(&read.rows)));
         let call = self
             .call("ordu_read")
             .value(signed(PAGE_BYTES))
+            .value(reads.partition_point(|read| is_single(read)) as i32)
             .array(reads, |read| read.shard.kind())
             .array(reads, |read| signed(read.shard.number()))
             .array(reads, |read| signed(read.key.hash()))
@@ -218,14 +231,16 @@ fn lock_order<T>(items: &[T], shard: impl Fn(&T) -> &Shard) -> Vec<usize> {
     order
 }
 
-/// Undoes the `order` from [`lock_order`].
-fn in_given_order<T: Copy + Default>(order: &[usize], results: Vec<T>) -> Vec<T> {
+/// Undoes `order`, which has the index of the item of each result.
+fn in_given_order<T>(order: &[usize], results: Vec<T>) -> Vec<T> {
     assert_eq!(results.len(), order.len(), "each item has one result");
-    let mut given = vec![T::default(); order.len()];
-    for (index, result) in order.iter().zip(results) {
-        given[*index] = result;
-    }
-    given
+    let mut given = Vec::from_iter(order.iter().zip(results));
+    given.sort_by_key(|(index, _)| **index);
+    given.into_iter().map(|(_, result)| result).collect()
+}
+
+fn is_single(read: &Read) -> bool {
+    matches!(read.rows, Selection::One(_))
 }
 
 /// Commits of different shards can write the same rows, so the rows have one order as well.

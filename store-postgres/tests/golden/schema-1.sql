@@ -191,59 +191,64 @@ END $$;
 -- place of its read. One statement finds the epoch and the rows, so they are of one moment.
 CREATE OR REPLACE PROCEDURE ordu_read(
     store bigint, page_bytes bigint,
+    -- So many reads come first. Each is of one row, and has only a start.
+    singles integer,
     kinds text[], shards bigint[], hashes bigint[], keys bytea[],
-    -- A read of one row has only a start.
     starts bytea[], ends bytea[], reversed boolean[], limits bigint[],
     OUT epochs bigint[], OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := ordu_begin(store);
+    answer_bytes CONSTANT bigint := 16 << 20;
     entry record;
     paged record;
     size bigint := 0;
     page_end bigint;
 BEGIN
-    FOR item IN 1..cardinality(kinds) LOOP
-        IF ends[item] IS NULL THEN
-            SELECT
-                (SELECT epoch FROM ordu_shards WHERE shard = shards[item] AND kind = kinds[item]),
-                (SELECT bytes FROM ordu_rows
-                WHERE hash = hashes[item] AND kind = kinds[item] AND key = keys[item]
-                    AND row_key = starts[item])
-            INTO entry;
-            epochs[item] := entry.epoch;
-            CONTINUE WHEN entry.bytes IS NULL;
+    -- The start of a statement costs more than a row, so these reads share one.
+    FOR entry IN
+        SELECT item,
+            (SELECT epoch FROM ordu_shards WHERE shard = shards[item] AND kind = kinds[item]),
+            (SELECT bytes FROM ordu_rows
+            WHERE hash = hashes[item] AND kind = kinds[item] AND key = keys[item]
+                AND row_key = starts[item])
+        FROM generate_series(1, singles) AS item
+    LOOP
+        epochs[entry.item] := entry.epoch;
+        CONTINUE WHEN entry.bytes IS NULL;
+        places := places || entry.item;
+        row_keys := row_keys || starts[entry.item];
+        contents := contents || entry.bytes;
+        size := size + length(entry.bytes);
+        EXIT WHEN answer_bytes <= size;
+    END LOOP;
+
+    FOR item IN singles + 1..cardinality(kinds) LOOP
+        EXIT WHEN answer_bytes <= size;
+        page_end := size + page_bytes;
+        FOR paged IN
+            SELECT row_key, bytes,
+                (SELECT epoch FROM ordu_shards WHERE shard = shards[item] AND kind = kinds[item])
+            FROM (SELECT) AS even_without_rows LEFT JOIN (
+                (SELECT row_key, bytes FROM ordu_rows
+                WHERE NOT reversed[item] AND hash = hashes[item] AND kind = kinds[item]
+                    AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
+                ORDER BY row_key LIMIT limits[item])
+                UNION ALL
+                (SELECT row_key, bytes FROM ordu_rows
+                WHERE reversed[item] AND hash = hashes[item] AND kind = kinds[item]
+                    AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
+                ORDER BY row_key DESC LIMIT limits[item])
+            ) AS page ON true
+        LOOP
+            epochs[item] := paged.epoch;
+            EXIT WHEN paged.row_key IS NULL;
             places := places || item;
-            row_keys := row_keys || starts[item];
-            contents := contents || entry.bytes;
-            size := size + length(entry.bytes);
-        ELSE
-            page_end := size + page_bytes;
-            FOR paged IN
-                SELECT row_key, bytes, (SELECT epoch FROM ordu_shards
-                    WHERE shard = shards[item] AND kind = kinds[item])
-                FROM (SELECT) AS even_without_rows LEFT JOIN (
-                    (SELECT row_key, bytes FROM ordu_rows
-                    WHERE NOT reversed[item] AND hash = hashes[item] AND kind = kinds[item]
-                        AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
-                    ORDER BY row_key LIMIT limits[item])
-                    UNION ALL
-                    (SELECT row_key, bytes FROM ordu_rows
-                    WHERE reversed[item] AND hash = hashes[item] AND kind = kinds[item]
-                        AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
-                    ORDER BY row_key DESC LIMIT limits[item])
-                ) AS page ON true
-            LOOP
-                epochs[item] := paged.epoch;
-                EXIT WHEN paged.row_key IS NULL;
-                places := places || item;
-                row_keys := row_keys || paged.row_key;
-                contents := contents || paged.bytes;
-                size := size + length(paged.row_key) + length(paged.bytes);
-                EXIT WHEN page_end <= size;
-            END LOOP;
-        END IF;
-        EXIT WHEN 16 << 20 <= size;
+            row_keys := row_keys || paged.row_key;
+            contents := contents || paged.bytes;
+            size := size + length(paged.row_key) + length(paged.bytes);
+            EXIT WHEN page_end <= size;
+        END LOOP;
     END LOOP;
     COMMIT;
 END $$;
