@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 
+use ordu::Blob;
 use ordu::store::{Row, RowId};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
@@ -13,18 +14,25 @@ use crate::rows::keys;
 #[derive(Clone, Default)]
 pub(crate) struct Changes {
     /// By the key in the tree.
-    rows: RedBlackTreeMapSync<Vec<u8>, Change>,
+    rows: RedBlackTreeMapSync<Blob, Change>,
     /// The keys of these rows in both indices.
-    index: RedBlackTreeSetSync<Vec<u8>>,
+    index: RedBlackTreeSetSync<Blob>,
 }
 
+#[derive(Clone)]
 struct Change {
     /// `None` if the row is removed.
     row: Option<Row>,
     /// Its key in the index by due time.
-    due_key: Option<Vec<u8>>,
+    due_key: Option<Blob>,
     /// Whether this write or an earlier one [was a deletion](is_deletion).
     was_deleted: bool,
+}
+
+impl Change {
+    fn is_listed(&self) -> bool {
+        self.row.as_ref().is_some_and(|row| row.is_listed)
+    }
 }
 
 /// Returns whether the old bytes of the row must leave the disk. A deleted entity can keep a record
@@ -36,27 +44,36 @@ pub(crate) fn is_deletion(id: &RowId, row: Option<&Row>) -> bool {
 impl Changes {
     /// `shards` is the number of shards of each kind.
     pub(crate) fn write(&mut self, id: &RowId, row: Option<Row>, shards: u32) {
-        let key = keys::row(&id.kind, &id.key, &id.row);
+        let key = Blob::from(keys::row(&id.kind, &id.key, &id.row));
         let due = row.as_ref().and_then(|row| row.due);
         let due_key =
-            due.map(|due| keys::due(&id.kind, id.key.shard(shards), due, &id.key, &id.row));
-        let old = self.rows.get(&key);
-        if let Some(old_key) = old.and_then(|old| old.due_key.as_ref()) {
-            self.index.remove_mut(old_key);
-        }
-        if let Some(due_key) = &due_key {
-            self.index.insert_mut(due_key.clone());
-        }
-        let is_listed = |row: &Option<Row>| row.as_ref().is_some_and(|row| row.is_listed);
-        if id.is_record() && is_listed(&row) != old.is_some_and(|old| is_listed(&old.row)) {
-            if is_listed(&row) {
-                self.index.insert_mut(keys::listed(&key));
-            } else {
-                self.index.remove_mut(&keys::listed(&key));
+            due.map(|due| keys::due(&id.kind, id.key.shard(shards), due, &id.key, &id.row).into());
+        let mut new = Change { was_deleted: is_deletion(id, row.as_ref()), row, due_key };
+        let old = self.rows.get_mut(&key);
+        let old_due_key = old.as_ref().and_then(|old| old.due_key.as_ref());
+        if old_due_key != new.due_key.as_ref() {
+            if let Some(old_due_key) = old_due_key {
+                self.index.remove_mut(old_due_key);
+            }
+            if let Some(due_key) = &new.due_key {
+                self.index.insert_mut(due_key.clone());
             }
         }
-        let was_deleted = is_deletion(id, row.as_ref()) || old.is_some_and(|old| old.was_deleted);
-        self.rows.insert_mut(key, Change { row, due_key, was_deleted });
+        if id.is_record() && new.is_listed() != old.as_ref().is_some_and(|old| old.is_listed()) {
+            let listed = Blob::from(keys::listed(&key));
+            if new.is_listed() {
+                self.index.insert_mut(listed);
+            } else {
+                self.index.remove_mut(&listed);
+            }
+        }
+        match old {
+            Some(old) => {
+                new.was_deleted |= old.was_deleted;
+                *old = new;
+            }
+            None => self.rows.insert_mut(key, new),
+        }
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -73,24 +90,25 @@ impl Changes {
         keys: Range<Vec<u8>>,
         order: Order,
     ) -> impl Iterator<Item = (Vec<u8>, Option<Row>)> {
-        order.arrange(self.rows.range(keys).map(|(key, change)| (key.clone(), change.row.clone())))
+        let changes = self.rows.range(blobs(keys));
+        order.arrange(changes.map(|(key, change)| (key.to_vec(), change.row.clone())))
     }
 
     pub(super) fn index(&self, keys: Range<Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
-        self.index.range(keys).cloned()
+        self.index.range(blobs(keys)).map(|key| key.to_vec())
     }
 
     /// Returns the writes that put these changes into the tree `saved`. Also returns how many of
     /// its bytes they delete.
     pub(crate) fn to_batch(&self, saved: &dyn View) -> io::Result<(Batch, u64)> {
         let mut batch =
-            Batch::from_iter(self.index.iter().map(|key| (key.clone(), Some(Vec::new()))));
+            Batch::from_iter(self.index.iter().map(|key| (key.to_vec(), Some(Vec::new()))));
         let mut deleted = 0;
         for (key, Change { row, due_key, was_deleted }) in &self.rows {
             let timer = keys::timer(key);
             let old_due_key = saved.get(&timer)?;
-            if old_due_key != *due_key {
-                batch.push((timer, due_key.clone()));
+            if old_due_key.as_deref() != due_key.as_deref() {
+                batch.push((timer, due_key.as_deref().map(Vec::from)));
                 if let Some(old_due_key) = old_due_key {
                     deleted += old_due_key.len();
                     batch.push((old_due_key, None));
@@ -106,13 +124,17 @@ impl Changes {
                     deleted += key.len() + old.len();
                 }
                 if row.is_none() {
-                    batch.push((key.clone(), None));
+                    batch.push((key.to_vec(), None));
                 }
             }
             if let Some(row) = row {
-                batch.push((key.clone(), Some(keys::value(row))));
+                batch.push((key.to_vec(), Some(keys::value(row))));
             }
         }
         Ok((batch, deleted as u64))
     }
+}
+
+fn blobs(keys: Range<Vec<u8>>) -> Range<Blob> {
+    keys.start.into()..keys.end.into()
 }
