@@ -9,19 +9,23 @@ use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::engine::{Volume, damage};
-use crate::protocol::{decode, encode};
+use crate::protocol::{decode, encode_onto};
 
 /// The layout of all files. It is the first byte of the content of each small file.
 const FORMAT: u8 = 1;
 
 pub(crate) const HEADER_BYTES: usize = 12;
 
-/// Appends a frame to `bytes`. Only a reader with the same `seed` accepts it.
-pub(crate) fn push(bytes: &mut Vec<u8>, seed: u64, content: &[u8]) {
+/// Appends a frame with the content that `write` appends. Only a reader with the same `seed`
+/// accepts it.
+pub(crate) fn push(bytes: &mut Vec<u8>, seed: u64, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = bytes.len();
+    bytes.extend([0; HEADER_BYTES]);
+    write(bytes);
+    let (header, content) = bytes[start..].split_at_mut(HEADER_BYTES);
     let length = u32::try_from(content.len()).expect("a message is far shorter than 4 GiB");
-    bytes.extend(length.to_le_bytes());
-    bytes.extend(xxh3_64_with_seed(content, seed).to_le_bytes());
-    bytes.extend_from_slice(content);
+    header[..4].copy_from_slice(&length.to_le_bytes());
+    header[4..].copy_from_slice(&xxh3_64_with_seed(content, seed).to_le_bytes());
 }
 
 /// Returns the content of the frame with which `bytes` begin, if it is sound.
@@ -35,7 +39,10 @@ pub(crate) fn first(bytes: &[u8], seed: u64) -> Option<&[u8]> {
 /// Returns the bytes of a small file that holds `value`.
 pub(crate) fn small_file(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
-    push(&mut bytes, 0, &[&[FORMAT], &*encode(value)].concat());
+    push(&mut bytes, 0, |bytes| {
+        bytes.push(FORMAT);
+        encode_onto(value, bytes);
+    });
     bytes
 }
 

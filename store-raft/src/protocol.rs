@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -32,7 +33,13 @@ pub(crate) type Names = BTreeSet<NodeId>;
 pub(crate) type Rows = Vec<(RowId, Row)>;
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec(value).expect("encoding into memory does not fail")
+    let mut bytes = Vec::new();
+    encode_onto(value, &mut bytes);
+    bytes
+}
+
+pub(crate) fn encode_onto(value: &impl Serialize, bytes: &mut Vec<u8>) {
+    rmp_serde::encode::write(bytes, value).expect("encoding into memory does not fail");
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
@@ -50,7 +57,21 @@ pub(crate) enum Command {
     Remove(NodeId),
     Prepare(Manifest),
     Open(Vec<Shard>),
-    Commit(Vec<Commit>),
+    /// The log, each follower's message and the machine take a clone of an entry.
+    Commit(Arc<[Commit]>),
+}
+
+impl Command {
+    fn weight(&self) -> usize {
+        match self {
+            Self::Form(_) | Self::Add(_) | Self::Remove(_) | Self::Prepare(_) => 0,
+            Self::Open(shards) => shards.iter().map(|shard| 8 + shard.kind().len()).sum(),
+            Self::Commit(commits) => {
+                let writes = commits.iter().flat_map(|commit| &commit.writes);
+                writes.map(|(id, row)| write_weight(id, row.as_ref())).sum()
+            }
+        }
+    }
 }
 
 impl fmt::Display for Command {
@@ -63,15 +84,7 @@ impl fmt::Display for Command {
 pub(crate) fn weight(entry: &Entry) -> usize {
     const HEADER: usize = 256;
     let EntryPayload::Normal(command) = &entry.payload else { return HEADER };
-    let content = match command {
-        Command::Form(_) | Command::Add(_) | Command::Remove(_) | Command::Prepare(_) => 0,
-        Command::Open(shards) => shards.iter().map(|shard| 8 + shard.kind().len()).sum(),
-        Command::Commit(commits) => {
-            let writes = commits.iter().flat_map(|commit| &commit.writes);
-            writes.map(|(id, row)| write_weight(id, row.as_ref())).sum()
-        }
-    };
-    HEADER + content
+    HEADER + command.weight()
 }
 
 /// Estimates the memory that a write takes.
@@ -122,6 +135,19 @@ pub(crate) enum Request {
     Lead(u64, Operation),
     /// For the replica with this id.
     Replica(u64, Rpc),
+}
+
+impl Request {
+    /// Estimates the size of the commands in the request, so that its buffer need not grow.
+    pub(crate) fn weight(&self) -> usize {
+        if let Self::Lead(_, Operation::Write(command)) = self {
+            command.weight()
+        } else if let Self::Replica(_, Rpc::Append(append)) = self {
+            append.entries.iter().map(weight).sum()
+        } else {
+            0
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -221,11 +221,14 @@ impl Replica {
 
     /// Keeps the commits without writes out of the log. Once the entry of the others is applied,
     /// the machine has each command that was answered before, so it can check their epochs.
-    async fn commit(&self, commits: Vec<Commit>) -> Option<Answer> {
+    async fn commit(&self, commits: Arc<[Commit]>) -> Option<Answer> {
         let is_check = |commit: &Commit| commit.writes.is_empty();
+        if !commits.iter().any(is_check) {
+            return Some(self.engine.client_write(Command::Commit(commits)).await.ok()?.data);
+        }
         let are_checks = Vec::from_iter(commits.iter().map(is_check));
-        let (checks, writing): (Vec<_>, Vec<_>) = commits.into_iter().partition(is_check);
-        let response = self.engine.client_write(Command::Commit(writing)).await.ok()?;
+        let (checks, writing): (Vec<_>, Vec<_>) = commits.iter().cloned().partition(is_check);
+        let response = self.engine.client_write(Command::Commit(writing.into())).await.ok()?;
         let Answer::Accepted(written) = response.data else {
             unreachable!("the machine answers each commit")
         };

@@ -65,7 +65,7 @@ macro_rules! impl_store {
                 if commits.iter().all(|commit| commit.writes.is_empty()) {
                     return ask!(self, Read(Query::Check(commits.to_vec())), Accepted);
                 }
-                ask!(self, Write(Command::Commit(commits.to_vec())), Accepted)
+                ask!(self, Write(Command::Commit(commits.into())), Accepted)
             }
 
             async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {

@@ -48,7 +48,7 @@ async fn save(machine: &Machine, row: Option<Row>) {
     let Ok(Answer::Epochs(epochs)) = opened else { panic!("{opened:?}") };
     let writes = vec![(shard.record_id(Key::new("key")), row)];
     let commit = Commit { shard, epoch: epochs[0], sequence: 1, writes };
-    machine.execute(Command::Commit(vec![commit])).await.unwrap();
+    machine.execute(Command::Commit([commit].into())).await.unwrap();
 }
 
 #[tokio::test]

@@ -9,9 +9,10 @@ use std::time::Duration;
 use ordu::config::Runtime;
 use ordu::store::{PEER_BYTES_MAX, Peers};
 use ordu::{NodeId, Time};
+use serde::Serialize;
 
 use crate::locks::lock;
-use crate::protocol::{Answer, Request, decode, encode};
+use crate::protocol::{Answer, Request, decode, encode, encode_onto};
 use crate::runtime::random;
 
 /// The first byte of a frame: the layout of the frame and of its message. A node answers in the
@@ -23,6 +24,8 @@ const FORMAT: u8 = 1;
 pub(crate) const WHOLE: &[u8] = &[FORMAT, 0];
 pub(crate) const PARKED: &[u8] = &[FORMAT, 1];
 pub(crate) const FETCH: &[u8] = &[FORMAT, 2];
+
+const SMALL_FRAME_BYTES: usize = 128;
 
 /// How long a parked message waits for its receiver.
 const PARKING_TIME: Duration = Duration::from_secs(10);
@@ -53,7 +56,8 @@ impl Wire {
 
     pub(crate) async fn call(&self, to: &NodeId, request: &Request, timeout: Duration) -> Answer {
         let call = async {
-            let frame = self.peers.call(to, &self.pack(encode(request)), timeout).await?;
+            let frame = self.pack(request, request.weight());
+            let frame = self.peers.call(to, &frame, timeout).await?;
             self.unpack(to, &frame).await
         };
         call.await.unwrap_or(Answer::Unavailable)
@@ -67,7 +71,7 @@ impl Wire {
     ) -> Vec<u8> {
         if let Some(format) = frame.first().filter(|format| **format != FORMAT) {
             let reason = format!("a replica cannot read messages of format {format}; upgrade it");
-            return self.pack(encode(&Answer::Refused(reason)));
+            return self.pack(&Answer::Refused(reason), 0);
         }
         if let Some(place) = frame.strip_prefix(FETCH) {
             return decode(place)
@@ -75,7 +79,7 @@ impl Wire {
                 .unwrap_or_default();
         }
         let Some(request) = self.unpack(from, frame).await else { return Vec::new() };
-        self.pack(encode(&handle(request).await))
+        self.pack(&handle(request).await, 0)
     }
 
     /// Drops the messages that their receiver has not fetched in time.
@@ -84,11 +88,16 @@ impl Wire {
         lock(&self.parked).retain(|_, message| now < message.expires_at);
     }
 
-    /// Returns an empty frame, which counts as a failure, if too much is parked.
-    fn pack(&self, message: Vec<u8>) -> Vec<u8> {
-        if WHOLE.len() + message.len() <= PEER_BYTES_MAX {
-            return [WHOLE, &*message].concat();
+    /// Returns an empty frame, which counts as a failure, if too much is parked. `weight` estimates
+    /// the size of the message.
+    fn pack(&self, message: &impl Serialize, weight: usize) -> Vec<u8> {
+        let mut frame = Vec::with_capacity(SMALL_FRAME_BYTES + weight);
+        frame.extend_from_slice(WHOLE);
+        encode_onto(message, &mut frame);
+        if frame.len() <= PEER_BYTES_MAX {
+            return frame;
         }
+        let message = frame.split_off(WHOLE.len());
         let number = random(&*self.runtime);
         let length = message.len();
         let mut parked = lock(&self.parked);

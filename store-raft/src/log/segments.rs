@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::Directory;
 use crate::engine::{File, Volume, damage};
 use crate::frame::{self, HEADER_BYTES, parse, read_small_file, small_file};
-use crate::protocol::{Entry, LogId, Vote, encode};
+use crate::protocol::{Entry, LogId, Vote, encode_onto, weight};
 
 const CATALOG: &str = "log";
 const MARK: &str = "log-mark";
@@ -225,10 +225,10 @@ impl Segments {
         }
         let segment = self.catalog.segments.back_mut().expect("a segment is open");
         let OpenFile { file, padded } = self.open.as_mut().expect("a segment is open");
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(entries.iter().map(weight).sum());
         for entry in entries {
             assert_eq!(entry.log_id.index, segment.entries.end, "a segment has no gap");
-            frame::push(&mut bytes, segment.number, &encode(entry));
+            frame::push(&mut bytes, segment.number, |bytes| encode_onto(entry, bytes));
             segment.entries.end += 1;
         }
         let offset = segment.bytes;

@@ -105,7 +105,7 @@ impl State {
                 return Answer::Epochs(shards.into_iter().map(|shard| self.open(shard)).collect());
             }
             Command::Commit(commits) => {
-                let accepted = commits.into_iter().map(|commit| self.commit(commit));
+                let accepted = commits.iter().map(|commit| self.commit(commit));
                 return Answer::Accepted(accepted.collect());
             }
         }
@@ -118,8 +118,9 @@ impl State {
         fence.epoch
     }
 
-    fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
-        let Some(fence) = self.head.shards.get_mut(&shard) else { return false };
+    fn commit(&mut self, commit: &Commit) -> bool {
+        let Commit { ref shard, epoch, sequence, ref writes } = *commit;
+        let Some(fence) = self.head.shards.get_mut(shard) else { return false };
         assert!(0 < fence.epoch, "an opened shard has an epoch");
         if fence.epoch != epoch {
             return false;
@@ -127,8 +128,8 @@ impl State {
         if fence.sequence < sequence && !writes.is_empty() {
             fence.sequence = sequence;
             for (id, row) in writes {
-                self.has_deleted |= is_deletion(&id, row.as_ref());
-                self.rows.recent.write(&id, row, self.head.shard_count());
+                self.has_deleted |= is_deletion(id, row.as_ref());
+                self.rows.recent.write(id, row.clone(), self.head.shard_count());
             }
         }
         true
