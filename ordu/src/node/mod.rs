@@ -13,11 +13,12 @@ pub(crate) mod tails;
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use futures_util::future::select;
 use ordu_core::entity::CallIds;
 use ordu_core::transport::Runtime;
-use ordu_core::{Address, Config, MemberView, NodeId};
+use ordu_core::{Address, Config, MemberView, NodeId, Time};
 use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::engine::Engine;
