@@ -16,6 +16,9 @@ use tokio::time::sleep;
 
 use super::{STATE_BYTES, text};
 
+/// With its default window, h2 closes the connection if many small answers arrive at once.
+const WINDOW_BYTES: u32 = 1 << 20;
+
 type Member = SendRequest<Bytes>;
 
 /// Each call goes to a random member, as the calls to Ordu go to all nodes.
@@ -41,7 +44,9 @@ pub(super) async fn router(addresses: &[String]) -> Router {
 async fn connect(address: &str) -> Result<Member, Box<dyn Error>> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
-    let (member, connection) = h2::client::handshake(socket).await?;
+    let mut settings = h2::client::Builder::new();
+    let handshake = settings.initial_connection_window_size(WINDOW_BYTES).handshake(socket);
+    let (member, connection) = handshake.await?;
     tokio::spawn(connection);
     put(member.clone(), "ready", "").await?;
     Ok(member)
