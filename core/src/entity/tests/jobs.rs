@@ -302,7 +302,9 @@ fn superseded_attempt_can_neither_call_its_entity_nor_end_its_job() {
     world.pass(100);
     world.move_to(1, &world.shard());
     world.isolate(1);
-    world.pass(450);
+    world.pass(50);
+    assert_eq!(ask_as(&mut world, 0, action(&push(6))), Response::Superseded);
+    world.pass(400);
     assert!(matches!(world.attempts[0].report, JobReport::Finished(_)));
     assert_eq!(ask_as(&mut world, 0, action(&push(6))), Response::Superseded);
     assert_eq!(ask_as(&mut world, 1, action(&push(7))), reply(&[5, 7]));

@@ -120,6 +120,7 @@ fn order_holds_through_moves_a_deletion_and_clocks_that_fall() {
         world.move_to(token as usize % 3, &world.shard());
         let send = code([tell(1, breaking(token)), Do::Delete]);
         assert_eq!(world.call(0, &send), reply(&[]));
+        world.pass(10);
     }
     world.is_broken = false;
     world.settle();

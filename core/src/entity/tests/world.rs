@@ -72,6 +72,7 @@ pub(super) struct Call {
     pub(super) runs: usize,
 }
 
+#[allow(clippy::large_enum_variant, reason = "most steps are inputs")]
 pub(super) enum Step {
     Input(usize, Input<Model>),
     /// An attempt reaches the store. Its answer takes so long, if it returns.
