@@ -1,7 +1,11 @@
 //! One process of the shop: a node of the cluster, and an HTTP server.
 
 mod cart;
+mod customer;
+mod order;
+mod payments;
 mod routes;
+mod stock;
 
 use std::env;
 use std::error::Error;
@@ -16,6 +20,13 @@ use ordu_store_raft::Raft;
 use tokio::net::TcpListener;
 
 use crate::cart::Cart;
+use crate::customer::Customer;
+use crate::order::Order;
+use crate::payments::Payments;
+use crate::stock::Stock;
+
+/// Each request to the payment service takes one of tokio's 512 threads for blocking work.
+const MAX_CONCURRENT_PAYMENTS: usize = 256;
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -29,11 +40,17 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(setting("SHOP_HTTP", "127.0.0.1:8080")).await?;
     let name = setting("SHOP_NODE", "a");
     let retention = Duration::from_secs(setting("SHOP_KEY_SECONDS", "86400").parse()?);
+    let config = EntityConfig::new().idempotency_retention(retention);
+    let orders = EntityConfig::new().max_concurrent_jobs(MAX_CONCURRENT_PAYMENTS);
+    let payments = Payments { url: setting("SHOP_PAYMENTS", "http://127.0.0.1:8090") };
     let builder = Node::builder(&name)
         .cluster("shop")
         .listen(setting("SHOP_LISTEN", "127.0.0.1:4000").parse::<SocketAddr>()?)
         .seeds(setting("SHOP_SEEDS", "").split_terminator(','))
-        .entity_with::<Cart>((), EntityConfig::new().idempotency_retention(retention));
+        .entity_with::<Cart>((), config)
+        .entity_with::<Stock>((), config)
+        .entity::<Customer>(())
+        .entity_with::<Order>(payments, orders);
     let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
         .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim));
     let builder = match env::var("DATABASE_URL") {

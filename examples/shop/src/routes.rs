@@ -1,4 +1,4 @@
-//! The HTTP API. Any process serves any cart.
+//! The HTTP API. Any process serves any entity.
 
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -7,9 +7,13 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::routing::{get, post};
 use axum::{BoxError, Json, Router};
 use futures_util::stream;
-use ordu::{CallError, FollowError, Follower, Node, Position, RequestError};
+use ordu::{CallError, EntityCall, FollowError, Follower, Name, Node, Position, RequestError};
+use serde::Deserialize;
 
 use crate::cart::{Cart, CartHandle, Items};
+use crate::customer::Customer;
+use crate::order::{Order, Purchase, Status};
+use crate::stock::Stock;
 
 type Failure = (StatusCode, String);
 
@@ -18,6 +22,10 @@ pub(crate) fn router(node: Node) -> Router {
         .route("/carts/{key}", get(show))
         .route("/carts/{key}/items/{article}", post(add))
         .route("/carts/{key}/events", get(watch))
+        .route("/orders/{key}", get(status).put(place))
+        .route("/orders/{key}/cancel", post(cancel))
+        .route("/customers/{key}/orders", get(open_orders))
+        .route("/stock/{article}", get(units).post(deliver))
         .with_state(node)
 }
 
@@ -26,17 +34,12 @@ async fn show(State(node): State<Node>, Path(key): Path<String>) -> Result<Json<
     Ok(Json(items))
 }
 
-/// Requests with the same `Idempotency-Key` take effect once, and get the same response.
 async fn add(
     State(node): State<Node>,
     Path((key, article)): Path<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Json<u64>, Failure> {
-    let mut call = node.entity::<Cart>(key).add(article);
-    if let Some(id) = headers.get("idempotency-key") {
-        call = call.idempotency_key(id.as_bytes());
-    }
-    call.await.map(Json).map_err(failure)
+    with_key(node.entity::<Cart>(key).add(article), &headers).await.map(Json).map_err(failure)
 }
 
 /// Sends the whole cart, and then each change. An error ends the stream. A browser's `EventSource`
@@ -75,7 +78,80 @@ async fn next_event(
     Ok(Some((event("cart", position).json_data(items)?, Some(cart.changes().after(position)))))
 }
 
-/// After 503, the request has changed no state. After 504, repeat it only with an idempotency key.
+async fn place(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+    Json(purchase): Json<Purchase>,
+) -> Result<Json<Status>, Failure> {
+    // Both become keys of entities.
+    for name in [&purchase.customer, &purchase.article] {
+        Name::new(name).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+    }
+    let status = node.entity::<Order>(key).place(purchase).await.map_err(failure)?;
+    status.map(Json).ok_or((StatusCode::CONFLICT, "the order is for another purchase".into()))
+}
+
+async fn status(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+) -> Result<Json<Status>, Failure> {
+    found(node.entity::<Order>(key).status().await.map_err(failure)?)
+}
+
+async fn cancel(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+) -> Result<Json<Status>, Failure> {
+    found(node.entity::<Order>(key).cancel().await.map_err(failure)?)
+}
+
+fn found(status: Status) -> Result<Json<Status>, Failure> {
+    if status == Status::NotPlaced {
+        return Err((StatusCode::NOT_FOUND, "the order does not exist".into()));
+    }
+    Ok(Json(status))
+}
+
+async fn open_orders(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+) -> Result<Json<Vec<String>>, Failure> {
+    node.entity::<Customer>(key).open_orders().await.map(Json).map_err(failure)
+}
+
+async fn units(
+    State(node): State<Node>,
+    Path(article): Path<String>,
+) -> Result<Json<u64>, Failure> {
+    node.entity::<Stock>(article).units().await.map(Json).map_err(failure)
+}
+
+#[derive(Deserialize)]
+struct Delivery {
+    units: u32,
+    cents_per_unit: u32,
+}
+
+async fn deliver(
+    State(node): State<Node>,
+    Path(article): Path<String>,
+    headers: HeaderMap,
+    Json(delivery): Json<Delivery>,
+) -> Result<Json<u64>, Failure> {
+    let call = node.entity::<Stock>(article).deliver(delivery.units, delivery.cents_per_unit);
+    with_key(call, &headers).await.map(Json).map_err(failure)
+}
+
+/// Requests with the same `Idempotency-Key` take effect once, and get the same response.
+fn with_key<E, R>(call: EntityCall<E, R>, headers: &HeaderMap) -> EntityCall<E, R> {
+    match headers.get("idempotency-key") {
+        Some(key) => call.idempotency_key(key.as_bytes()),
+        None => call,
+    }
+}
+
+/// After 503, the request has changed no state. After 504, it may have taken effect. Then repeat
+/// an addition or a delivery only with an idempotency key. The other requests need none.
 fn failure(error: CallError) -> Failure {
     let status = if matches!(error, CallError::Request(RequestError::BadName(_))) {
         StatusCode::BAD_REQUEST

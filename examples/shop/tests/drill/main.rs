@@ -3,13 +3,15 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test of real processes")]
 
+mod orders;
+
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, RwLock};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 use std::{env, fs};
@@ -23,6 +25,8 @@ use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_shop");
 const ALL: [usize; 3] = [0, 1, 2];
+/// The number of the address of the payment service. Each process has two before it.
+const PAYMENTS: usize = 2 * ALL.len();
 const CARTS: usize = 300;
 const CUSTOMERS: usize = 8;
 const SECOND: Duration = Duration::from_secs(1);
@@ -131,12 +135,15 @@ struct Shop {
     next: AtomicUsize,
     /// The least and the highest quantity of each article that fit the responses.
     orders: Mutex<BTreeMap<usize, (u64, u64)>>,
+    /// A second shop would compete for the processor.
+    _only_shop: MutexGuard<'static, ()>,
 }
 
 impl Shop {
     /// Starts all processes.
     fn new(program: PathBuf, database: Option<String>) -> Self {
         static SHOPS: AtomicUsize = AtomicUsize::new(0);
+        static ONLY_SHOP: Mutex<()> = Mutex::new(());
         let shop = Self {
             processes: Mutex::default(),
             program,
@@ -150,6 +157,7 @@ impl Shop {
             articles: usize::MAX,
             next: AtomicUsize::new(0),
             orders: Mutex::default(),
+            _only_shop: ONLY_SHOP.lock().unwrap_or_else(PoisonError::into_inner),
         };
         shop.start(&ALL);
         shop
@@ -287,6 +295,7 @@ impl Shop {
                 .env("SHOP_KEY_SECONDS", (2 * TIMEOUT_S).to_string())
                 .env("SHOP_NODE", format!("n{node}"))
                 .env("SHOP_HTTP", self.address(node))
+                .env("SHOP_PAYMENTS", format!("http://{}", self.address(PAYMENTS)))
                 .env("SHOP_LISTEN", &peers[node])
                 .env("SHOP_SEEDS", peers.join(","));
             self.processes.lock().unwrap().insert(node, Process::spawn(&mut shop).unwrap());

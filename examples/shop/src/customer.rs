@@ -1,0 +1,28 @@
+//! An index of the open orders of one customer. The orders keep it up to date by messages.
+
+use ordu::Map;
+use serde::{Deserialize, Serialize};
+
+const MAX_LISTED: usize = 1_000;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Customer {
+    open_orders: Map<String, ()>,
+}
+
+#[ordu::entity(kind = "customer")]
+impl Customer {
+    pub(crate) async fn opened(&mut self, order: String) {
+        self.open_orders.insert(order, ()).await;
+    }
+
+    /// Never overtakes `opened`, because both come from the same order.
+    pub(crate) async fn closed(&mut self, order: String) {
+        self.open_orders.remove(&order).await;
+    }
+
+    pub(crate) async fn open_orders(&self) -> Vec<String> {
+        let orders = self.open_orders.iter().take(MAX_LISTED).await;
+        orders.into_iter().map(|(order, ())| order).collect()
+    }
+}
