@@ -54,7 +54,7 @@ struct Measurements {
 /// Gives each child and each entity a state before the first fault.
 pub(crate) async fn prepare(cluster: &Cluster) -> Result<(), Failure> {
     cluster.census().await?;
-    cluster.deposit(&cluster.live()).await
+    cluster.transfer(&cluster.live()).await
 }
 
 /// Causes `fault`, waits until the cluster has converged, and counts lost and duplicate children.
@@ -70,8 +70,8 @@ pub(crate) async fn play(cluster: &mut Cluster, fault: Fault) -> Result<Act, Fai
     cluster.wait_until_converged().await?;
     let census = cluster.census().await?;
     let (calls, sum) = cluster.calls_and_sum().await?;
-    cluster.deposit(&cluster.live()).await?;
-    let (deposits, balance) = cluster.deposits_and_balance().await?;
+    cluster.transfer(&cluster.live()).await?;
+    let (transfers, books) = cluster.transfers_and_books().await?;
     Ok(Act {
         name,
         affected: measurements.affected,
@@ -80,8 +80,9 @@ pub(crate) async fn play(cluster: &mut Cluster, fault: Fault) -> Result<Act, Fai
         resolved: measurements.duplicates.difference(&census.double).count(),
         calls,
         sum,
-        deposits,
-        balance,
+        transfers,
+        arrived: books.arrived,
+        total: books.total,
         detect_ms: measurements.detected.as_millis(),
         recover_ms: measurements.recovered.as_millis(),
     })
@@ -96,7 +97,7 @@ async fn kill(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     cluster.take(KILLED).process.kill();
     let others = cluster.live();
     let recover = measure_recovery(cluster, began, &others, &[KILLED], &affected);
-    Ok(try_join!(recover, cluster.deposit(&others))?.0)
+    Ok(try_join!(recover, cluster.transfer(&others))?.0)
 }
 
 /// Restarts the killed node under its old name. It has no state, and must learn where all children
@@ -120,7 +121,7 @@ async fn freeze(cluster: &Cluster) -> Result<Measurements, Failure> {
     let began = Instant::now();
     cluster.node(FROZEN).process.signal(Signal::Freeze)?;
     let recover = measure_recovery(cluster, began, &others, &[FROZEN], &affected);
-    let (recovery, ()) = try_join!(recover, cluster.deposit(&others))?;
+    let (recovery, ()) = try_join!(recover, cluster.transfer(&others))?;
 
     // The frozen process cannot answer, but it still holds the children that it ran before.
     let elsewhere = BTreeSet::from_iter(cluster.running(&others).await?);
@@ -139,7 +140,7 @@ async fn cut(cluster: &Cluster) -> Result<Measurements, Failure> {
     let (left, right, ()) = try_join!(
         measure_recovery(cluster, began, &LEFT, &RIGHT, &on_right),
         measure_recovery(cluster, began, &RIGHT, &LEFT, &on_left),
-        cluster.deposit(&LEFT),
+        cluster.transfer(&LEFT),
     )?;
     let instances = cluster.instances().await?;
     cluster.ask_each::<()>(&cluster.live(), Request::Heal).await?;
@@ -162,7 +163,7 @@ async fn leave(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     let left = cluster.ask(LEAVER, &Request::Leave);
     let noticed = measure_detection(cluster, began, &others, &[LEAVER]);
     // The leaving node answers for its children until they have moved, so only later answers count.
-    let ((), detected, ()) = try_join!(left, noticed, cluster.deposit(&others))?;
+    let ((), detected, ()) = try_join!(left, noticed, cluster.transfer(&others))?;
     cluster.take(LEAVER).process.finish(TIMEOUT);
     let unanswered = cluster.call_until_answered(&others, &moved).await?;
     let affected = moved.len();
@@ -171,10 +172,11 @@ async fn leave(cluster: &mut Cluster) -> Result<Measurements, Failure> {
 }
 
 /// Kills all processes, and starts new ones. No node knows the children any more, so the tour
-/// starts them again. The entities return from the disks.
+/// starts them again. The entities return from the disks, and so does the money on its way.
 async fn blackout(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     let children = cluster.children();
     cluster.write_off(&children).await?;
+    cluster.transfer(&cluster.live()).await?;
     let doomed: Vec<_> = cluster.live().into_iter().map(|index| cluster.take(index)).collect();
 
     let began = Instant::now();

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::protocol::{ACCOUNTS, Replies, Request, Setup};
+use crate::protocol::{ACCOUNTS, Books, Replies, Request, Setup};
 use crate::{Failure, NODES};
 
 /// The maximum duration of a request, after which the tour fails.
@@ -28,7 +28,7 @@ pub(crate) struct Cluster {
     /// The number of the last round of calls, and the number of answered calls in all rounds.
     round: Cell<u64>,
     answered: Cell<u64>,
-    deposits: Cell<u64>,
+    transfers: Cell<u64>,
 }
 
 /// The lost and duplicate children, counted by calls from every node.
@@ -59,7 +59,7 @@ impl Cluster {
             data,
             round: Cell::default(),
             answered: Cell::default(),
-            deposits: Cell::default(),
+            transfers: Cell::default(),
         };
         cluster.start_nodes(ports).await?;
         Ok(cluster)
@@ -181,18 +181,18 @@ impl Cluster {
         Ok((self.answered.get(), self.sum(&self.children()).await?))
     }
 
-    /// Lets each of `callers` deposit into each account.
-    pub(crate) async fn deposit(&self, callers: &[usize]) -> Result<(), Failure> {
+    /// Lets each of `callers` start a transfer from each account.
+    pub(crate) async fn transfer(&self, callers: &[usize]) -> Result<(), Failure> {
         self.round.set(self.round.get() + 1);
-        let round = Some(self.round.get());
-        let answers = self.ask_each::<u64>(callers, Request::Deposit { round }).await?;
-        self.deposits.set(self.deposits.get() + ACCOUNTS * answers.len() as u64);
+        self.ask_each::<()>(callers, Request::Transfer { round: self.round.get() }).await?;
+        self.transfers.set(self.transfers.get() + ACCOUNTS * callers.len() as u64);
         Ok(())
     }
 
-    /// Returns the number of answered deposits so far, and the balance of all accounts.
-    pub(crate) async fn deposits_and_balance(&self) -> Result<(u64, u64), Failure> {
-        Ok((self.deposits.get(), self.ask(0, &Request::Deposit { round: None }).await?))
+    /// Returns the number of answered transfers so far, and the books after their arrival.
+    pub(crate) async fn transfers_and_books(&self) -> Result<(u64, Books), Failure> {
+        let transfers = self.transfers.get();
+        Ok((transfers, self.ask(0, &Request::Audit { transfers }).await?))
     }
 
     /// Stops expecting the calls that `children` have counted, because they are about to crash.

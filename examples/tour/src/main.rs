@@ -10,8 +10,8 @@
 //! calls. The children of a killed process start from their arguments, so their earlier calls are
 //! left out. All other acts keep each state, or merge it.
 //!
-//! The entities are accounts, which get deposits during and after each act. Their balance must
-//! match all answered deposits, without an exception.
+//! The entities are accounts, which send money to each other during and after each act. Each
+//! answered transfer must arrive once, and the total must stay the same, without an exception.
 //!
 //! The tour prints the address of a web page, on which the first node shows the cluster.
 //!

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ordu::config::FlightRecorder;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
-use ordu::{Context, Node, NodeId};
+use ordu::{Context, Node, NodeId, Turn};
 use ordu_console::Console;
 use ordu_store_raft::Raft;
 use ordu_transport_mem::{FaultControl, Faulty};
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::Failure;
-use crate::protocol::{ACCOUNTS, Called, Replies, Request, Setup};
+use crate::protocol::{ACCOUNTS, Books, Called, OPENING_BALANCE, Replies, Request, Setup};
 
 const CLUSTER: &str = "tour";
 const SUPERVISOR: &str = "default";
@@ -29,7 +29,7 @@ const MAX_CONCURRENT: usize = 32;
 /// The timeout of a call, and the delay before the next attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
-/// How long a child may take to answer before it counts as lost.
+/// How long a child may take to answer, or a transfer to arrive, before it counts as lost.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -83,21 +83,34 @@ impl Child {
     }
 }
 
-/// An entity. A deposit that is lost or repeated changes its balance.
-#[derive(Default, Serialize, Deserialize)]
+/// An entity. A message that is lost or repeated changes the total of all balances.
+#[derive(Clone, Serialize, Deserialize)]
 struct Account {
-    balance: u64,
+    balance: i64,
+    /// Shows a repeated transfer, which would keep the total.
+    deposits: u64,
+}
+
+impl Default for Account {
+    fn default() -> Self {
+        Self { balance: OPENING_BALANCE, deposits: 0 }
+    }
 }
 
 #[ordu::entity(kind = "tour/account")]
 impl Account {
-    fn deposit(&mut self) -> u64 {
-        self.balance += 1;
-        self.balance
+    fn transfer(&mut self, to: String, amount: i64, cx: &mut Turn<Self>) {
+        self.balance -= amount;
+        cx.send(cx.entity::<Self>(to).deposit(amount));
     }
 
-    fn balance(&self) -> u64 {
-        self.balance
+    fn deposit(&mut self, amount: i64) {
+        self.balance += amount;
+        self.deposits += 1;
+    }
+
+    fn statement(&self) -> Self {
+        self.clone()
     }
 }
 
@@ -168,10 +181,10 @@ impl NodeService {
         match request {
             Request::Start { from, to } => self.start_children(from, to).await?,
             Request::Call { names, round } => return Ok(json!(self.call_all(names, round).await)),
-            Request::Deposit { round } => {
-                let balances = join_all((0..ACCOUNTS).map(|key| self.deposit(key, round))).await;
-                return Ok(balances.into_iter().sum::<u64>().into());
+            Request::Transfer { round } => {
+                join_all((0..ACCOUNTS).map(|from| self.transfer(from, round))).await;
             }
+            Request::Audit { transfers } => return Ok(json!(self.audit(transfers).await)),
             Request::Running => {
                 let instances = self.instances.lock().expect("the lock is not poisoned");
                 return Ok(instances
@@ -229,18 +242,35 @@ impl NodeService {
         calls.buffer_unordered(MAX_CONCURRENT).take_until(sleep(ROUND_TIMEOUT)).collect().await
     }
 
-    /// Repeats the call until it is answered. The id makes it take effect only once.
-    async fn deposit(&self, key: u64, round: Option<u64>) -> u64 {
-        let account = self.node.entity::<Account>(key.to_string());
+    /// Repeats the call until it is answered. The key makes it take effect only once.
+    async fn transfer(&self, from: u64, round: u64) {
+        let account = self.node.entity::<Account>(from.to_string());
+        let to = (from + 1 + round % (ACCOUNTS - 1)) % ACCOUNTS;
+        let amount = 1 + (from % 10) as i64;
+        let key = format!("{} {round}", self.node.id());
+        while account.transfer(to.to_string(), amount).idempotency_key(&key).await.is_err() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn audit(&self, transfers: u64) -> Books {
+        let began = Instant::now();
         loop {
-            let answer = match round {
-                Some(round) => {
-                    account.deposit().idempotency_key(format!("{} {round}", self.node.id())).await
-                }
-                None => account.balance().await,
-            };
-            match answer {
-                Ok(balance) => return balance,
+            let accounts = join_all((0..ACCOUNTS).map(|key| self.statement(key))).await;
+            let arrived = accounts.iter().map(|account| account.deposits).sum();
+            let total = accounts.iter().map(|account| account.balance).sum();
+            if transfers <= arrived || ROUND_TIMEOUT < began.elapsed() {
+                return Books { arrived, total };
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Reads the account `key` until it answers.
+    async fn statement(&self, key: u64) -> Account {
+        loop {
+            match self.node.entity::<Account>(key.to_string()).statement().await {
+                Ok(account) => return account,
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 /// The number of entities.
 pub(crate) const ACCOUNTS: u64 = 100;
+/// The money of a new account.
+pub(crate) const OPENING_BALANCE: i64 = 1_000;
+/// The money of all accounts, while no transfer is on its way.
+pub(crate) const TOTAL: i64 = ACCOUNTS as i64 * OPENING_BALANCE;
 
 /// The first line that the tour sends to a node process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,9 +37,11 @@ pub(crate) enum Request {
     /// Calls children by name until all have answered or the time has passed. Each child counts the
     /// call, unless it has no `round`. Returns the [`Replies`].
     Call { names: Vec<usize>, round: Option<u64> },
-    /// Deposits 1 into each account, once for each `round`. Without one, it only reads them.
-    /// Returns the sum of all accounts.
-    Deposit { round: Option<u64> },
+    /// Lets each account send money to another one, once for each `round`. The money arrives later.
+    Transfer { round: u64 },
+    /// Reads the accounts until so many transfers have arrived, or the time has passed. Returns
+    /// the [`Books`].
+    Audit { transfers: u64 },
     /// Returns the children that run in this process, without the cluster's help: the index of
     /// each child, repeated for each instance.
     Running,
@@ -53,6 +59,14 @@ pub(crate) enum Request {
     ServeConsole,
     /// Writes a flight dump, and returns its path.
     Dump,
+}
+
+/// The sums over all accounts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Books {
+    /// The number of transfers that the accounts have received.
+    pub arrived: u64,
+    pub total: i64,
 }
 
 /// The replies that one node has received, by the index of the child.

@@ -40,7 +40,8 @@ fn tour_loses_and_duplicates_nothing() {
         assert!(act["recover_ms"].as_u64().unwrap() > 0, "{act}");
     }
     assert!(acts.iter().all(|act| act["sum"] == act["calls"] && act["sum"] != 0), "{report}");
-    assert!(acts.iter().all(|act| act["balance"] == act["deposits"] && act["balance"] != 0));
+    assert!(acts.iter().all(|act| act["arrived"] == act["transfers"] && act["arrived"] != 0));
+    assert!(acts.iter().all(|act| act["total"] == 100_000), "{report}");
     assert_eq!(acts[2]["resolved"], acts[2]["affected"], "the frozen node ran its children, too");
     assert_eq!(acts[3]["resolved"], 200, "both sides of the partition ran all children");
 }
