@@ -137,9 +137,9 @@ async fn start_hook_cannot_start_a_job() {
 #[tokio::test(start_paused = true)]
 async fn one_read_of_a_circle_fails_soon_and_the_others_succeed() {
     let [a, _b] = World::new().pair(|node| node.entity::<Till>(())).await;
-    for size in [2, 3, 7] {
+    for size in [2_u32, 3, 7] {
         let began = Instant::now();
-        let read = |key| till(&a, key).read((key + 1) % size, SECOND / 10).into_future();
+        let read = |key: u32| till(&a, key).read((key + 1) % size, SECOND / 10).into_future();
         let replies = join_all((0..size).map(read)).await;
         let errors = Vec::from_iter(replies.into_iter().filter_map(|reply| reply.unwrap().err()));
         assert!(matches!(errors[..], [CallError::EntityWouldDeadlock { .. }]), "{errors:?}");
@@ -150,7 +150,7 @@ async fn one_read_of_a_circle_fails_soon_and_the_others_succeed() {
 #[tokio::test(start_paused = true)]
 async fn reads_that_wait_in_a_line_are_no_circle() {
     let [a, _b] = World::new().pair(|node| node.entity::<Till>(())).await;
-    let reads = (0..5).map(|key| till(&a, key).read(key + 1, SECOND / 10).into_future());
+    let reads = (0..5).map(|key: u32| till(&a, key).read(key + 1, SECOND / 10).into_future());
     let (_, replies) = tokio::join!(till(&a, 5).hang(3 * SECOND), join_all(reads));
     assert_eq!(replies, vec![Ok(Ok(0)); 5]);
 }
