@@ -305,8 +305,8 @@ pub enum CallError {
     #[error("another method or other arguments have used this idempotency key; use a new key")]
     IdempotencyKeyReused,
     /// A turn has awaited a call that can change another entity. That call would stay if the turn
-    /// is discarded, and happen twice if it runs again. Nothing was delivered, and the turn fails. The
-    /// later reply of an entity gets this error too.
+    /// is discarded, and happen twice if it runs again. Nothing was delivered, and the turn fails.
+    /// The later reply of an entity gets this error too.
     #[error(
         "a turn cannot await `{method}`, which can change a {kind:?}; use `cx.send` or `cx.ask`"
     )]
@@ -316,8 +316,8 @@ pub enum CallError {
         /// The called method.
         method: String,
     },
-    /// A job has called a method that can change another entity, without an idempotency key. Its next
-    /// attempt would do that again. Nothing was delivered.
+    /// A job has called a method that can change another entity, without an idempotency key. Its
+    /// next attempt would do that again. Nothing was delivered.
     #[error(
         "a job can run twice, so `{method}` of a {kind:?} needs a key; add \
          `.idempotency_key(job.id())`, or let the entity of the job send it"

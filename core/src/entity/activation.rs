@@ -136,8 +136,8 @@ impl<V> Activation<V> {
         gone.chain(changed.map(|(row, due)| (row.clone(), Some(*due)))).collect()
     }
 
-    /// Returns whether a message precedes the next call. Each side gets half of the time, so neither
-    /// starves the other (Shreedhar and Varghese, "Deficit Round Robin", 1995).
+    /// Returns whether a message precedes the next call. Each side gets half of the time, so
+    /// neither starves the other (Shreedhar and Varghese, "Deficit Round Robin", 1995).
     pub(super) fn prefers_message(&self) -> bool {
         0 < self.message_credit
     }

@@ -4,7 +4,7 @@
 //! | band | rows | their due time |
 //! |---|---|---|
 //! | timers | records | the next chore of the record |
-//! | jobs | one for each entity with a job that waits | the start of the band, plus that of the job |
+//! | jobs | one for each entity with a job that waits | the start of the band, plus its time |
 //! | attempts | one for each entity and each node that runs jobs of it | the start of the band |
 //! | messages | each message | the start of the band |
 

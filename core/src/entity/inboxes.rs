@@ -1,8 +1,9 @@
 //! Which entities of a shard read their messages, and how the shard learns of new ones.
 //!
-//! A **hint** from the sender's node says that an entity must read. A hint can get lost, and a failed
-//! message has none. So the shard also **polls** the index of all its messages. A backlog stays in
-//! the store: the shard has a bounded number of inboxes, and a few of them have a page in memory.
+//! A **hint** from the sender's node says that an entity must read. A hint can get lost, and a
+//! failed message has none. So the shard also **polls** the index of all its messages. A backlog
+//! stays in the store: the shard has a bounded number of inboxes, and a few of them have a page in
+//! memory.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -252,7 +252,7 @@ pub enum Output<S: Shell> {
     /// entity waits for that.
     Send(EntityId, S::Effect),
     /// These entities have new messages. Pass that to the owner of their shard as [`Input::Hint`].
-    /// The loss of a hint delays the messages by about a second.
+    /// The loss of a hint delays the messages by a second, and beside a backlog by up to ten.
     Hint(Shard, Vec<Key>),
     /// Do this for an attempt of a job.
     Job(AttemptId, JobStep),

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Each arrow is one commit of the record. An **attempt** begins only after the commit that names
-//! it, so a job that has never been running has had no effect. Only that attempt can call the entity
-//! or end the job. It runs on until its node reports its end, or leaves the cluster.
+//! it, so a job that has never been running has had no effect. Only that attempt can call the
+//! entity or end the job. It runs on until its node reports its end, or leaves the cluster.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -248,6 +248,13 @@ impl Jobs {
         self.0.iter().map(bytes).sum()
     }
 
+    pub(super) fn is_changed_by(&self, order: &JobOrder) -> bool {
+        match order {
+            JobOrder::Start { .. } => true,
+            JobOrder::Cancel(name) => self.0.iter().any(|job| job.holds(name)),
+        }
+    }
+
     /// Returns the jobs after the `orders` of a turn.
     pub(super) fn after(
         &self,
@@ -286,8 +293,7 @@ impl Jobs {
     }
 
     fn named(&mut self, name: &str) -> Option<&mut Job> {
-        let has_name = |job: &&mut Job| job.name == name && job.reply_to.is_some();
-        self.0.iter_mut().filter(|job| job.end.is_none()).find(has_name)
+        self.0.iter_mut().find(|job| job.holds(name))
     }
 
     /// Cancels each job called `name`, also of a deleted entity. Returns whether there is one.
@@ -508,6 +514,11 @@ impl Job {
             attempt: self.attempts,
             grace: self.policy.grace,
         }
+    }
+
+    /// Returns whether a turn that uses `name` means this job.
+    fn holds(&self, name: &str) -> bool {
+        self.name == name && self.reply_to.is_some() && self.end.is_none()
     }
 
     fn attempt(&self) -> Option<AttemptId> {

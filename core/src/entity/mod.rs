@@ -49,8 +49,8 @@
 //! 8. **A hint says only "read".** A hint with the message could overtake others, or repeat one.
 //! 9. **A read lacks each row that was handled.** It begins after the last message of the previous
 //!    page is staged, and the unconfirmed removals are applied on top of its result (rule 1).
-//! 10. **Stamps order the messages of a sender.** A stamp has the era of its shard, which rises with
-//!     each epoch that sends, and a counter. No clock takes part.
+//! 10. **Stamps order the messages of a sender.** A stamp has the era of its shard, which rises
+//!     with each epoch that sends, and a counter. No clock takes part.
 //!
 //! A job is a part of the record, as a timer is. The commit that removes it inserts its outcome as
 //! a message, so the entity learns that outcome once.

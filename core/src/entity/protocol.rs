@@ -55,7 +55,8 @@ pub enum Action {
     },
     /// Take news of an attempt of a job. The reply is a [`JobVerdict`](super::JobVerdict).
     Report(AttemptId, JobReport),
-    /// Cancel the jobs with this name, for an operator. [Tell](Response::Exists) whether there is one.
+    /// Cancel the jobs with this name, for an operator. [Tell](Response::Exists) whether there is
+    /// one.
     CancelJob(String),
     /// Retry or discard a [failed message](super::FailedMessage), for an operator.
     /// [Tell](Response::Exists) whether it still waits.

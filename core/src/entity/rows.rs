@@ -36,8 +36,8 @@ pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;
 /// The largest value in a [`Collection`]. With a full page before it, it fits into a reply.
 pub const ENTRY_BYTES_MAX: usize = 512 << 10;
 
-/// The most that one turn writes to its collections, and sends. Each row counts its key and 64 bytes
-/// more.
+/// The most that one turn writes to its collections, and sends. Each row counts its key and 64
+/// bytes more.
 pub const TURN_BYTES_MAX: usize = 4 << 20;
 
 /// What a write costs beside its key and its bytes.

@@ -376,8 +376,8 @@ impl NodeBuilder {
     /// Sets how many messages can wait in the mailbox of a process. Default: 1,024.
     ///
     /// At a full mailbox, a call fails with [`Overloaded`](crate::CallFailure::Overloaded), and a
-    /// [send](crate::Call::send_at_most_once) waits. The mailbox still accepts the one-way messages that are on
-    /// their way, up to 768 for each peer.
+    /// [send](crate::Call::send_at_most_once) waits. The mailbox still accepts the one-way messages
+    /// that are on their way, up to 768 for each peer.
     ///
     /// A call also fails as overloaded if it waits so long that its reply would come too late.
     pub fn mailbox_capacity(mut self, messages: usize) -> Self {

@@ -1,9 +1,9 @@
 //! Ends the wait of turns that read each other.
 //!
-//! A call knows the turns that wait for it, so it finds a circle within its own chain. But two turns
-//! can also begin apart, and then wait for each other. So a turn that has waited for a while asks
-//! the called entity what that one waits for, and so on. If the way leads back, the entity that
-//! sorts first in the circle gives its read up. This is edge chasing (Chandy, Misra and Haas,
+//! A call knows the turns that wait for it, so it finds a circle within its own chain. But two
+//! turns can also begin apart, and then wait for each other. So a turn that has waited for a while
+//! asks the called entity what that one waits for, and so on. If the way leads back, the entity
+//! that sorts first in the circle gives its read up. This is edge chasing (Chandy, Misra and Haas,
 //! "Distributed Deadlock Detection", 1983).
 
 use std::time::Duration;

@@ -103,8 +103,8 @@ pub(crate) async fn report(
     wire::decode(&request(node, kind.into(), key, query, &options).await.ok()?).ok()
 }
 
-/// Like [`request`], for code of a user. A turn first waits for the earlier turns, and gives up if the
-/// entity waits for it in turn.
+/// Like [`request`], for code of a user. A turn first waits for the earlier turns, and gives up if
+/// the entity waits for it in turn.
 pub(super) async fn request_as_caller(
     node: &Node,
     kind: Cow<'static, str>,

@@ -85,8 +85,8 @@ impl<E, R> EntityCall<E, R> {
     }
 
     /// Sets the maximum time to wait. Default: 5 s, and 60 s in a job. If a method calls while it
-    /// handles a call, the default ends at the [deadline](crate::Turn::deadline) of that call at the
-    /// latest. A stored message has no timeout.
+    /// handles a call, the default ends at the [deadline](crate::Turn::deadline) of that call at
+    /// the latest. A stored message has no timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.untyped.timeout = Some(timeout);
         self
@@ -120,8 +120,8 @@ impl<E, R> EntityCall<E, R> {
     /// exactly once**, as a message of [`Turn::send`](crate::Turn::send) does. All code outside
     /// entities counts as one sender, so a message follows all that had returned `Ok` before it.
     ///
-    /// This waits for one commit, and for no turn of the entity. It fails as an awaited call does, and
-    /// an [idempotency key](Self::idempotency_key) lets you repeat it.
+    /// This waits for one commit, and for no turn of the entity. It fails as an awaited call does,
+    /// and an [idempotency key](Self::idempotency_key) lets you repeat it.
     pub fn send(self) -> BoxFuture<Result<(), CallError>> {
         let call = self.untyped;
         if !call.node.runtime().is_simulated() {

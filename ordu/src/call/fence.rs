@@ -27,6 +27,10 @@ impl JobFence {
         }
     }
 
+    pub(crate) fn is_refused(&self) -> bool {
+        self.refused.initialized()
+    }
+
     /// Completes once the entity has refused a call of the attempt.
     pub(crate) async fn refused(&self) {
         self.refused.wait().await;
@@ -43,7 +47,8 @@ pub(super) fn check_write(kind: &str, method: &str, is_guarded: bool) -> Result<
         return Err(in_turn());
     }
     match current_aside() {
-        // A crash can drop this code after the commit of its turn, and a repetition can run it twice.
+        // A crash can drop this code after the commit of its turn, and a repetition can run it
+        // twice.
         Some(Aside::LaterReply) => Err(in_turn()),
         Some(Aside::Job) if !is_guarded => {
             Err(CallError::WriteWithoutKey { kind: kind.into(), method: method.into() })

@@ -130,7 +130,8 @@ impl Machine {
     }
 
     fn update_phase(&self) {
-        // A leaving node refuses new calls once it has handed over its children, and ended its jobs.
+        // A leaving node refuses new calls once it has handed over its children, and ended its
+        // jobs.
         if let Some(until) = self.core.held_leave()
             && !self.is_ending_calls.replace(true)
         {

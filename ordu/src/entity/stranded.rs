@@ -30,8 +30,8 @@ pub(super) async fn watch(node: &Node, store: &dyn Store) {
     }
 }
 
-/// Removes such a message, as an owner of its shard. A node that has got the kind meanwhile is fenced
-/// for a moment. Returns whether the message was there.
+/// Removes such a message, as an owner of its shard. A node that has got the kind meanwhile is
+/// fenced for a moment. Returns whether the message was there.
 pub(crate) async fn discard(
     node: &Node,
     store: &dyn Store,

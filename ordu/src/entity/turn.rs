@@ -276,8 +276,8 @@ impl<E: Entity> Awake<E> {
         let (messages, jobs) = self.cx.take_stored_calls();
         let starts_job = jobs.iter().any(|order| matches!(order, JobOrder::Start { .. }));
         if starts_job && run.turn.work == Work::Start {
-            let reason = "its start hook runs at each wake, so it cannot start a job; start the job in \
-                          a method, and it outlasts each sleep";
+            let reason = "its start hook runs at each wake, so it cannot start a job; start the \
+                          job in a method, and it outlasts each sleep";
             return Err(DiscardCause::StartFailed { reason: reason.into() });
         }
         let mut rows = RowChanges::default();

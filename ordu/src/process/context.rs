@@ -201,9 +201,9 @@ impl<P> Context<P> {
         self.local.spawn(Box::pin(task), Dropped::BoundTask);
     }
 
-    /// [Delivers](Call::deliver_at_most_once) `call` after `delay`. The timer ends with the process, also in a
-    /// move, so set it again in the start hook. To reach an entity on a timer, let the timer call a
-    /// method of this process, and await the call to the entity there.
+    /// [Delivers](Call::deliver_at_most_once) `call` after `delay`. The timer ends with the
+    /// process, also in a move, so set it again in the start hook. To reach an entity on a timer,
+    /// let the timer call a method of this process, and await the call to the entity there.
     ///
     /// ```
     /// use std::time::Duration;

@@ -108,8 +108,8 @@ struct Running<S: Shell> {
 }
 
 enum Purpose<S: Shell> {
-    /// Wakes the entity for the mail with this ticket, which stays in the mailbox. Without a ticket,
-    /// it wakes for the first message of its inbox.
+    /// Wakes the entity for the mail with this ticket, which stays in the mailbox. Without a
+    /// ticket, it wakes for the first message of its inbox.
     Start {
         mail: Option<u64>,
     },

@@ -186,7 +186,7 @@ impl<S: Shell> ShardEpoch<S> {
         let entity = self.activation(key);
         check_size(entity.record(), key, finished)?;
         let orders = mem::take(&mut finished.jobs);
-        let has_orders = !orders.is_empty();
+        let has_orders = orders.iter().any(|order| entity.record().jobs().is_changed_by(order));
         let new_id = || JobId::new(cx.random.draw() ^ salt, cx.random.draw());
         let jobs = has_orders.then(|| entity.record().jobs().after(cx.wall, orders, new_id));
         let jobs = jobs.transpose()?;

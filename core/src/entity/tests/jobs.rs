@@ -220,6 +220,13 @@ fn job_that_its_own_turn_cancels_never_begins() {
 }
 
 #[test]
+fn cancellation_of_no_job_creates_no_entity() {
+    let mut world = World::simple();
+    world.call(0, &cancel());
+    assert_eq!(world.ask(0, Action::Exists), Response::Exists(false));
+}
+
+#[test]
 fn cancellation_reaches_an_attempt_whose_commit_is_on_its_way() {
     let mut world = World::simple();
     world.call(0, &read());

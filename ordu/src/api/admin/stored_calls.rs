@@ -12,15 +12,15 @@ use crate::store::Key;
 use crate::telemetry::failed_message::{FailedMessage, parse_id};
 
 impl Admin {
-    /// Returns the failed messages to the entities of this node, the oldest first: up to 64 for each
-    /// shard. It also has the first message to each kind that no member runs, if an entity of this
-    /// node has sent to that kind.
+    /// Returns the failed messages to the entities of this node, the oldest first: up to 64 for
+    /// each shard. It also has the first message to each kind that no member runs, if an entity of
+    /// this node has sent to that kind.
     pub fn failed_messages(&self) -> Vec<FailedMessage> {
         self.node.entity_store().failed_messages(self.node.runtime().wall())
     }
 
-    /// Ends the pause of the [failed message](FailedMessage) `id` to the entity `key` of `kind`, from
-    /// any node. Returns whether that message still waits. Default timeout: 5 s.
+    /// Ends the pause of the [failed message](FailedMessage) `id` to the entity `key` of `kind`,
+    /// from any node. Returns whether that message still waits. Default timeout: 5 s.
     pub fn retry_message(
         &self,
         kind: &str,
@@ -31,8 +31,8 @@ impl Admin {
         entity::operation(&self.node, kind, Name::new(key), Query::Entity(action))
     }
 
-    /// Like [`retry_message`](Self::retry_message), but removes the message. **It never takes effect,
-    /// and its sender gets no reply.** The later messages of that sender then run.
+    /// Like [`retry_message`](Self::retry_message), but removes the message. **It never takes
+    /// effect, and its sender gets no reply.** The later messages of that sender then run.
     ///
     /// If no member has the kind, this needs a node with the store.
     /// After a failover, the result can be `false` although this operation has removed the message.

@@ -209,8 +209,8 @@ impl Groups {
     ///
     /// Each node with members receives the value once, so the traffic does not depend on the number
     /// of members. Values from one node to the same member arrive in order, also relative to
-    /// [sent](crate::Call::send_at_most_once) messages. The result counts the members that the value was sent
-    /// to, not those that have received it.
+    /// [sent](crate::Call::send_at_most_once) messages. The result counts the members that the
+    /// value was sent to, not those that have received it.
     ///
     /// In a turn of an entity, the value leaves after the commit, and the result counts nothing.
     pub fn publish_at_most_once(

@@ -21,6 +21,9 @@ use crate::util::panics::{Contained, catch_future};
 /// The pause before the last report of an attempt is repeated.
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Why an entity refuses the calls of an attempt.
+const REFUSED: &str = "its entity is deleted, or has begun another attempt";
+
 pub(super) struct JobTask {
     id: AttemptId,
     kind: Arc<EntityKind>,
@@ -110,13 +113,15 @@ impl JobTask {
         };
         let (report, cause) = select! {
             biased;
-            () = fence.refused() => {
-                let cause = "its entity is deleted, or has begun another attempt";
-                (JobReport::Broken(cause.into()), cause)
-            }
+            () = fence.refused() => (JobReport::Broken(REFUSED.into()), REFUSED),
             end = catch_future(&mut *code) => {
                 let panicked = |text| JobReport::Failed(shortened(&format!("it panicked: {text}")));
-                return self.judge(driver, end.unwrap_or_else(panicked), stopping.initialized());
+                let end = end.unwrap_or_else(panicked);
+                // The code can return the error of a refused call at once.
+                if !(fence.is_refused() && matches!(end, JobReport::Failed(_))) {
+                    return self.judge(driver, end, stopping.initialized());
+                }
+                (JobReport::Broken(REFUSED.into()), REFUSED)
             }
             () = self.superseded(driver) => (JobReport::Stopped, "another attempt has begun"),
             () = cancellation => (JobReport::Stopped, "it has not ended within its grace"),

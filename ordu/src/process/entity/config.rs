@@ -59,8 +59,8 @@ impl EntityConfig {
         self
     }
 
-    /// Sets how many jobs of this kind run on one node at a time: at least one. Further jobs wait in
-    /// the store. Default: 1,024.
+    /// Sets how many jobs of this kind run on one node at a time: at least one. Further jobs wait
+    /// in the store. Default: 1,024.
     pub const fn max_concurrent_jobs(mut self, jobs: usize) -> Self {
         self.max_concurrent_jobs = jobs;
         self

@@ -114,9 +114,10 @@ impl<E: Entity> Job<E> {
         self.scope.run.call.trace
     }
 
-    /// Returns whether the attempt should end: the job is cancelled, its deadline has passed, or its
-    /// node leaves. The node drops the attempt after a grace. A job that stops early returns any
-    /// [`JobError::Retry`](crate::JobError::Retry), and after a leave it goes on elsewhere at once.
+    /// Returns whether the attempt should end: the job is cancelled, its deadline has passed, or
+    /// its node leaves. The node drops the attempt after a grace. A job that stops early returns
+    /// any [`JobError::Retry`](crate::JobError::Retry), and after a leave it goes on elsewhere at
+    /// once.
     pub fn is_stopping(&self) -> bool {
         self.scope.stopping.initialized()
     }

@@ -91,8 +91,8 @@ impl<T: Data, E: Data> JobOutput for JobResult<T, E> {
     }
 }
 
-/// A job of the entity `E` with its arguments, and with the outcome `O`. A handle returns it for each
-/// function with `#[ordu(job)]`, and [`Turn::start_job`](crate::Turn::start_job) starts it.
+/// A job of the entity `E` with its arguments, and with the outcome `O`. A handle returns it for
+/// each function with `#[ordu(job)]`, and [`Turn::start_job`](crate::Turn::start_job) starts it.
 ///
 /// By default, the job runs until it returns a result or a final error, however long that takes.
 #[must_use = "nothing happens before it is passed to `Turn::start_job`"]
@@ -109,8 +109,8 @@ impl<E, O> JobCall<E, O> {
         Self { key, message, policy: JobPolicy::default(), timeout: None, types: PhantomData }
     }
 
-    /// Lets at most so many attempts begin. An attempt also counts if a crash or a leave ends it. So
-    /// with 1, the job runs at most once. Default: no limit.
+    /// Lets at most so many attempts begin. An attempt also counts if a crash or a leave ends it.
+    /// So with 1, the job runs at most once. Default: no limit.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.policy.max_attempts = Some(attempts);
         self
@@ -130,8 +130,8 @@ impl<E, O> JobCall<E, O> {
         self
     }
 
-    /// Sets how long a running attempt may go on after a cancellation or the deadline. If it returns
-    /// in that time, the entity learns its result. Default: 10 s.
+    /// Sets how long a running attempt may go on after a cancellation or the deadline. If it
+    /// returns in that time, the entity learns its result. Default: 10 s.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.policy.grace = grace;
         self

@@ -52,8 +52,8 @@ pub enum ScheduleError {
 }
 
 impl Schedule {
-    /// Reads `expression` in the time zone with the IANA name `zone`. The expression has five fields:
-    /// minute, hour, day, month and weekday. A sixth one before them has the seconds.
+    /// Reads `expression` in the time zone with the IANA name `zone`. The expression has five
+    /// fields: minute, hour, day, month and weekday. A sixth one before them has the seconds.
     ///
     /// # Errors
     ///

@@ -32,8 +32,8 @@ use crate::util::locks::lock;
 ///
 /// The state, the collections, the timers, the messages and the jobs of a turn commit together, or
 /// not at all. Its reply waits for that commit. Its own I/O is never undone, so slow work with an
-/// effect belongs into a [job](Self::start_job). A turn can await the methods of other entities that
-/// only read. It changes them by [`send`](Self::send) and [`ask`](Self::ask).
+/// effect belongs into a [job](Self::start_job). A turn can await the methods of other entities
+/// that only read. It changes them by [`send`](Self::send) and [`ask`](Self::ask).
 pub struct Turn<E> {
     node: Node,
     /// Has the environment.
@@ -140,8 +140,9 @@ impl<E: Entity> Turn<E> {
     /// once**. The receiver handles the messages of one sender in their order. The turn does not
     /// wait, and the reply is dropped, also if it is an `Err`. To get it, use [`ask`](Self::ask).
     ///
-    /// The message waits in the store, through any outage, and also after this entity is deleted. If
-    /// its turn fails, it runs again after 1 s, 2 s, and so on up to a minute, and health names it.
+    /// The message waits in the store, through any outage, and also after this entity is deleted.
+    /// If its turn fails, it runs again after 1 s, 2 s, and so on up to a minute, and health names
+    /// it.
     ///
     /// This turn is discarded if the call has an invalid key or an idempotency key, or cannot be
     /// encoded. A turn can write and send 4 MiB, and each message counts about 150 bytes more.
@@ -153,8 +154,8 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Like [`send`](Self::send), and then runs `reply_to` with the reply, exactly once and as a
-    /// turn of its own. That is a method with `#[ordu(reply)]`, whose last parameter has the type of
-    /// the reply. If this entity is deleted before that, it gets no reply.
+    /// turn of its own. That is a method with `#[ordu(reply)]`, whose last parameter has the type
+    /// of the reply. If this entity is deleted before that, it gets no reply.
     ///
     /// ```
     /// # use ordu::Turn;
@@ -198,9 +199,9 @@ impl<E: Entity> Turn<E> {
     /// meanwhile, and can sleep or move. If it is deleted, the job runs on, and has no way back.
     ///
     /// `name` serves to [cancel](Self::cancel_job) the job. The turn is discarded if a job of that
-    /// name has not ended. If that job is cancelled, the new one waits for its end instead. The turn
-    /// is also discarded if it is the start hook, or if the arguments cannot be encoded. They count
-    /// towards the 2 MiB of the entity, and each of its commits writes them.
+    /// name has not ended. If that job is cancelled, the new one waits for its end instead. The
+    /// turn is also discarded if it is the start hook, or if the arguments cannot be encoded. They
+    /// count towards the 2 MiB of the entity, and each of its commits writes them.
     ///
     /// ```
     /// use ordu::{Job, JobOutcome, JobResult, Turn};
@@ -260,8 +261,8 @@ impl<E: Entity> Turn<E> {
         self.timers.set(name, self.wall_time().saturating_add(delay), message);
     }
 
-    /// Like [`set_timer`](Self::set_timer), at the moment `due`. If that has passed, the timer fires
-    /// at once.
+    /// Like [`set_timer`](Self::set_timer), at the moment `due`. If that has passed, the timer
+    /// fires at once.
     pub fn set_timer_at<R>(&mut self, name: &str, due: WallTime, call: EntityCall<E, R>) {
         let Some(message) = self.timer_message(name, call) else { return };
         self.timers.set(name, due, message);

@@ -159,9 +159,13 @@ async fn long_job_outlasts_the_sleep_of_its_entity_and_writes_nothing_meanwhile(
     assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![]));
     let view = node.admin().inspect_entity("agent", "1").await.unwrap().unwrap();
     assert_eq!((&*view.jobs[0].name, view.jobs[0].waits_until), ("work", None));
+    let records = node.stats().entities.committed_records as u32;
     pass(65).await;
-    check(&node, &[("entities_awake", 0), ("jobs_running", 1), ("committed_records_total", 1)])
-        .await;
+    check(
+        &node,
+        &[("entities_awake", 0), ("jobs_running", 1), ("committed_records_total", records)],
+    )
+    .await;
     pass(10).await;
     assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![done()]));
     assert_eq!((attempts.count(), world.rows().await), (1, 0));
