@@ -11,9 +11,8 @@
 //! it, so a job that has never been running has had no effect. Only that attempt can call the
 //! entity or end the job. It runs on until its node reports its end, or leaves the cluster.
 
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -21,12 +20,10 @@ use serde::{Deserialize, Serialize};
 use crate::api::DiscardCause;
 use crate::entity::backoff::Backoff;
 use crate::entity::due_index::Band;
+use crate::entity::job_outcome::{CRASHES_MAX, JobEnd, JobId, UnfinishedJob};
 use crate::entity::message::{Argument, StoredCall};
 use crate::entity::rows::{ATTEMPTS, WAITING_JOBS};
-use crate::types::{Blob, Name, Random, Set, WallTime};
-
-/// A job ends after so many attempts in a row have lost their nodes.
-const CRASHES_MAX: u32 = 8;
+use crate::types::{Blob, Random, Set, WallTime};
 
 /// The first crashes are rarely the fault of the job, so it starts again at once. The random pauses
 /// after later ones part the job that kills its node from the jobs that have died with it.
@@ -39,32 +36,6 @@ const FAILURES_SHOWN: u32 = 3;
 
 /// What a job counts towards the size of its entity, beside its name and its calls.
 const JOB_BYTES: usize = 256;
-
-/// Identifies a job in all its attempts. It has 128 random bits, and displays as a UUID does.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub struct JobId(u64, u64);
-
-impl JobId {
-    pub(super) fn new(high: u64, low: u64) -> Self {
-        // These bits mark a UUID of version 4.
-        Self(high & !0xf000 | 0x4000, low >> 2 | 1 << 63)
-    }
-}
-
-impl fmt::Display for JobId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(high, low) = *self;
-        write!(f, "{:08x}-{:04x}-{:04x}-", high >> 32, high >> 16 & 0xffff, high & 0xffff)?;
-        write!(f, "{:04x}-{:012x}", low >> 48, low & 0xffff_ffff_ffff)
-    }
-}
-
-/// The text of the id, as an idempotency key.
-impl From<JobId> for Name {
-    fn from(id: JobId) -> Self {
-        Self::new(id.to_string()).expect("an id is short")
-    }
-}
 
 /// Identifies one attempt of a job in the whole cluster.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -144,45 +115,6 @@ pub enum JobVerdict {
     Stop,
     /// The entity does not wait for this attempt any more.
     Superseded,
-}
-
-/// The outcome of a job that has no result.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct UnfinishedJob {
-    /// The job.
-    pub id: JobId,
-    /// Whether any of its code may have run.
-    pub has_begun: bool,
-    /// Why it has ended.
-    pub cause: JobEnd,
-}
-
-/// Why a job has ended without a result.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
-#[non_exhaustive]
-pub enum JobEnd {
-    /// A turn or an operator has cancelled it.
-    #[error("it was cancelled")]
-    Cancelled,
-    /// Its deadline has passed.
-    #[error("its deadline has passed")]
-    Deadline,
-    /// It has used all its attempts.
-    #[error("its last attempt has failed: {error}")]
-    OutOfAttempts {
-        /// Why the last attempt has ended.
-        error: String,
-    },
-    /// Eight attempts in a row have lost their nodes, so the job probably kills them.
-    #[error("its node has died in {CRASHES_MAX} attempts in a row")]
-    KillsNodes,
-    /// Its result cannot be stored.
-    #[error("{reason}")]
-    Broken {
-        /// What is wrong with the result.
-        reason: String,
-    },
 }
 
 /// The jobs of an entity that have no outcome yet.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::backoff::Backoff;
 use crate::entity::due_index::Band;
-use crate::entity::jobs::UnfinishedJob;
+use crate::entity::job_outcome::UnfinishedJob;
 use crate::entity::rows::{MESSAGES, decode_row, encode_row};
 use crate::entity::store::{DueQuery, Key, Row, RowId, RowRange, Shard};
 use crate::messages::TraceContext;

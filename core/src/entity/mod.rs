@@ -78,6 +78,7 @@ mod idle;
 mod inbox;
 mod inboxes;
 mod interface;
+mod job_outcome;
 mod jobs;
 mod kind;
 mod mailboxes;
@@ -109,9 +110,9 @@ pub use crate::entity::interface::{
     Arrival, Change, Config, EntityId, Feed, Finished, Input, JobStep, KindConfig, Outcome, Output,
     Reply, ShardId, Shell, Turn, TurnId, Work,
 };
+pub use crate::entity::job_outcome::{JobEnd, JobId, UnfinishedJob};
 pub use crate::entity::jobs::{
-    AttemptId, JobEnd, JobId, JobOrder, JobPolicy, JobReport, JobRun, JobVerdict, JobView,
-    UnfinishedJob,
+    AttemptId, JobOrder, JobPolicy, JobReport, JobRun, JobVerdict, JobView,
 };
 pub use crate::entity::message::{
     Argument, Delivery, EntityName, FailedMessage, Message, StoredCall,

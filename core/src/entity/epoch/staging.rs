@@ -21,7 +21,8 @@ use crate::entity::inboxes::Repair;
 use crate::entity::interface::{
     Arrival, Change, Feed, Finished, Outcome, Output, Reply, Shell, TurnId,
 };
-use crate::entity::jobs::{AttemptId, JobId, JobReport};
+use crate::entity::job_outcome::JobId;
+use crate::entity::jobs::{AttemptId, JobReport};
 use crate::entity::mailboxes::Content;
 use crate::entity::message::{EntityName, Envelope, Message, Role, Stamp, StoredCall};
 use crate::entity::protocol::{CallId, REPLY_BYTES_MAX, Response};

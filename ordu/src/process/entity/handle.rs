@@ -18,8 +18,6 @@ use crate::node::decoder::decoding_node;
 use crate::node::operation::Operation;
 use crate::process::entity::Entity;
 use crate::process::entity::feed::LogMethod;
-use crate::process::entity::job::JobMethod;
-use crate::process::entity::job_call::{JobCall, JobOutput};
 use crate::process::entity::reply::ReplyTo;
 use crate::process::entity::reply_method::ReplyMethod;
 use crate::process::method::Method;
@@ -102,15 +100,6 @@ impl<E: Entity> EntityHandle<E> {
     /// Names a method that receives a reply, and is [written by hand](crate::manual).
     pub fn reply_to<M: ReplyMethod<E>>(&self, arguments: M) -> ReplyTo<E, M::Value> {
         ReplyTo::new(self.key.clone(), (E::KIND, M::NAME), &arguments)
-    }
-
-    /// Names a job that is [written by hand](crate::manual).
-    pub fn job<M: JobMethod<E>>(
-        &self,
-        arguments: M,
-    ) -> JobCall<E, <M::Output as JobOutput>::Outcome> {
-        let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
-        JobCall::new(self.key.clone(), message)
     }
 }
 

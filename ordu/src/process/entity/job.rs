@@ -13,7 +13,7 @@ use ordu_core::{Name, NameError};
 use tokio::sync::SetOnce;
 
 use crate::call::fence::JobFence;
-use crate::encoding::message::{AnyData, Value};
+use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError};
 use crate::instance::kind::Kind;
 use crate::node::Node;
@@ -21,7 +21,7 @@ use crate::node::decoder::take_on;
 use crate::process::context::Clock;
 use crate::process::entity::Entity;
 use crate::process::entity::handle::EntityHandle;
-use crate::process::entity::job_call::JobOutput;
+use crate::process::entity::job_call::{JobCall, JobOutput};
 
 /// One attempt of a job of the entity `E`.
 ///
@@ -151,6 +151,17 @@ pub trait JobMethod<E: Entity>: Data {
 
     /// Runs one attempt.
     fn run(self, job: &Job<E>) -> impl Future<Output = Self::Output> + Send;
+}
+
+impl<E: Entity> EntityHandle<E> {
+    /// Names a job that is [written by hand](crate::manual).
+    pub fn job<M: JobMethod<E>>(
+        &self,
+        arguments: M,
+    ) -> JobCall<E, <M::Output as JobOutput>::Outcome> {
+        let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
+        JobCall::new(self.key().cloned(), message)
+    }
 }
 
 /// An attempt that has its arguments. It returns the outcome, or the reason for another attempt.
