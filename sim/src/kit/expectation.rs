@@ -96,13 +96,20 @@ pub fn linearizable() -> Expectation {
     Expectation::new("linearizable()", Sort::History(oracle::linearizable::check))
 }
 
-/// Expects that no fault repeats or drops a change of an entity.
-///
-/// * A call that its client or its turn repeats after an error must not change the entity again.
-/// * A lost send from one entity to another must be one that would not change the final state. The
-///   check runs the lost message to learn that, and also fails if that run fails.
+/// Expects that a call or a send that its client repeats after an error does not change the entity
+/// again.
 pub fn exactly_once() -> Expectation {
     Expectation::new("exactly_once()", Sort::History(oracle::once::check))
+}
+
+/// Expects that [`eventually`] no message between entities fails. Ordu never drops such a message,
+/// so it would wait for ever, and hold back the later ones of its sender.
+pub fn messages_arrive() -> Expectation {
+    eventually("messages_arrive()", |moment| {
+        let nodes = moment.nodes();
+        let mut failed = nodes.values().flat_map(|node| node.admin().failed_messages());
+        failed.next().map_or(Ok(()), |message| Err(message.to_string()))
+    })
 }
 
 /// Expects that each merge of a child keeps each message of both sides, and keeps it once.

@@ -74,7 +74,7 @@ pub(super) struct CallRecord {
     pub(super) message: Blob,
     pub(super) id: Option<Name>,
     pub(super) is_send: bool,
-    /// The requests as which it has gone to an entity. A send of an entity leaves later, without.
+    /// The requests as which it has gone to an entity. A send of a turn has none.
     pub(super) requests: Vec<Cause>,
     /// The reply of an entity, as it has arrived.
     pub(super) reply: Option<(Tick, Blob)>,
@@ -111,6 +111,11 @@ pub(super) struct MergeRecord {
 impl TurnRecord {
     pub(super) fn message(&self) -> Option<&Blob> {
         if let Work::Method { message, .. } = &self.work { Some(message) } else { None }
+    }
+
+    /// Returns whether a stored message can have caused the turn. No timer has such a cause.
+    pub(super) fn is_of_message(&self) -> bool {
+        matches!(self.cause, Some((_, 0)))
     }
 
     /// Returns the state that the turn has staged, unless it has deleted its entity.

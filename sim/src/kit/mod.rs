@@ -30,9 +30,10 @@
 //! ```
 //!
 //! The process is its own oracle. Each simulation expects [`linearizable`], [`exactly_once`],
-//! [`lossless_merges`] and [`at_most_one_per_side`], unless it runs [without](Simulation::without)
-//! one of them. It also fails if code panics, if a node cannot decode a value, if a call reuses
-//! an id or finds its method gone, or if two runs of one seed differ.
+//! [`messages_arrive`], [`lossless_merges`] and [`at_most_one_per_side`], unless it runs
+//! [without](Simulation::without) one of them. It also fails if code panics, if a node cannot
+//! decode a value, if a call reuses an id or finds its method gone, if a turn or a job makes a
+//! write that Ordu refuses as unsafe, or if two runs of one seed differ.
 
 mod client;
 mod counterexample;
@@ -52,7 +53,7 @@ pub use crate::kit::client::{Client, Testbed};
 pub use crate::kit::counterexample::Counterexample;
 pub use crate::kit::expectation::{
     Expectation, always, at_most_one, at_most_one_per_side, consistent_views, eventually,
-    exactly_once, linearizable, lossless_merges,
+    exactly_once, linearizable, lossless_merges, messages_arrive,
 };
 pub use crate::kit::moment::Moment;
 pub use crate::kit::random_fault::RandomFault;

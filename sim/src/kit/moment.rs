@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use ordu::manual::Actor;
 use ordu::simulation::SandboxRows;
-use ordu::store::MemoryStore;
+use ordu::store::{MemoryStore, Store};
 use ordu::{Entity, Node, Process};
 use ordu_core::{ChildId, Scope, Time};
 
@@ -91,6 +92,14 @@ impl Moment<'_> {
             None::<()>
         });
         pairs
+    }
+
+    /// Returns whether a message waits, or a job has no outcome. Beside the records with timers,
+    /// only their rows have a due time.
+    pub(super) fn has_stored_calls(&self) -> bool {
+        let rows = self.store.export(None, usize::MAX).now_or_never().and_then(Result::ok);
+        let rows = rows.expect("a store without faults answers at once");
+        rows.iter().any(|(id, row)| row.due.is_some() && !id.is_record())
     }
 
     fn live<T>(&self, select: impl FnMut(&ChildRecord) -> Option<T>) -> Vec<T> {

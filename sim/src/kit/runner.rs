@@ -19,7 +19,7 @@ use crate::base::silent_panics;
 use crate::base::verdict::{Class, Violation};
 use crate::kit::client::{Client, ClientMachine, SharedValues, Testbed};
 use crate::kit::expectation::{Expectation, MomentCheck};
-use crate::kit::history::{History, Tick};
+use crate::kit::history::History;
 use crate::kit::moment::Moment;
 use crate::kit::oracle::Case;
 use crate::kit::release::Release;
@@ -91,7 +91,7 @@ impl Program {
             let mut run = KitRun::new(self, plan, &log, &fixtures);
             let ended = run.execute(plan).await;
             let history = witness.finish(&fixtures.store);
-            (ended.and_then(|repaired| self.judge(&history, &fixtures.store, repaired)), history)
+            (ended.and_then(|()| self.judge(&history)), history)
         });
         let (verdict, history) = ended.unwrap_or_else(|panic| {
             (Err(panicked(&panic, witness.now())), witness.finish(&fixtures.store))
@@ -102,14 +102,9 @@ impl Program {
     }
 
     /// Returns the number of merges that could not be judged.
-    fn judge(
-        &self,
-        history: &History,
-        store: &MemoryStore,
-        repaired: Tick,
-    ) -> Result<usize, Violation> {
+    fn judge(&self, history: &History) -> Result<usize, Violation> {
         let unjudged_merges = &AtomicUsize::new(0);
-        let case = Case { history, releases: &self.releases, store, repaired, unjudged_merges };
+        let case = Case { history, releases: &self.releases, unjudged_merges };
         for expectation in &self.expectations {
             let found = expectation.judge(case);
             found.map_err(|finding| {
@@ -170,13 +165,10 @@ impl<'a> KitRun<'a> {
         }
     }
 
-    /// Returns the moment of the repair.
-    async fn execute(&mut self, plan: &Plan) -> Result<Tick, Violation> {
+    async fn execute(&mut self, plan: &Plan) -> Result<(), Violation> {
         self.cluster.wait_converged(PATIENCE).await;
         self.fixtures.witness.set_zero(self.now());
         let core = Vec::from_iter(Interpreter::run(plan, self).await?);
-        let repaired =
-            self.fixtures.witness.read(|history| history.notes.last().map(|note| note.0));
         // A node may still be leaving.
         self.returning.extend(&core);
         let program = self.program;
@@ -184,8 +176,7 @@ impl<'a> KitRun<'a> {
             self.settle(&core, &[]).await?;
             self.run_final_check(Arc::clone(code), &core, plan.seed).await?;
         }
-        self.settle(&core, &program.expectations).await?;
-        Ok(repaired.unwrap_or_default())
+        self.settle(&core, &program.expectations).await
     }
 
     async fn run_final_check(
@@ -220,6 +211,9 @@ impl<'a> KitRun<'a> {
     }
 
     /// Waits until `core` is whole, its clients have ended, and all goals hold for a while.
+    ///
+    /// It also waits for a moment without messages and jobs, but only for [`PATIENCE`], because
+    /// correct code can have some for ever.
     async fn settle(
         &mut self,
         core: &[Host],
@@ -231,6 +225,7 @@ impl<'a> KitRun<'a> {
             .filter_map(|expectation| Some((expectation.label(), expectation.goal()?)));
         let mut goals = Vec::from_iter(goals);
         let mut since = repaired;
+        let mut has_drained = false;
         while self.now() < since + STABLE_FOR {
             self.pass_until(self.now() + 5 * CHECK_INTERVAL).await?;
             let now = self.now();
@@ -245,6 +240,10 @@ impl<'a> KitRun<'a> {
                     "a client or a leave still runs".into(),
                     PATIENCE,
                 ));
+            }
+            has_drained = failures.is_empty() && (has_drained || !moment.has_stored_calls());
+            if !has_drained && now < repaired + PATIENCE {
+                since = now;
             }
             for (label, (check, limit)) in &mut goals {
                 failures.extend(evaluate(check, &moment).err().map(|why| (*label, why, *limit)));

@@ -15,7 +15,7 @@ use crate::base::verdict::{Class, Verdict, Violation};
 use crate::kit::client::{Client, Testbed};
 use crate::kit::counterexample::Counterexample;
 use crate::kit::expectation::{
-    Expectation, at_most_one_per_side, exactly_once, linearizable, lossless_merges,
+    Expectation, at_most_one_per_side, exactly_once, linearizable, lossless_merges, messages_arrive,
 };
 use crate::kit::random_fault::{self, RandomFault};
 use crate::kit::release::Release;
@@ -38,8 +38,9 @@ const RUNS_MAX: u64 = 10_000;
 /// A simulation of your own processes on a cluster with faults.
 ///
 /// Each run forms the cluster. Then clients call and faults occur, for one minute of virtual time.
-/// Then all faults are repaired, and dead nodes start again. The run ends once the cluster has been
-/// whole for 10 s. Entities have 6 shards, and a store in memory that takes 4 ms.
+/// Then all faults are repaired, and dead nodes start again. Messages and jobs get up to two
+/// minutes to end. The run ends once the cluster has been whole for 10 s after that. Entities have
+/// 6 shards, and a store in memory that takes 4 ms.
 ///
 /// The closures run on other threads. They must depend only on their arguments.
 #[must_use = "nothing runs before `run` or `check`"]
@@ -58,10 +59,15 @@ pub struct Simulation {
 
 impl Simulation {
     /// Returns a simulation of so many machines, each with one node. It runs 20 seeds, with all
-    /// kinds of [faults](Self::faults) and the four standard expectations of [the kit](crate::kit).
+    /// kinds of [faults](Self::faults) and the five standard expectations of [the kit](crate::kit).
     pub fn new(machines: u16) -> Self {
-        let expectations =
-            vec![linearizable(), exactly_once(), lossless_merges(), at_most_one_per_side()];
+        let expectations = vec![
+            linearizable(),
+            exactly_once(),
+            messages_arrive(),
+            lossless_merges(),
+            at_most_one_per_side(),
+        ];
         Self {
             program: Program {
                 releases: vec![Release::default()],

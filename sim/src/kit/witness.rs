@@ -304,6 +304,7 @@ impl Observer for NodeWitness {
                         CallError::Failed { failure: CallFailure::UnknownMethod { .. }, .. }
                         | CallError::Refused { failure: CallFailure::UnknownMethod { .. }, .. },
                     ) => self.release == 1,
+                    Err(CallError::WriteInTurn { .. } | CallError::WriteWithoutKey { .. }) => true,
                     outcome => *outcome == Err(CallError::IdempotencyKeyReused),
                 };
                 calls[call].outcome = Some((now, outcome));

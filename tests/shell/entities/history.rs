@@ -10,6 +10,8 @@ use std::time::Duration;
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 use serde::{Deserialize, Serialize};
 
+use super::workload::Entry;
+
 pub(super) const KEYS: u64 = 4;
 
 /// How often a periodic timer fires before its last time.
@@ -29,6 +31,8 @@ pub(super) enum Token {
     /// A periodic timer has counted a period twice or not at all, or a follower has met a gap. No
     /// history allows this.
     Miscounted(u64),
+    /// The turn that has sent a message, whose turn appends `Sent`.
+    Told(u64),
     Sent(u64),
 }
 
@@ -62,7 +66,15 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn token(self) -> Token {
-        (if self.action == Action::Arm { Token::Armed } else { Token::Plain })(self.number)
+        match self.action {
+            Action::Arm => Token::Armed(self.number),
+            Action::Tell => Token::Told(self.number),
+            Action::Read
+            | Action::Delete
+            | Action::Append
+            | Action::AppendWithId
+            | Action::Panic => Token::Plain(self.number),
+        }
     }
 
     pub(super) fn receiver(self) -> u64 {
@@ -103,9 +115,6 @@ pub(super) enum Event {
     Output(u64, Vec<Token>),
 }
 
-/// An event with its time and its host.
-pub(super) type Entry = (Duration, usize, Event);
-
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     #[allow(dead_code, reason = "only the runs with real processes compare hosts")]
@@ -133,7 +142,7 @@ pub(super) struct History {
 type Sightings<'a> = BTreeMap<Token, (Duration, &'a [Token])>;
 
 impl History {
-    pub(super) fn new(mut entries: Vec<Entry>) -> Self {
+    pub(super) fn new(mut entries: Vec<Entry<Event>>) -> Self {
         entries.sort_by_key(|(at, ..)| *at);
         let mut calls = Vec::new();
         let mut lists = Vec::new();
@@ -164,6 +173,7 @@ impl History {
     /// Returns the broken promises.
     pub(super) fn violations(&self) -> Vec<String> {
         let mut violations = Vec::new();
+        let mut sightings = Vec::new();
         for key in 0..KEYS {
             let mut seen = Sightings::new();
             let mut fork = None;
@@ -176,11 +186,41 @@ impl History {
                     }
                 }
             }
+            sightings.push(seen.clone());
             let verdict = check_operations_timeout(&self.operations(key, seen), SEARCH_TIMEOUT);
             let order = (verdict != CheckResult::Ok).then(|| format!("Porcupine says {verdict:?}"));
             violations.extend(order.iter().chain(&fork).map(|of| format!("entity {key}: {of}")));
         }
+        violations.extend(self.misplaced_message(&sightings));
         violations
+    }
+
+    /// Finds a message that has not arrived before a later one of its sender.
+    fn misplaced_message(&self, sightings: &[Sightings<'_>]) -> Option<String> {
+        let tells = self.calls.iter().filter(|call| call.request.action == Action::Tell);
+        for later in tells.clone() {
+            let sender = &sightings[later.request.key as usize];
+            let receiver = &sightings[later.request.receiver() as usize];
+            let sent = Token::Sent(later.request.number);
+            let Some((_, arrived)) = receiver.get(&sent) else { continue };
+            let told_before = sender.get(&later.request.token()).map_or(&[][..], |seen| seen.1);
+            let route = |request: Request| (request.key, request.receiver());
+            for call in tells.clone().filter(|call| route(call.request) == route(later.request)) {
+                let told = call.request.token();
+                let is_earlier = told_before.contains(&told)
+                    || sender.get(&told).is_some_and(|(at, _)| *at < later.began);
+                let earlier = Token::Sent(call.request.number);
+                let is_misplaced = match later.request.receiver() {
+                    // A deletion can hide a message that has arrived.
+                    0 => receiver.get(&earlier).is_some_and(|(_, before)| before.contains(&sent)),
+                    _ => !arrived.contains(&earlier),
+                };
+                if is_earlier && is_misplaced {
+                    return Some(format!("{earlier:?} is lost, or {sent:?} has overtaken it"));
+                }
+            }
+        }
+        None
     }
 
     fn operations(&self, key: u64, mut seen: Sightings<'_>) -> Vec<Operation<Lists>> {

@@ -8,18 +8,16 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::config::Runtime;
-use ordu::{CallError, EntityConfig, FollowError, Later, Log, Map, Node, NodeBuilder, Turn};
+use ordu::{CallError, FollowError, Later, Log, Map, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
-use tokio::sync::SetOnce;
 
-use super::history::{Action, BEATS, Entry, Event, KEYS, Outcome, Request, Token};
+use super::history::{Action, BEATS, Event, KEYS, Outcome, Request, Token};
+use super::workload::{self, RECOVERY, Workload};
+
+type Load = workload::Load<Event>;
 
 /// Calls within one such period share their id, on all nodes.
 const ID_PERIOD: Duration = Duration::from_millis(700);
-
-/// How long a cluster without faults may take to fire all timers, or to answer.
-pub(super) const RECOVERY: Duration = Duration::from_secs(40);
 
 #[derive(Default, Deserialize, Serialize)]
 struct List {
@@ -93,12 +91,8 @@ impl List {
         if matches!(action, Action::Tell | Action::Panic) {
             let message = list(cx.node(), request.receiver()).receive(request, self.tokens.clone());
             cx.send(message);
-            drop(
-                cx.node()
-                    .groups("default")
-                    .publish_at_most_once("lists", &(key, &self.tokens))
-                    .await,
-            );
+            let groups = cx.node().groups("default");
+            drop(groups.publish_at_most_once("lists", &(key, &self.tokens)).await);
         }
         if action == Action::Panic {
             // This panic prints nothing.
@@ -159,33 +153,12 @@ fn list(node: &Node, key: u64) -> ListHandle {
     node.entity::<List>(key.to_string())
 }
 
-/// The callers of one incarnation of a node.
-pub(super) struct Load {
-    host: usize,
-    runtime: Arc<dyn Runtime>,
-    clock: fn() -> Duration,
-    sink: Box<dyn Fn(Entry) + Send + Sync>,
-    stopped: SetOnce<()>,
-}
-
-impl Load {
-    /// All hosts must read the same `clock`.
-    pub(super) fn new(
-        host: usize,
-        runtime: Arc<dyn Runtime>,
-        clock: fn() -> Duration,
-        sink: impl Fn(Entry) + Send + Sync + 'static,
-    ) -> Arc<Self> {
-        Arc::new(Self { host, runtime, clock, sink: Box::new(sink), stopped: SetOnce::new() })
+impl Workload for Load {
+    fn add_entities(self: &Arc<Self>, builder: NodeBuilder) -> NodeBuilder {
+        builder.entity_with::<List>(Arc::clone(self), self.draw_config())
     }
 
-    pub(super) fn add_entities(self: &Arc<Self>, builder: NodeBuilder) -> NodeBuilder {
-        let idle = Duration::from_millis([0, 100, 5_000, 60_000][self.below(4) as usize]);
-        builder.entity_with::<List>(Arc::clone(self), EntityConfig::new().sleep_after(idle))
-    }
-
-    /// Runs three callers until [`Load::stop`]. Each pauses for up to `pause` between its bursts.
-    pub(super) async fn run(&self, node: &Node, pause: Duration) {
+    async fn run(&self, node: &Node, pause: Duration) {
         let listen = async {
             let subscribe = node.groups("default").subscribe("lists").timeout(RECOVERY);
             let mut lists = subscribe.await.ok()?;
@@ -196,7 +169,7 @@ impl Load {
             }
         };
         let caller = async || {
-            while !self.stopped.initialized() {
+            while !self.is_stopped() {
                 if self.below(2) == 0 {
                     self.sleep(pause * self.below(1_000) as u32 / 1_000).await;
                 }
@@ -215,6 +188,48 @@ impl Load {
         }
     }
 
+    /// Checks that each entity fires its timers, accepts a write, and gets its messages. No call
+    /// may fail.
+    async fn check_recovery(&self, node: &Node) -> Result<(), String> {
+        let deadline = self.runtime.now() + RECOVERY;
+        for key in 0..KEYS {
+            let call = |action| {
+                self.call_after_faults(node, Request { key, number: self.below(1 << 48), action })
+            };
+            while let Outcome::List(tokens) = call(Action::Read).await?
+                && let Some(timer) = tokens.iter().find(|token| token.is_pending_in(&tokens))
+            {
+                if deadline < self.runtime.now() {
+                    return Err(format!("the timer of {timer:?} in entity {key} never fires"));
+                }
+                self.sleep(Duration::from_millis(500)).await;
+            }
+            call(Action::Append).await?;
+        }
+        // The history then shows an earlier message that is lost. Entity 0 has deletions.
+        for receiver in 1..KEYS {
+            let mut awaited = Vec::new();
+            for key in 0..KEYS {
+                let number = KEYS * self.below(1 << 40) + receiver;
+                self.call_after_faults(node, Request { key, number, action: Action::Tell }).await?;
+                awaited.push(Token::Sent(number));
+            }
+            let deadline = self.runtime.now() + RECOVERY;
+            let read = Request { key: receiver, number: 7, action: Action::Read };
+            while let Outcome::List(tokens) = self.call_after_faults(node, read).await?
+                && let Some(missing) = awaited.iter().find(|token| !tokens.contains(token))
+            {
+                if deadline < self.runtime.now() {
+                    return Err(format!("{missing:?} never reaches entity {receiver}"));
+                }
+                self.sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Load {
     /// Reports the list after each entry of its log. A skipped or repeated entry shows as a fork.
     async fn follow(&self, node: &Node, key: u64) -> Option<()> {
         loop {
@@ -232,30 +247,9 @@ impl Load {
         }
     }
 
-    pub(super) fn stop(&self) {
-        self.stopped.set(()).ok();
-    }
-
-    /// Checks that each entity fires its timers, and then accepts a write. No call may fail.
-    pub(super) async fn check_recovery(&self, node: &Node) -> Result<(), String> {
-        let deadline = self.runtime.now() + RECOVERY;
-        for key in 0..KEYS {
-            let call = async |action| {
-                let request = Request { key, number: self.below(1 << 48), action };
-                let result = self.call(node, request, RECOVERY).await;
-                result.map_err(|error| format!("{request:?} fails after the faults: {error}"))
-            };
-            while let Outcome::List(tokens) = call(Action::Read).await?
-                && let Some(timer) = tokens.iter().find(|token| token.is_pending_in(&tokens))
-            {
-                if deadline < self.runtime.now() {
-                    return Err(format!("the timer of {timer:?} in entity {key} never fires"));
-                }
-                self.sleep(Duration::from_millis(500)).await;
-            }
-            call(Action::Append).await?;
-        }
-        Ok(())
+    async fn call_after_faults(&self, node: &Node, request: Request) -> Result<Outcome, String> {
+        let result = self.call(node, request, RECOVERY).await;
+        result.map_err(|error| format!("{request:?} fails after the faults: {error}"))
     }
 
     fn draw(&self) -> Request {
@@ -313,19 +307,5 @@ impl Load {
         });
         self.record(Event::End(call, outcome));
         result
-    }
-
-    fn record(&self, event: Event) {
-        (self.sink)(((self.clock)(), self.host, event));
-    }
-
-    async fn sleep(&self, duration: Duration) {
-        self.runtime.sleep_until(self.runtime.now() + duration).await;
-    }
-
-    fn below(&self, end: u64) -> u64 {
-        let mut bytes = [0; 8];
-        self.runtime.fill_random(&mut bytes);
-        u64::from_le_bytes(bytes) % end
     }
 }

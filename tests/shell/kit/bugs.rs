@@ -1,6 +1,6 @@
 //! Six processes with one typical bug each, and their mended versions. The guide shows them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -148,7 +148,11 @@ impl Account {
         self.balance
     }
 
-    fn transfer_by_send(&mut self, to: String, amount: i64, cx: &mut Turn<Self>) {
+    fn withdraw(&mut self, amount: i64) {
+        self.balance -= amount;
+    }
+
+    fn transfer(&mut self, to: String, amount: i64, cx: &mut Turn<Self>) {
         self.balance -= amount;
         cx.send(cx.entity::<Self>(to).deposit(amount));
     }
@@ -174,37 +178,23 @@ fn retry_without_an_id() {
 }
 
 #[test]
-fn transfer_that_is_not_atomic() {
-    #[derive(Default, Serialize, Deserialize)]
-    struct Bank {
-        balances: BTreeMap<String, i64>,
-    }
-
-    #[ordu::entity(kind = "bank")]
-    impl Bank {
-        fn transfer(&mut self, from: String, to: String, amount: i64) {
-            *self.balances.entry(from).or_default() -= amount;
-            *self.balances.entry(to).or_default() += amount;
-        }
-    }
-
-    let buggy = Simulation::new(3).entity::<Account>(|_| ()).client(SECOND, async |client| {
-        let from = client.node().entity::<Account>(["ann", "bob"][client.below(2) as usize]);
-        let to = format!("shop/{}", client.below(2));
-        Ok(from.transfer_by_send(to, 1 + client.below(99) as i64).await?)
-    });
-    let mended = Simulation::new(3).entity::<Bank>(|_| ()).client(SECOND, async |client| {
-        let bank = client.node().entity::<Bank>("town");
-        let from = ["ann", "bob"][client.below(2) as usize].to_owned();
-        let to = format!("shop/{}", client.below(2));
-        Ok(bank.transfer(from, to, 1 + client.below(99) as i64).await?)
-    });
+fn transfer_in_two_calls() {
     let no_money_is_lost = eventually("no money is lost", |moment| {
-        let banks = moment.entities::<Bank>();
-        let sum: i64 = banks.values().flat_map(|bank| bank.balances.values()).sum();
+        let sum: i64 = moment.entities::<Account>().values().map(|of| of.balance).sum();
         if sum == 0 { Ok(()) } else { Err(format!("the balances add up to {sum}")) }
     });
-    assert_mended(buggy, "its send is lost", mended.expect(no_money_is_lost));
+    let simulation = || Simulation::new(3).entity::<Account>(|_| ());
+    let buggy = simulation().client(SECOND, async |client| {
+        client.node().entity::<Account>("ann").withdraw(10).await?;
+        client.node().entity::<Account>("bob").deposit(10).await?;
+        Ok(())
+    });
+    let mended = simulation().client(SECOND, async |client| {
+        Ok(client.node().entity::<Account>("ann").transfer("bob".into(), 10).await?)
+    });
+    // No message is on its way here, and a short limit lets the failure shrink fast.
+    let buggy = buggy.expect(no_money_is_lost.clone().within(10 * SECOND));
+    assert_mended(buggy, "the balances add up to -", mended.expect(no_money_is_lost));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The kit finds what its expectations name, and accuses no correct process.
 
 mod bugs;
+mod orders;
 mod rooms;
 
 use std::collections::{BTreeSet, HashSet};
@@ -136,39 +137,6 @@ fn summary_counts_the_merges_with_turns_that_cannot_be_repeated() {
     assert!(0 < summary.merges() && summary.unjudged_merges() == summary.merges(), "{summary}");
     assert!(summary.to_string().contains("could not judge"), "{summary}");
     assert_eq!(carts::<Cart>().run().unjudged_merges(), 0);
-}
-
-#[test]
-fn lost_send_that_cannot_be_repeated_fails() {
-    #[derive(Default, Serialize, Deserialize)]
-    struct Order(bool);
-
-    #[ordu::entity(kind = "order")]
-    impl Order {
-        fn place(&mut self, cx: &mut Turn<Self>) {
-            if !std::mem::replace(&mut self.0, true) {
-                // The first send holds the second one back until the kill.
-                cx.send(cx.handle().pack());
-                cx.send(cx.handle().ship());
-            }
-        }
-
-        async fn pack(&self, cx: &Turn<Self>) {
-            cx.sleep(30 * SECOND).await;
-        }
-
-        async fn ship(&mut self, cx: &mut Turn<Self>) {
-            if let Err(error) = cx.entity::<DurableCart>("7").add(1).await {
-                cx.fail(error.to_string());
-            }
-        }
-    }
-    let orders =
-        Simulation::new(2).entity::<Order>(|_| ()).entity::<DurableCart>(|_| ()).faults([]);
-    let orders = orders
-        .client(SECOND, async |client| Ok(client.node().entity::<Order>("1").place().await?));
-    let kills = [N1, N2].into_iter().fold(orders, |of, host| of.at(3 * SECOND, Fault::Kill(host)));
-    assert_fails(kills.duration(4 * SECOND), Class::Safety, "cannot tell whether that matters");
 }
 
 #[test]

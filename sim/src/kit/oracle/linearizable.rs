@@ -27,7 +27,7 @@ use crate::kit::oracle::{Case, Finding};
 const RETREATS_MAX: usize = 100;
 const TURNS_SHOWN: usize = 4;
 /// The encoding of `()`.
-pub(super) const NO_ARGS: &[u8] = &[0xc0];
+const NO_ARGS: &[u8] = &[0xc0];
 
 /// A turn that has committed or was answered.
 struct Effect<'a> {

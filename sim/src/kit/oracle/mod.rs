@@ -7,8 +7,6 @@ mod replica;
 
 use std::sync::atomic::AtomicUsize;
 
-use ordu::store::MemoryStore;
-
 use crate::base::verdict::Class;
 use crate::kit::history::{History, Tick};
 use crate::kit::release::Release;
@@ -18,9 +16,6 @@ use crate::kit::release::Release;
 pub(super) struct Case<'a> {
     pub(super) history: &'a History,
     pub(super) releases: &'a [Release],
-    /// The store at the end of the run.
-    pub(super) store: &'a MemoryStore,
-    pub(super) repaired: Tick,
     /// Counts the merges that cannot be repeated. Correct code can cause that.
     pub(super) unjudged_merges: &'a AtomicUsize,
 }

@@ -2,12 +2,19 @@
 
 #![allow(clippy::print_stdout, reason = "the test prints sums")]
 
+#[path = "../../../shell/entities/accounts.rs"]
+mod accounts;
+mod bank;
+#[path = "../../../shell/entities/books.rs"]
+mod books;
 #[path = "../../../shell/entities/history.rs"]
 mod history;
 #[path = "../../../shell/entities/load.rs"]
 mod load;
 mod node;
 mod proxy;
+#[path = "../../../shell/entities/workload.rs"]
+mod workload;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,16 +26,19 @@ use std::{env, fs, iter, process, thread};
 use ordu_core::Random;
 use ordu_launcher::{NodeProcess, Signal};
 use ordu_store_postgres::TestServer;
+use serde::de::DeserializeOwned;
 
 use crate::common::now;
 use crate::networks::entities::history::{Action, Call, History, KEYS, Outcome};
-use crate::networks::entities::load::RECOVERY;
-use crate::networks::entities::node::Request;
+use crate::networks::entities::node::{Request, Setup};
 use crate::networks::entities::proxy::Proxy;
+use crate::networks::entities::workload::{Entry, RECOVERY};
 use crate::networks::network::Network;
 
-/// How many runs happen at a time, each with its own server.
+/// How many runs happen at a time, each with its own server. `ORDU_LANES` sets another number.
 const LANES: usize = 4;
+
+const SHARDS: u32 = 6;
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Fault {
@@ -53,6 +63,10 @@ enum Fault {
     Scaling,
     /// One fault of the nodes, one of the links, and one of the database if there is one.
     Mix,
+    /// The store goes back to a backup that was taken while the nodes ran.
+    Restore,
+    /// All nodes are killed, and start on a copy of the store with fewer shards.
+    Copy,
 }
 
 const FAULTS: [Fault; 10] = [
@@ -105,6 +119,11 @@ struct Run<'a> {
     /// Has the history and the log of the nodes. It stays after a failure.
     folder: PathBuf,
     random: Mutex<Random>,
+    /// The test that is the program of each node.
+    program: &'static str,
+    shards: Mutex<u32>,
+    /// The time whose writes a restore has undone.
+    undone: Mutex<Range<Duration>>,
 }
 
 impl Run<'_> {
@@ -133,9 +152,12 @@ impl Run<'_> {
             Some(server) => server.url_at(&self.folder.to_str().unwrap().replace('/', "%2F")),
             None => self.disk(host).display().to_string(),
         };
-        let setup = (host, &self.network.ips, url, self.folder.join("history"));
+        let ips = self.network.ips.clone();
+        let shards = *self.shards.lock().unwrap();
+        let setup = Setup { host, ips, url, shards, history: self.folder.join("history") };
         let log = fs::File::options().create(true).append(true).open(self.folder.join("log"));
-        let mut command = self.network.test_on(host, "networks::entities::node::run_node");
+        let test = format!("networks::entities::node::{}", self.program);
+        let mut command = self.network.test_on(host, &test);
         NodeProcess::start(command.stderr(log.unwrap()), &setup).unwrap()
     }
 
@@ -192,10 +214,14 @@ impl Run<'_> {
     }
 
     fn kill(&self, hosts: &[usize]) {
+        self.kill_during(hosts, || self.pass(0..4_000));
+    }
+
+    fn kill_during(&self, hosts: &[usize], work: impl FnOnce()) {
         let mut nodes = self.nodes.lock().unwrap();
         hosts.iter().for_each(|host| nodes[*host].process.signal(Signal::Kill).unwrap());
         hosts.iter().for_each(|host| nodes[*host].process.kill());
-        self.pass(0..4_000);
+        work();
         hosts.iter().for_each(|host| nodes[*host] = self.start_node(*host));
         tell(hosts.iter().map(|host| &nodes[*host]), &Request::Ready);
     }
@@ -251,6 +277,8 @@ impl Run<'_> {
                 let cut = || self.proxy.cut_commits(|| self.pass(4_000..6_000));
                 assert!((0..10).any(|_| 0 < cut()), "the proxy sees no commit");
             }
+            Fault::Restore => self.restore(&hosts),
+            Fault::Copy => self.copy(&hosts),
             Fault::Staggered => self.stagger(&hosts),
             Fault::Scaling => self.scale(host, &hosts[1..]),
             Fault::EmptyDisk | Fault::MovingSplit => {
@@ -268,45 +296,85 @@ impl Run<'_> {
     }
 }
 
-/// Checks one run, and returns the calls that have ended since the fault began.
-fn run(network: Network, server: Option<&TestServer>, fault: Fault, seed: u64) -> Vec<Call> {
-    let folder = env::temp_dir().join(format!("ordu-entities-{}-{seed}", process::id()));
-    println!("{fault:?} runs in {}", folder.display());
-    fs::create_dir(&folder).and_then(|()| fs::write(folder.join("history"), "")).unwrap();
-    server.inspect(|server| drop(server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public")));
-    let size = network.ips.len();
-    let (nodes, proxy) = Default::default();
-    let run = Run { nodes, network, server, proxy, folder, random: Random::new(seed).into() };
-    let _listener = server.map(|server| run.proxy.listen(&run.folder, server.port()));
-    let nodes = || run.nodes.lock().unwrap();
-    nodes().extend((0..size).map(|host| run.start_node(host)));
-    tell(nodes().iter(), &Request::Ready);
-    run.pass(2_000..3_000);
-    let began = now();
-    let host = run.draw(0..size);
-    run.inject(fault, host);
-    let ended = now();
-    run.pass(2_000..3_000);
-    tell(nodes().iter(), &Request::Check);
-    nodes().clear();
+/// What remains of a run.
+struct Record<E> {
+    entries: Vec<Entry<E>>,
+    /// The first host that the fault has hit.
+    host: usize,
+    /// The time of the fault.
+    span: Range<Duration>,
+}
 
-    let lines = fs::read_to_string(run.folder.join("history")).unwrap();
-    let entries = lines.lines().map(serde_json::from_str);
-    let entries = entries.filter(|entry| !entry.as_ref().is_err_and(serde_json::Error::is_eof));
-    let history = History::new(entries.map(Result::unwrap).collect());
+impl<'a> Run<'a> {
+    fn new(
+        program: &'static str,
+        network: Network,
+        server: Option<&'a TestServer>,
+        seed: u64,
+    ) -> Self {
+        let folder = env::temp_dir().join(format!("ordu-{program}-{}-{seed}", process::id()));
+        fs::create_dir(&folder).and_then(|()| fs::write(folder.join("history"), "")).unwrap();
+        server.inspect(|server| clear(server));
+        Self {
+            nodes: Mutex::default(),
+            network,
+            server,
+            proxy: Arc::default(),
+            folder,
+            random: Random::new(seed).into(),
+            program,
+            shards: SHARDS.into(),
+            undone: Mutex::default(),
+        }
+    }
+
+    /// Runs the nodes through `fault`. The first node gets the request `prelude` just before it.
+    fn record<E: DeserializeOwned>(&self, fault: Fault, prelude: &Request) -> Record<E> {
+        println!("{fault:?} runs in {}", self.folder.display());
+        let size = self.network.ips.len();
+        let _listener = self.server.map(|server| self.proxy.listen(&self.folder, server.port()));
+        let nodes = || self.nodes.lock().unwrap();
+        nodes().extend((0..size).map(|host| self.start_node(host)));
+        tell(nodes().iter(), &Request::Ready);
+        self.pass(2_000..3_000);
+        tell(nodes().first(), prelude);
+        let began = now();
+        let host = self.draw(0..size);
+        self.inject(fault, host);
+        let span = began..now();
+        self.pass(2_000..3_000);
+        tell(nodes().iter(), &Request::Check);
+        nodes().clear();
+
+        let lines = fs::read_to_string(self.folder.join("history")).unwrap();
+        let entries = lines.lines().map(serde_json::from_str::<Entry<E>>);
+        let entries = entries.filter(|entry| !entry.as_ref().is_err_and(serde_json::Error::is_eof));
+        let undone = self.undone.lock().unwrap().clone();
+        let entries = entries.map(Result::unwrap).filter(|(at, ..)| !undone.contains(at));
+        Record { entries: entries.collect(), host, span }
+    }
+}
+
+fn clear(server: &TestServer) {
+    server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+}
+
+/// Checks one run, and returns the calls that have ended since the fault began.
+fn check_lists(run: &Run<'_>, fault: Fault, seed: u64) -> Vec<Call> {
+    let Record { entries, host, span } = run.record(fault, &Request::Ready);
+    let history = History::new(entries);
     assert_eq!(history.violations(), [""; 0], "{fault:?}, seed {seed}");
-    let is_affected = |call: &&Call| call.end.as_ref().is_some_and(|(at, _)| began < *at);
+    let is_affected = |call: &&Call| call.end.as_ref().is_some_and(|(at, _)| span.start < *at);
     let calls: Vec<_> = history.calls().iter().filter(is_affected).cloned().collect();
-    if fault == Fault::Split && server.is_some() {
+    if fault == Fault::Split && run.server.is_some() {
         // The margins leave out the commands that cut and heal.
         let margin = Duration::from_secs(1);
-        check_both_sides_progress(&calls, host, began + margin..ended - margin);
+        check_both_sides_progress(&calls, host, span.start + margin..span.end - margin);
     }
     if matches!(fault, Fault::KillOne | Fault::RollingRestart | Fault::CutCommits) {
         let failed: Vec<_> = calls.iter().filter(|call| has_failed(call)).collect();
         assert!(failed.is_empty(), "{fault:?}, seed {seed}: {failed:?}");
     }
-    fs::remove_dir_all(&run.folder).unwrap();
     calls
 }
 
@@ -343,8 +411,22 @@ fn entities_keep_their_promise_on_their_own_disks() {
     check(150, false);
 }
 
-fn check(count: u64, has_server: bool) {
-    let Some(prefix) = Network::prefix() else { return };
+/// The result of each run, or the seed of one that has failed, by its fault and its size.
+type Runs<T> = BTreeMap<(Fault, usize), Vec<Result<T, u64>>>;
+
+fn faults(has_server: bool) -> &'static [Fault] {
+    if has_server { &FAULTS } else { &OWN_DISK_FAULTS }
+}
+
+/// Gives each of `count` seeds one of `faults`, and nodes that run `program`.
+fn run_all<T: Send>(
+    program: &'static str,
+    count: u64,
+    has_server: bool,
+    faults: &[Fault],
+    check: impl Fn(&Run<'_>, Fault, u64) -> T + Sync,
+) -> Runs<T> {
+    let Some(prefix) = Network::prefix() else { return Runs::new() };
     let seeds = Mutex::new(ordu_sim::seeds(count));
     let runs = Mutex::new(BTreeMap::<_, Vec<_>>::new());
     let lane = || {
@@ -356,17 +438,26 @@ fn check(count: u64, has_server: bool) {
         } else if has_server {
             return;
         }
-        let faults = if has_server { &FAULTS[..] } else { &OWN_DISK_FAULTS };
         for seed in iter::from_fn(|| seeds.lock().unwrap().next()) {
             let fault = faults[seed as usize % faults.len()];
             let size = if has_server || seed % 2 == 0 { 3 } else { 5 };
-            let run = || run(Network::new(&prefix, size), server.as_ref(), fault, seed);
-            let calls = thread::scope(|scope| scope.spawn(run).join().map_err(|_| seed));
-            runs.lock().unwrap().entry((fault, size)).or_default().push(calls);
+            let run = || {
+                let run = Run::new(program, Network::new(&prefix, size), server.as_ref(), seed);
+                let result = check(&run, fault, seed);
+                fs::remove_dir_all(&run.folder).unwrap();
+                result
+            };
+            let result = thread::scope(|scope| scope.spawn(run).join().map_err(|_| seed));
+            runs.lock().unwrap().entry((fault, size)).or_default().push(result);
         }
     };
-    thread::scope(|scope| (0..LANES).for_each(|_| drop(scope.spawn(lane))));
-    let runs = runs.into_inner().unwrap();
+    let lanes = env::var("ORDU_LANES").map_or(LANES, |text| text.parse().unwrap());
+    thread::scope(|scope| (0..lanes).for_each(|_| drop(scope.spawn(lane))));
+    runs.into_inner().unwrap()
+}
+
+fn check(count: u64, has_server: bool) {
+    let runs = run_all("run_lists", count, has_server, faults(has_server), check_lists);
     for ((fault, size), runs) in &runs {
         let mut calls: Vec<_> = runs.iter().flatten().flatten().collect();
         calls.sort_by_key(|call| wait_of(call));
@@ -378,6 +469,10 @@ fn check(count: u64, has_server: bool) {
         let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
         println!("{fault:?}, {size} nodes: {runs} runs, {failed} of {count} calls fail, {waits}");
     }
+    assert_passed(runs);
+}
+
+fn assert_passed<T>(runs: Runs<T>) {
     let failed: Vec<_> = runs.into_values().flatten().filter_map(Result::err).collect();
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{process, thread};
@@ -16,7 +17,8 @@ use ordu_transport_tcp::TokioNet;
 use serde::{Deserialize, Serialize};
 
 use crate::common::{builder, now, runtime};
-use crate::networks::entities::load::{Load, RECOVERY};
+use crate::networks::entities::workload::{Load, RECOVERY, Workload};
+use crate::networks::entities::{accounts, books, history};
 use crate::networks::node::PORT;
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -27,15 +29,40 @@ pub(super) enum Request {
     Ready,
     AddReplica(String),
     RemoveReplica(String),
+    /// Gives the shop of the bank a backlog of 10 s.
+    Rush,
+    BackUp(PathBuf),
     Leave,
     Check,
 }
 
+#[derive(Deserialize, Serialize)]
+pub(super) struct Setup {
+    pub(super) host: usize,
+    pub(super) ips: Vec<String>,
+    /// The URL of PostgreSQL, or the directory of the replica.
+    pub(super) url: String,
+    pub(super) shards: u32,
+    pub(super) history: PathBuf,
+}
+
 /// The entry point of a node. It does nothing when it runs as an ordinary test.
 #[test]
-fn run_node() {
-    let setup = ordu_launcher::setup::<(usize, Vec<String>, String, String)>();
-    let Some((host, ips, url, history)) = setup else { return };
+fn run_lists() {
+    run::<history::Event>();
+}
+
+/// Like [`run_lists`].
+#[test]
+fn run_bank() {
+    run::<books::Event>();
+}
+
+fn run<E: Serialize + 'static>()
+where
+    Load<E>: Workload,
+{
+    let Some(Setup { host, ips, url, shards, history }) = ordu_launcher::setup() else { return };
     let seeds = Vec::from_iter(ips.iter().map(|ip| format!("{ip}:{PORT}")));
     // The test does not wait for the start, which can need the other nodes.
     let requests = ordu_launcher::requests(&seeds[host]);
@@ -46,14 +73,14 @@ fn run_node() {
         let line = format!("\n{}", serde_json::to_string(&entry).unwrap());
         (&history).write_all(line.as_bytes()).unwrap();
     };
-    let load = Load::new(host, Arc::new(TokioNet::new(runtime.handle().clone())), now, sink);
+    let load = Load::<E>::new(host, Arc::new(TokioNet::new(runtime.handle().clone())), now, sink);
     let raft = Raft::new(&url).replicas((0..ips.len()).map(|host| host.to_string()));
     let node = loop {
         let builder = builder(&host.to_string(), &seeds)
             .may_create_cluster(true)
             .listen((Ipv4Addr::UNSPECIFIED, PORT))
             .advertise(&*ips[host])
-            .shards(6);
+            .shards(shards);
         let builder = match url.contains("://") {
             true => builder.store(Postgres::new(&url)),
             false => builder.store(raft.clone()),
@@ -77,6 +104,11 @@ fn run_node() {
             Request::Ready => (),
             Request::AddReplica(host) => runtime.block_on(raft.add_replica(&host)).unwrap(),
             Request::RemoveReplica(host) => runtime.block_on(raft.remove_replica(&host)).unwrap(),
+            Request::Rush => {
+                let rush = || runtime.block_on(accounts::rush(&node, 200)).ok();
+                wait_for("the rush", RECOVERY, rush);
+            }
+            Request::BackUp(path) => drop(runtime.block_on(raft.backup(path)).unwrap()),
             // Other faults can make it fail.
             Request::Leave => drop(runtime.block_on(async { node.leave().await })),
             Request::Check => {

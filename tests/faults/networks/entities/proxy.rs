@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::runtime::Runtime;
 
-/// The field `tokens` of a state, in hex digits. Only a commit sends it to the server.
-const STATE: &[u8] = b"746f6b656e73";
+/// A field of a list, and one of an account. Only a commit sends them to the server.
+const FIELDS: [&[u8]; 2] = [b"tokens", b"balance"];
 
 /// The message `ReadyForQuery` after the end of a transaction.
 const IDLE: &[u8] = b"Z\0\0\0\x05I";
@@ -57,7 +57,7 @@ impl Proxy {
                 length = server.read_buf(&mut answer) => length?,
             };
             is_doomed |= self.is_cutting.load(SeqCst)
-                && request.windows(STATE.len()).any(|bytes| bytes == STATE)
+                && FIELDS.iter().any(|field| request.windows(field.len()).any(|of| of == *field))
                 && self.commits.fetch_add(1, SeqCst).is_multiple_of(4);
             if length == 0 || is_doomed && answer.ends_with(IDLE) {
                 return Ok(());

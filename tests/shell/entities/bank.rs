@@ -1,0 +1,207 @@
+//! The bank keeps its total and settles all, through each fault and each move of its store.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use madsim::time::{sleep, timeout};
+use ordu::admin::copy_store;
+use ordu::store::{Commit, Manifest, MemoryStore, Read, Row, RowId, Shard, Store};
+use ordu_sim::seeds;
+use ordu_sim::shell::{Lab, Log, simulate};
+
+use crate::entities::accounts::{SETTLEMENT, rush};
+use crate::entities::books::{Bank, Books, Cheque, Event, SHOP, Series, Turnover, violations};
+use crate::entities::workload::{Entry, RECOVERY};
+use crate::entities::world::{self, below, host, now, up_to};
+
+type World = world::World<Event>;
+
+const SECOND: Duration = Duration::from_secs(1);
+const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+
+/// What happens between two phases of faults, while messages wait in the store.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Interlude {
+    None,
+    /// All nodes are down for a week.
+    Outage,
+    /// The store goes back to a backup that was taken while the nodes ran.
+    Restore,
+    Copy,
+    CopyToOtherShards,
+}
+
+#[test]
+fn bank_settles_all_under_random_faults() {
+    use Interlude::{Copy, CopyToOtherShards, Outage, Restore};
+    check(32, false, &[Interlude::None, Outage, Restore, CopyToOtherShards, Copy]);
+}
+
+/// A crash loses what was not synced.
+#[test]
+fn bank_settles_all_on_its_own_disks() {
+    check(8, true, &[Interlude::None, Interlude::Outage]);
+}
+
+fn check(count: u64, has_disks: bool, interludes: &[Interlude]) {
+    let mut turnover = Turnover::default();
+    for seed in seeds(count) {
+        let interlude = interludes[seed as usize % interludes.len()];
+        turnover.add(&simulate(seed, async |log| run(log, has_disks, interlude).await));
+    }
+    println!("{} seeds: {turnover:?}", seeds(count).count());
+}
+
+async fn run(log: Log, has_disks: bool, interlude: Interlude) -> Vec<Entry<Event>> {
+    let (world, lab) = World::boot(log, has_disks, SECOND / 2).await;
+    let first_rush = async {
+        sleep(up_to(4_000)).await;
+        begin_rush(&world, 200).await;
+    };
+    let deploy = async {
+        for index in world.hosts().filter(|_| below(2) == 0) {
+            sleep(up_to(3_000)).await;
+            world.leave(index);
+        }
+    };
+    let duration = if interlude == Interlude::None { 12 * SECOND } else { 5 * SECOND };
+    tokio::join!(world.disturb_for(&lab, duration), first_rush, deploy);
+    if interlude != Interlude::None {
+        interrupt(&world, &lab, interlude).await;
+        world.disturb_for(&lab, 2 * SECOND).await;
+    }
+    if let Err(reason) = world.check_recovery().await {
+        panic!("{reason}");
+    }
+    // The job of a deleted account runs on, and appears in no books.
+    let deadline = now() + SETTLEMENT;
+    while !stored_calls(&world.store()).await.is_empty() {
+        assert!(now() < deadline, "the store keeps {:?}", stored_calls(&world.store()).await);
+        sleep(SECOND).await;
+    }
+    let entries = world.finish(&lab);
+    assert_eq!(violations(&entries), [""; 0]);
+    entries
+}
+
+async fn begin_rush(world: &World, payments: u64) {
+    let deadline = now() + 2 * RECOVERY;
+    loop {
+        let node = world.node(below(world.hosts().end as u64) as usize);
+        if let Some(node) = node
+            && let Ok(Ok(())) = timeout(5 * SECOND, rush(&node, payments)).await
+        {
+            return;
+        }
+        assert!(now() < deadline, "no node answers");
+        sleep(SECOND / 4).await;
+    }
+}
+
+async fn interrupt(world: &Arc<World>, lab: &Lab, interlude: Interlude) {
+    let old = world.store();
+    begin_rush(world, 50).await;
+    while !world.has_disks() && stored_calls(&old).await.len() < 10 {
+        begin_rush(world, 50).await;
+    }
+    world.log.note(format_args!("{interlude:?}"));
+    if interlude == Interlude::Restore {
+        let backup = back_up(&old).await;
+        let recorded = world.entries().len();
+        sleep(up_to(2_000)).await;
+        world.hosts().for_each(|index| world.kill(lab, index));
+        world.entries().truncate(recorded);
+        world.replace_store(backup, world.shards());
+    } else {
+        world.hosts().for_each(|index| world.kill(lab, index));
+        // An operation of the store outlives its node.
+        sleep(5 * SECOND).await;
+    }
+    if interlude == Interlude::Outage {
+        // A node that is down has no monotonic clock, so the week passes only on the wall clocks.
+        world.outage_ms.store(WEEK_MS, Ordering::Relaxed);
+        world.hosts().for_each(|index| world.set_clock_ahead(index, 0));
+    }
+    if matches!(interlude, Interlude::Copy | Interlude::CopyToOtherShards) {
+        let step = if interlude == Interlude::Copy { 0 } else { 1 + below(3) as u32 };
+        let shards = 1 + (world.shards() - 1 + step) % 4;
+        let new = MemoryStore::new();
+        copy_store(&old, &new, Some(shards), sleep).await.expect("all nodes are down");
+        world.replace_store(new, shards);
+    }
+    world.hosts().for_each(|index| lab.restart(host(index)));
+}
+
+async fn all_rows(store: &MemoryStore) -> Vec<(RowId, Row)> {
+    store.export(None, usize::MAX).await.expect("it has no faults")
+}
+
+/// Returns the rows of messages and jobs. Beside the records, only they have a due time.
+async fn stored_calls(store: &MemoryStore) -> Vec<RowId> {
+    let rows = all_rows(store).await.into_iter();
+    rows.filter(|(id, row)| row.due.is_some() && !id.is_record()).map(|(id, _)| id).collect()
+}
+
+/// Copies the rows and the epochs of one moment, as the backup of a database does.
+async fn back_up(store: &MemoryStore) -> MemoryStore {
+    let unused = Manifest { cluster: String::new(), shards: 1, id: 0 };
+    let manifest = store.prepare(&unused).await.expect("it has no faults");
+    let backup = MemoryStore::new();
+    backup.prepare(&manifest).await.expect("it has no faults");
+    for kind in ["account", "archive"] {
+        for number in 0..manifest.shards {
+            let shard = Shard::new(kind, number, manifest.shards);
+            let read = Read::record(shard.clone(), shard.own_key());
+            for _ in 0..store.read(&[read]).await.expect("it has no faults")[0].epoch {
+                backup.open(std::slice::from_ref(&shard)).await.expect("it has no faults");
+            }
+        }
+    }
+    let shard = Shard::new("backup", 0, manifest.shards);
+    let epoch = backup.open(std::slice::from_ref(&shard)).await.expect("it has no faults")[0];
+    let writes = all_rows(store).await.into_iter().map(|(id, row)| (id, Some(row))).collect();
+    backup.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.expect("it has no faults");
+    backup
+}
+
+/// Two lives of Ann have sent three payments to the shop, and an outsider has sent one.
+#[test]
+fn audit_rejects_each_broken_promise() {
+    const FIRST: Series = Series { life: 1, first: 0, end: 2 };
+    const SECOND: Series = Series { life: 2, first: 0, end: 1 };
+    const TIP: Series = Series { life: 0, first: 0, end: 1 };
+
+    let is_legal = |damage: fn(&mut Books)| {
+        let life = |Series { life, end, .. }| Books {
+            life: Some(life),
+            balance: -1,
+            sent: [(SHOP.into(), end)].into(),
+            ..Books::default()
+        };
+        let received = [("ann".into(), vec![FIRST, SECOND]), ("outside/1".into(), vec![TIP])];
+        let mut shop = Books { balance: 2, received: received.into(), ..Books::default() };
+        damage(&mut shop);
+        let ann = vec![life(FIRST), life(SECOND)];
+        let bank = Bank([("ann".into(), ann), (SHOP.into(), vec![shop])].into());
+        let audit = Event::Audit(Duration::MAX, bank);
+        let events = [Event::Stored("outside/1".into(), 1), Event::Began(7), audit];
+        violations(&events.map(|event| (Duration::ZERO, 0, event))).is_empty()
+    };
+    assert!(is_legal(|_| ()));
+    let damages: [fn(&mut Books); 10] = [
+        |shop| shop.balance += 1,
+        |shop| _ = shop.received.insert("ann".into(), vec![FIRST]),
+        |shop| _ = shop.received.insert("ann".into(), vec![SECOND, FIRST]),
+        |shop| _ = shop.received.insert("ann".into(), vec![FIRST, SECOND, SECOND]),
+        |shop| _ = shop.received.insert("outside/1".into(), vec![TIP, TIP]),
+        |shop| _ = shop.received.remove("outside/1"),
+        |shop| _ = shop.asked.insert("ann".into(), [0].into()),
+        |shop| _ = shop.cheques.insert(8, Cheque { amount: 0, is_cancelled: false }),
+        |shop| shop.never_began.push(7),
+        |shop| shop.mistakes.push("a second receipt".into()),
+    ];
+    for (number, damage) in damages.into_iter().enumerate() {
+        assert!(!is_legal(damage), "damage {number}");
+    }
+}
