@@ -3,6 +3,7 @@
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
 
+mod bank;
 mod client;
 mod counters;
 mod rooms;
@@ -19,7 +20,20 @@ use tokio::runtime::Builder;
 use crate::service::Backend;
 use crate::table::Scale;
 
-const PARTS: [&str; 6] = ["append", "idempotency", "followers", "etcd", "keys", "sql"];
+const PARTS: [&str; 12] = [
+    "append",
+    "idempotency",
+    "followers",
+    "etcd",
+    "keys",
+    "sql",
+    "transfers",
+    "fan-out",
+    "jobs",
+    "kills",
+    "backlog",
+    "transaction",
+];
 
 const STORES: [&str; 2] = ["raft", "postgres"];
 
@@ -63,7 +77,7 @@ fn main() {
 }
 
 async fn run(part: &str, store: &str, scale: Scale) {
-    if matches!((part, store), ("etcd" | "keys", "postgres") | ("sql", "raft")) {
+    if matches!((part, store), ("etcd" | "keys", "postgres") | ("sql" | "transaction", "raft")) {
         return;
     }
     let backend = if store == "raft" { Some(Backend::raft()) } else { Backend::postgres() };
@@ -75,6 +89,12 @@ async fn run(part: &str, store: &str, scale: Scale) {
         "etcd" => counters::against_etcd(&backend, scale).await,
         "keys" => counters::many_keys(&backend, scale).await,
         "sql" => counters::against_sql(&backend, scale).await,
+        "transfers" => bank::transfers(&backend, scale).await,
+        "fan-out" => bank::fan_out(&backend, scale).await,
+        "jobs" => bank::jobs(&backend, scale).await,
+        "kills" => bank::kills(&backend, scale).await,
+        "backlog" => bank::backlog(&backend, scale).await,
+        "transaction" => bank::backlog_beside_transaction(&backend, scale).await,
         _ => unreachable!("clap has checked the name"),
     }
 }

@@ -10,6 +10,8 @@ use ordu_store_postgres::TestServer;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
+use crate::bank::BankRequest;
+
 pub(crate) const NODES: [&str; 3] = ["n0", "n1", "n2"];
 
 /// The number of shards of each kind.
@@ -41,6 +43,7 @@ pub(crate) enum Request {
     IsBalanced,
     /// Returns the number of entities in memory.
     Awake,
+    Bank(BankRequest),
 }
 
 /// An empty store, which ends when it is dropped.
@@ -143,15 +146,34 @@ impl Service {
 
     /// Starts the nodes, and returns when all are ready.
     pub(crate) fn restart(&mut self) {
-        for name in NODES {
-            let location = self.location.clone().expect("only nodes restart");
-            let seed = self.servers.first().map(|first| first.call(&Request::Seed));
-            let setup = Setup::Node { name: name.to_owned(), location, seed };
-            self.servers.push(NodeProcess::start(&mut this_program(), &setup).unwrap());
+        for index in 0..NODES.len() {
+            self.start_node(index);
         }
         for node in &self.servers {
             node.call::<()>(&Request::WaitReady);
         }
+    }
+
+    pub(crate) fn nodes(&self) -> &[NodeProcess] {
+        &self.servers
+    }
+
+    pub(crate) fn kill_node(&mut self, index: usize) {
+        self.servers.remove(index);
+    }
+
+    /// Starts the node that was killed, and returns when it has its share of the shards.
+    pub(crate) fn restart_node(&mut self, index: usize) {
+        self.start_node(index);
+        self.servers[index].call::<()>(&Request::WaitReady);
+        self.settle();
+    }
+
+    fn start_node(&mut self, index: usize) {
+        let location = self.location.clone().expect("only nodes restart");
+        let seed = self.servers.first().map(|first| first.call(&Request::Seed));
+        let setup = Setup::Node { name: NODES[index].to_owned(), location, seed };
+        self.servers.insert(index, NodeProcess::start(&mut this_program(), &setup).unwrap());
     }
 
     pub(crate) fn settle(&self) {

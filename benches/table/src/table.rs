@@ -29,6 +29,10 @@ impl Scale {
 pub(crate) struct Samples(Vec<f64>);
 
 impl Samples {
+    pub(crate) fn one(sample: f64) -> Self {
+        Self(vec![sample])
+    }
+
     pub(crate) fn push(&mut self, sample: f64) {
         self.0.push(sample);
     }
@@ -69,6 +73,8 @@ pub(crate) enum Aim {
     RatioAtLeast(f64),
     /// A value in the unit of the row.
     AtMost(f64),
+    /// In each turn, Ordu's value exceeds the other one by at most this.
+    AlwaysWithin(f64),
     /// The size must not matter. The reader judges that.
     Independent,
 }
@@ -79,6 +85,15 @@ pub(crate) fn print_header() {
 
 pub(crate) fn print_skipped(part: &str, server: &str) {
     println!("| {part} | SKIPPED: {server} is not installed | | | |");
+}
+
+/// Prints a count that should be zero.
+pub(crate) fn print_count(row: &str, count: usize) {
+    println!("| {row} | {count} | | | none: {} |", verdict(count == 0));
+}
+
+fn verdict(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "missed" }
 }
 
 /// Prints the medians of both sides and their ratio, with the range of the ratios of the turns.
@@ -92,12 +107,17 @@ pub(crate) fn print_row(row: &str, unit: Unit, [own, other]: [&Samples; 2], aim:
         true => format!("{ratio:.2} × ({lowest:.2} to {highest:.2})"),
         false => String::new(),
     };
-    let verdict = |is_met| if is_met { "met" } else { "missed" };
     let aim = match aim {
         Aim::RatioAtMost(most) => format!("at most {most} ×: {}", verdict(ratio <= most)),
         Aim::RatioAtLeast(least) => format!("at least {least} ×: {}", verdict(least <= ratio)),
         Aim::AtMost(most) => {
             format!("at most {}: {}", unit.format(most), verdict(own.median() <= most))
+        }
+        Aim::AlwaysWithin(most) => {
+            let excesses = own.0.iter().zip(&other.0).map(|(own, other)| own - other);
+            let worst = excesses.fold(0.0, f64::max);
+            let is_met = verdict(worst <= most);
+            format!("within {}, at worst {}: {is_met}", unit.format(most), unit.format(worst))
         }
         Aim::Independent => "independent of the size".to_owned(),
     };

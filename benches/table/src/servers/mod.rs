@@ -3,6 +3,7 @@
 //! * `POST /counters/{key}` raises a counter, and `GET` reads it.
 //! * `POST /rooms/{name}/{count}/{bytes}` appends messages, and `GET /rooms/{name}` follows them.
 
+mod bank;
 mod etcd;
 mod node;
 mod plain;

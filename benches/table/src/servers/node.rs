@@ -16,15 +16,16 @@ use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
 
+use super::bank::{Account, Bank, Branch};
 use super::{STATE_BYTES, serve, text};
 use crate::service::{Location, NODES, Request, SHARDS};
 
-const TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Rooms sleep soon, so that a run can wake them many times.
 const ROOM_SLEEPS_AFTER: Duration = Duration::from_millis(300);
 
-const KINDS: usize = 2;
+const KINDS: usize = 3;
 
 #[derive(Default, Deserialize, Serialize)]
 struct Counter {
@@ -66,10 +67,12 @@ impl Room {
 }
 
 pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
+    let branch = Branch::new(name);
     let builder = Node::builder(name)
         .shards(SHARDS)
         .entity::<Counter>(())
         .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))
+        .entity_with::<Account>(branch.clone(), EntityConfig::new().turn_timeout(TIMEOUT))
         .rebalance(Rebalance::Active { stable_for: Duration::ZERO })
         .may_create_cluster(seed.is_none())
         .seeds(seed);
@@ -82,7 +85,8 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
         .route("/counters/{key}", post(add).get(count))
         .route("/rooms/{name}/{count}/{bytes}", post(publish))
         .route("/rooms/{name}", get(follow));
-    let address = serve(router.with_state(node.clone())).await;
+    let bank = Bank::new(&node, branch);
+    let address = serve(router.with_state(node.clone()).merge(bank.router())).await;
     for (request, caller) in ordu_launcher::requests(address) {
         match request {
             Request::Seed => caller.answer(node.local_addr().to_string()),
@@ -92,6 +96,7 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
             }
             Request::IsBalanced => caller.answer(is_balanced(&node)),
             Request::Awake => caller.answer(node.stats().entities.awake),
+            Request::Bank(request) => bank.answer(request, caller).await,
         }
     }
 }
@@ -107,9 +112,9 @@ fn is_balanced(node: &Node) -> bool {
         && counts.values().all(|count| *count <= most)
 }
 
-type Answer = Result<String, (StatusCode, String)>;
+pub(super) type Answer = Result<String, (StatusCode, String)>;
 
-fn failure(error: CallError) -> (StatusCode, String) {
+pub(super) fn failure(error: CallError) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
