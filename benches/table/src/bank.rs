@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 
 use ordu_launcher::NodeProcess;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls};
 
 use crate::client::{Connection, LoneCaller, call_at_once, request};
-use crate::service::{Backend, NODES, Request, Service};
+use crate::service::{Backend, BankRequest, NODES, Progress, Request, Service};
 use crate::table::{Aim, Samples, Scale, TURNS, Unit, print_count, print_row};
 
 const ACCOUNTS: usize = 1_000;
@@ -32,33 +31,6 @@ const INTERRUPTED: usize = 20;
 /// The pause between two looks at the nodes is a fiftieth of the wait so far, within these limits.
 const LOOK_PAUSE_MIN: Duration = Duration::from_millis(2);
 const LOOK_PAUSE_MAX: Duration = Duration::from_millis(20);
-
-/// What the benchmark asks of the accounts of a node.
-#[derive(Deserialize, Serialize)]
-pub(crate) enum BankRequest {
-    Progress,
-    /// Lets held deposits and jobs run on this node, or makes them wait.
-    SetOpen(bool),
-    /// Returns the sum of the balances.
-    Total {
-        accounts: usize,
-    },
-    /// Returns the keys of the accounts that this node owns.
-    Owned {
-        accounts: usize,
-    },
-}
-
-/// The counters of one node, or their sums.
-#[derive(Default, Deserialize, Serialize)]
-pub(crate) struct Progress {
-    /// The messages and the outcomes of jobs whose turns have committed.
-    pub(crate) handled: usize,
-    /// The batches with writes.
-    pub(crate) commits: usize,
-    /// The held deposits and the jobs that have begun, and wait.
-    pub(crate) held: usize,
-}
 
 /// Three nodes on which all accounts exist.
 struct Bank {

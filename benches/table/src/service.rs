@@ -10,8 +10,6 @@ use ordu_store_postgres::TestServer;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::bank::BankRequest;
-
 pub(crate) const NODES: [&str; 3] = ["n0", "n1", "n2"];
 
 /// The number of shards of each kind.
@@ -44,6 +42,33 @@ pub(crate) enum Request {
     /// Returns the number of entities in memory.
     Awake,
     Bank(BankRequest),
+}
+
+/// What the benchmark asks of the accounts of a node.
+#[derive(Deserialize, Serialize)]
+pub(crate) enum BankRequest {
+    Progress,
+    /// Lets held deposits and jobs run on this node, or makes them wait.
+    SetOpen(bool),
+    /// Returns the sum of the balances.
+    Total {
+        accounts: usize,
+    },
+    /// Returns the keys of the accounts that this node owns.
+    Owned {
+        accounts: usize,
+    },
+}
+
+/// The counters of one node, or their sums.
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Progress {
+    /// The messages and the outcomes of jobs whose turns have committed.
+    pub(crate) handled: usize,
+    /// The batches with writes.
+    pub(crate) commits: usize,
+    /// The held deposits and the jobs that have begun, and wait.
+    pub(crate) held: usize,
 }
 
 /// An empty store, which ends when it is dropped.

@@ -11,8 +11,8 @@ use ordu_launcher::Caller;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
-use super::node::{Answer, TIMEOUT, failure};
-use crate::bank::{BankRequest, Progress};
+use super::{Answer, TIMEOUT, failure};
+use crate::service::{BankRequest, Progress};
 
 const GROUPS: &str = "default";
 

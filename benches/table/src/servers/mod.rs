@@ -9,14 +9,25 @@ mod node;
 mod plain;
 
 use std::iter::repeat_with;
+use std::time::Duration;
 
 use axum::Router;
+use axum::http::StatusCode;
 use axum::serve::ListenerExt;
+use ordu::CallError;
 use tokio::net::TcpListener;
 
 use crate::service::Setup;
 
 const STATE_BYTES: usize = 1_000;
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+type Answer = Result<String, (StatusCode, String)>;
+
+fn failure(error: CallError) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+}
 
 pub(crate) async fn run(setup: Setup) {
     let router = match setup {

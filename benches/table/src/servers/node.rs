@@ -5,22 +5,20 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
 use axum::routing::{get, post};
 use futures_util::TryStreamExt;
 use ordu::placement::Rebalance;
-use ordu::{CallError, EntityConfig, Log, Node};
+use ordu::{EntityConfig, Log, Node};
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
 
 use super::bank::{Account, Bank, Branch};
-use super::{STATE_BYTES, serve, text};
+use super::{Answer, STATE_BYTES, TIMEOUT, failure, serve, text};
 use crate::service::{Location, NODES, Request, SHARDS};
-
-pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Rooms sleep soon, so that a run can wake them many times.
 const ROOM_SLEEPS_AFTER: Duration = Duration::from_millis(300);
@@ -110,12 +108,6 @@ fn is_balanced(node: &Node) -> bool {
     let most = KINDS * (SHARDS as usize).div_ceil(NODES.len());
     counts.values().sum::<usize>() == KINDS * SHARDS as usize
         && counts.values().all(|count| *count <= most)
-}
-
-pub(super) type Answer = Result<String, (StatusCode, String)>;
-
-pub(super) fn failure(error: CallError) -> (StatusCode, String) {
-    (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
 async fn add(State(node): State<Node>, Path(key): Path<String>, headers: HeaderMap) -> Answer {
