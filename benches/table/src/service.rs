@@ -41,6 +41,34 @@ pub(crate) enum Request {
     IsBalanced,
     /// Returns the number of entities in memory.
     Awake,
+    Bank(BankRequest),
+}
+
+/// What the benchmark asks of the accounts of a node.
+#[derive(Deserialize, Serialize)]
+pub(crate) enum BankRequest {
+    Progress,
+    /// Lets held deposits and jobs run on this node, or makes them wait.
+    SetOpen(bool),
+    /// Returns the sum of the balances.
+    Total {
+        accounts: usize,
+    },
+    /// Returns the keys of the accounts that this node owns.
+    Owned {
+        accounts: usize,
+    },
+}
+
+/// The counters of one node, or their sums.
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Progress {
+    /// The messages and the outcomes of jobs whose turns have committed.
+    pub(crate) handled: usize,
+    /// The batches with writes.
+    pub(crate) commits: usize,
+    /// The held deposits and the jobs that have begun, and wait.
+    pub(crate) held: usize,
 }
 
 /// An empty store, which ends when it is dropped.
@@ -143,15 +171,34 @@ impl Service {
 
     /// Starts the nodes, and returns when all are ready.
     pub(crate) fn restart(&mut self) {
-        for name in NODES {
-            let location = self.location.clone().expect("only nodes restart");
-            let seed = self.servers.first().map(|first| first.call(&Request::Seed));
-            let setup = Setup::Node { name: name.to_owned(), location, seed };
-            self.servers.push(NodeProcess::start(&mut this_program(), &setup).unwrap());
+        for index in 0..NODES.len() {
+            self.start_node(index);
         }
         for node in &self.servers {
             node.call::<()>(&Request::WaitReady);
         }
+    }
+
+    pub(crate) fn nodes(&self) -> &[NodeProcess] {
+        &self.servers
+    }
+
+    pub(crate) fn kill_node(&mut self, index: usize) {
+        self.servers.remove(index);
+    }
+
+    /// Starts the node that was killed, and returns when it has its share of the shards.
+    pub(crate) fn restart_node(&mut self, index: usize) {
+        self.start_node(index);
+        self.servers[index].call::<()>(&Request::WaitReady);
+        self.settle();
+    }
+
+    fn start_node(&mut self, index: usize) {
+        let location = self.location.clone().expect("only nodes restart");
+        let seed = self.servers.first().map(|first| first.call(&Request::Seed));
+        let setup = Setup::Node { name: NODES[index].to_owned(), location, seed };
+        self.servers.insert(index, NodeProcess::start(&mut this_program(), &setup).unwrap());
     }
 
     pub(crate) fn settle(&self) {

@@ -5,26 +5,25 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
 use axum::routing::{get, post};
 use futures_util::TryStreamExt;
 use ordu::placement::Rebalance;
-use ordu::{CallError, EntityConfig, Log, Node};
+use ordu::{EntityConfig, Log, Node};
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
 
-use super::{STATE_BYTES, serve, text};
+use super::bank::{Account, Bank, Branch};
+use super::{Answer, STATE_BYTES, TIMEOUT, failure, serve, text};
 use crate::service::{Location, NODES, Request, SHARDS};
-
-const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Rooms sleep soon, so that a run can wake them many times.
 const ROOM_SLEEPS_AFTER: Duration = Duration::from_millis(300);
 
-const KINDS: usize = 2;
+const KINDS: usize = 3;
 
 #[derive(Default, Deserialize, Serialize)]
 struct Counter {
@@ -66,10 +65,12 @@ impl Room {
 }
 
 pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
+    let branch = Branch::new(name);
     let builder = Node::builder(name)
         .shards(SHARDS)
         .entity::<Counter>(())
         .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))
+        .entity_with::<Account>(branch.clone(), EntityConfig::new().turn_timeout(TIMEOUT))
         .rebalance(Rebalance::Active { stable_for: Duration::ZERO })
         .may_create_cluster(seed.is_none())
         .seeds(seed);
@@ -82,7 +83,8 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
         .route("/counters/{key}", post(add).get(count))
         .route("/rooms/{name}/{count}/{bytes}", post(publish))
         .route("/rooms/{name}", get(follow));
-    let address = serve(router.with_state(node.clone())).await;
+    let bank = Bank::new(&node, branch);
+    let address = serve(router.with_state(node.clone()).merge(bank.router())).await;
     for (request, caller) in ordu_launcher::requests(address) {
         match request {
             Request::Seed => caller.answer(node.local_addr().to_string()),
@@ -92,6 +94,7 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
             }
             Request::IsBalanced => caller.answer(is_balanced(&node)),
             Request::Awake => caller.answer(node.stats().entities.awake),
+            Request::Bank(request) => bank.answer(request, caller).await,
         }
     }
 }
@@ -105,12 +108,6 @@ fn is_balanced(node: &Node) -> bool {
     let most = KINDS * (SHARDS as usize).div_ceil(NODES.len());
     counts.values().sum::<usize>() == KINDS * SHARDS as usize
         && counts.values().all(|count| *count <= most)
-}
-
-type Answer = Result<String, (StatusCode, String)>;
-
-fn failure(error: CallError) -> (StatusCode, String) {
-    (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
 async fn add(State(node): State<Node>, Path(key): Path<String>, headers: HeaderMap) -> Answer {
