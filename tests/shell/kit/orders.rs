@@ -147,16 +147,11 @@ fn write_that_a_turn_awaits_fails() {
     assert_fails(calm(|order| order.steal()), Class::Safety, "no fault explains");
 }
 
-/// One of the growing timeouts ends while its commit is on its way.
 #[test]
 fn send_that_is_repeated_without_a_key_fails() {
-    let simulation = shop().faults([]).duration(3 * SECOND).seeds(1);
-    let simulation = simulation.client(SECOND, async |client| {
-        let stock = client.node().entity::<Stock>("all");
-        let mut timeout = SECOND / 1_000;
-        while stock.deliver().timeout(timeout).send().await.is_err() {
-            client.sleep(SECOND / 10).await;
-            timeout += SECOND / 1_000;
+    let simulation = shop().duration(20 * SECOND).seeds(320).client(SECOND, async |client| {
+        while client.node().entity::<Stock>("all").deliver().send().await.is_err() {
+            client.sleep(SECOND).await;
         }
         Ok(())
     });
