@@ -26,3 +26,8 @@ fn contexts_handles_and_calls_offer_only_what_works() {
 fn versions_that_could_strand_a_value_do_not_compile() {
     trybuild::TestCases::new().compile_fail("tests/ui/wrong_versions.rs");
 }
+
+#[test]
+fn wrong_jobs_and_replies_say_what_to_do() {
+    trybuild::TestCases::new().compile_fail("tests/ui/wrong_jobs.rs");
+}
