@@ -1,11 +1,13 @@
 //! The cost of a write, and what happens just beyond each limit.
 
+use std::time::Duration;
+
 use futures_util::FutureExt;
 use ordu::inspect::Problem;
 use ordu::{CallError, DiscardCause, Log, Map, Turn};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{codes, pass, problems, started};
+use crate::harness::{codes, problems, started};
 use crate::rows::{Room, World};
 
 fn cause<T: std::fmt::Debug>(result: Result<T, CallError>) -> DiscardCause {
@@ -23,7 +25,8 @@ async fn wake_and_append_cost_the_same_at_any_size() {
     let before = world.rows().await;
 
     let node = started(world.node::<Room>("b")).await;
-    pass(1).await;
+    // The shard polls for messages at each full second.
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
     let operations = world.operations();
     node.entity::<Room>("7").post("one more".into()).await.unwrap();
     assert_eq!(world.operations() - operations, 2, "one read and one commit");
