@@ -63,7 +63,7 @@ pub(crate) enum BankRequest {
 /// The counters of one node, or their sums.
 #[derive(Default, Deserialize, Serialize)]
 pub(crate) struct Progress {
-    /// The messages and the outcomes of jobs whose turns have committed.
+    /// The committed turns of messages, and of the outcomes of jobs.
     pub(crate) handled: usize,
     /// The batches with writes.
     pub(crate) commits: usize,

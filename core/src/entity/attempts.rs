@@ -16,7 +16,7 @@ const CHECKS_MAX: usize = 512;
 pub(super) struct Attempts {
     /// The member that this node is; `None` until the shell has said it.
     own: Option<u64>,
-    /// The members whose attempts count as running.
+    /// An attempt counts as running while its member is among these.
     members: Set<u64>,
     is_leaving: bool,
     local: Map<AttemptId, LocalAttempt>,

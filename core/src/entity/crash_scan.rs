@@ -1,4 +1,4 @@
-//! Finds the entities of a shard whose jobs ran on a member that is gone.
+//! Finds the entities of a shard that have lost an attempt with its member.
 //!
 //! A running job writes nothing. So the shard reads the index of attempts after its open, and after
 //! the loss of a member.

@@ -185,7 +185,7 @@ impl Inbox {
         self.page_work = self.page_work.saturating_add(time);
     }
 
-    /// Takes the first message, whose row the next commit removes.
+    /// Takes the first message. The next commit must remove its row.
     pub(super) fn pop_handled(&mut self) -> (Blob, Envelope) {
         let (row, envelope) = self.page.pop_front().expect("a message has run");
         if !self.cursors.is_empty()

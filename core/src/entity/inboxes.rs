@@ -199,7 +199,7 @@ impl<W> Inboxes<W> {
         obstacles
     }
 
-    /// Takes the repair whose row was read.
+    /// Takes the first repair, after the read of its row.
     pub(super) fn pop_repair(&mut self, key: &Key) -> Repair<W> {
         let open = self.get_mut(key);
         let repair = open.repairs.pop_front().expect("a repair has asked for this row");

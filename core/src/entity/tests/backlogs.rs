@@ -1,4 +1,4 @@
-//! Many messages: who gets its turn, and what a shard reads and keeps in memory.
+//! Many messages: which one runs next, and what a shard reads and keeps in memory.
 
 use alloc::boxed::Box;
 use alloc::vec;

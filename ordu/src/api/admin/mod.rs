@@ -1,7 +1,6 @@
 //! What operators do to a cluster: joins, drains, evictions, voters, rollouts and credentials.
 
 mod drain;
-mod stored_calls;
 pub(crate) mod tools;
 mod versions;
 
