@@ -30,7 +30,7 @@ use serde::de::DeserializeOwned;
 
 use crate::common::now;
 use crate::networks::entities::history::{Action, Call, History, KEYS, Outcome};
-use crate::networks::entities::node::{Request, Setup};
+use crate::networks::entities::node::{Condition, Request, Setup};
 use crate::networks::entities::proxy::Proxy;
 use crate::networks::entities::workload::{Entry, RECOVERY};
 use crate::networks::network::Network;
@@ -137,6 +137,10 @@ impl Run<'_> {
 
     fn disk(&self, host: usize) -> PathBuf {
         self.folder.join(host.to_string())
+    }
+
+    fn health(&self, host: usize) -> Condition {
+        self.nodes.lock().unwrap()[host].ask(&Request::Health).wait(RECOVERY)
     }
 
     /// Cuts the links from `group` to the other hosts, and those back.
@@ -331,6 +335,15 @@ impl<'a> Run<'a> {
     /// Runs the nodes through `fault`. The first node gets the request `prelude` just before it.
     fn record<E: DeserializeOwned>(&self, fault: Fault, prelude: &Request) -> Record<E> {
         println!("{fault:?} runs in {}", self.folder.display());
+        self.record_with(prelude, |host| self.inject(fault, host))
+    }
+
+    /// Like [`record`](Self::record), for a fault that `inject` begins at a random host, and ends.
+    fn record_with<E: DeserializeOwned>(
+        &self,
+        prelude: &Request,
+        inject: impl FnOnce(usize),
+    ) -> Record<E> {
         let size = self.network.ips.len();
         let _listener = self.server.map(|server| self.proxy.listen(&self.folder, server.port()));
         let nodes = || self.nodes.lock().unwrap();
@@ -340,7 +353,7 @@ impl<'a> Run<'a> {
         tell(nodes().first(), prelude);
         let began = now();
         let host = self.draw(0..size);
-        self.inject(fault, host);
+        inject(host);
         let span = began..now();
         self.pass(2_000..3_000);
         tell(nodes().iter(), &Request::Check);
@@ -459,17 +472,22 @@ fn run_all<T: Send>(
 fn check(count: u64, has_server: bool) {
     let runs = run_all("run_lists", count, has_server, faults(has_server), check_lists);
     for ((fault, size), runs) in &runs {
-        let mut calls: Vec<_> = runs.iter().flatten().flatten().collect();
-        calls.sort_by_key(|call| wait_of(call));
-        let Some(longest) = calls.last().copied().map(wait_of) else { continue };
-        let count = calls.len();
-        let failed = calls.iter().filter(|call| has_failed(call)).count();
-        let runs = runs.iter().flatten().count();
-        let p99 = wait_of(calls[count * 99 / 100]);
-        let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
-        println!("{fault:?}, {size} nodes: {runs} runs, {failed} of {count} calls fail, {waits}");
+        let title = format!("{fault:?}, {size} nodes, {} runs", runs.iter().flatten().count());
+        print_waits(&title, runs.iter().flatten().flatten());
     }
     assert_passed(runs);
+}
+
+/// Prints the share of the `calls` that have failed, and their waits. Each must have ended.
+fn print_waits<'a>(title: &str, calls: impl IntoIterator<Item = &'a Call>) {
+    let mut calls = Vec::from_iter(calls);
+    calls.sort_by_key(|call| wait_of(call));
+    let Some(longest) = calls.last().copied().map(wait_of) else { return };
+    let count = calls.len();
+    let failed = calls.iter().filter(|call| has_failed(call)).count();
+    let p99 = wait_of(calls[count * 99 / 100]);
+    let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
+    println!("{title}: {failed} of {count} calls fail, {waits}");
 }
 
 fn assert_passed<T>(runs: Runs<T>) {

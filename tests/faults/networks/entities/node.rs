@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use ordu::StartNodeError;
-use ordu::inspect::MemberStatus;
+use ordu::inspect::{Health, MemberStatus, Problem};
 use ordu_launcher::wait_for;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
@@ -27,6 +27,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Deserialize, Serialize)]
 pub(super) enum Request {
     Ready,
+    /// The answer is a [`Condition`].
+    Health,
     AddReplica(String),
     RemoveReplica(String),
     /// Gives the shop of the bank a backlog of 10 s.
@@ -34,6 +36,25 @@ pub(super) enum Request {
     BackUp(PathBuf),
     Leave,
     Check,
+}
+
+/// What the health of a node says.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Condition {
+    pub(super) is_ready: bool,
+    /// The code and the text of each problem.
+    pub(super) problems: Vec<(String, String)>,
+}
+
+impl Condition {
+    fn new(health: &Health) -> Self {
+        let describe = |problem: &Problem| (problem.code().to_owned(), problem.to_string());
+        Self { is_ready: health.is_ready, problems: health.problems.iter().map(describe).collect() }
+    }
+
+    pub(super) fn has(&self, code: &str) -> bool {
+        self.problems.iter().any(|(own, _)| own == code)
+    }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -102,6 +123,10 @@ where
         }
         match request {
             Request::Ready => (),
+            Request::Health => {
+                caller.answer(Condition::new(&runtime.block_on(async { node.health().await })));
+                continue;
+            }
             Request::AddReplica(host) => runtime.block_on(raft.add_replica(&host)).unwrap(),
             Request::RemoveReplica(host) => runtime.block_on(raft.remove_replica(&host)).unwrap(),
             Request::Rush => {
