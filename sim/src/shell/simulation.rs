@@ -17,7 +17,7 @@ use crate::base::silent_panics;
 use crate::shell::runtime::OUTSIDE;
 
 /// The longest simulated time. A simulation that takes longer is considered stuck.
-const SIMULATED_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const SIMULATED_TIME_MAX: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
 /// The log of a simulation, with simulated times. Clones write to the same log.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +59,7 @@ impl Log {
 /// # Panics
 ///
 /// Panics if `body` or a task that it spawns panics, after printing the seed, the command to run it
-/// again, and the log. Also panics after one day of simulated time.
+/// again, and the log. Also panics after eight days of simulated time.
 pub fn simulate<F: Future<Output: Send>>(
     seed: u64,
     body: impl FnOnce(Log) -> F + Send,

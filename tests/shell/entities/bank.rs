@@ -1,7 +1,6 @@
 //! The bank keeps its total and settles all, through each fault and each move of its store.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
@@ -18,7 +17,7 @@ use crate::entities::world::{self, below, host, now, up_to};
 type World = world::World<Event>;
 
 const SECOND: Duration = Duration::from_secs(1);
-const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// What happens between two phases of faults, while messages wait in the store.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,6 +25,8 @@ enum Interlude {
     None,
     /// All nodes are down for a week.
     Outage,
+    /// All nodes are frozen for a week, and then go on with what they have in memory.
+    Freeze,
     /// The store goes back to a backup that was taken while the nodes ran.
     Restore,
     Copy,
@@ -34,14 +35,14 @@ enum Interlude {
 
 #[test]
 fn bank_settles_all_under_random_faults() {
-    use Interlude::{Copy, CopyToOtherShards, Outage, Restore};
-    check(32, false, &[Interlude::None, Outage, Restore, CopyToOtherShards, Copy]);
+    use Interlude::{Copy, CopyToOtherShards, Freeze, Outage, Restore};
+    check(32, false, &[Freeze, Outage, Restore, CopyToOtherShards, Copy, Interlude::None]);
 }
 
 /// A crash loses what was not synced.
 #[test]
 fn bank_settles_all_on_its_own_disks() {
-    check(8, true, &[Interlude::None, Interlude::Outage]);
+    check(8, true, &[Interlude::None, Interlude::Outage, Interlude::Freeze]);
 }
 
 fn check(count: u64, has_disks: bool, interludes: &[Interlude]) {
@@ -106,6 +107,11 @@ async fn interrupt(world: &Arc<World>, lab: &Lab, interlude: Interlude) {
         begin_rush(world, 50).await;
     }
     world.log.note(format_args!("{interlude:?}"));
+    if interlude == Interlude::Freeze {
+        world.hosts().for_each(|index| lab.pause(host(index)));
+        sleep(WEEK).await;
+        return world.hosts().for_each(|index| lab.thaw(host(index)));
+    }
     if interlude == Interlude::Restore {
         let backup = back_up(&old).await;
         let recorded = world.entries().len();
@@ -119,9 +125,7 @@ async fn interrupt(world: &Arc<World>, lab: &Lab, interlude: Interlude) {
         sleep(5 * SECOND).await;
     }
     if interlude == Interlude::Outage {
-        // A node that is down has no monotonic clock, so the week passes only on the wall clocks.
-        world.outage_ms.store(WEEK_MS, Ordering::Relaxed);
-        world.hosts().for_each(|index| world.set_clock_ahead(index, 0));
+        sleep(WEEK).await;
     }
     if matches!(interlude, Interlude::Copy | Interlude::CopyToOtherShards) {
         let step = if interlude == Interlude::Copy { 0 } else { 1 + below(3) as u32 };

@@ -2,7 +2,7 @@
 
 use std::mem;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -45,8 +45,6 @@ pub(super) struct World<E> {
     shards: AtomicU32,
     /// The longest pause of a caller.
     pause: Duration,
-    /// What all wall clocks have gained while the nodes were down.
-    pub(super) outage_ms: AtomicU64,
     /// How many hosts form a store on their disks; 0 for the store in memory.
     replicas: usize,
     is_formed: AtomicBool,
@@ -85,7 +83,6 @@ where
             store_delay_ms: [2, 20, 100][below(3) as usize],
             shards: AtomicU32::new(1 + below(3) as u32),
             pause,
-            outage_ms: AtomicU64::new(0),
             replicas,
             is_formed: AtomicBool::new(false),
             machines: (0..=workers).map(|_| Mutex::default()).collect(),
@@ -184,7 +181,6 @@ where
     }
 
     pub(super) fn set_clock_ahead(&self, index: usize, ms: u64) {
-        let ms = ms + self.outage_ms.load(Ordering::Relaxed);
         self.machine(index).clock_ahead_ms.store(ms.cast_signed(), Ordering::Relaxed);
     }
 
