@@ -68,4 +68,12 @@ impl Order {
     fn charged(&mut self, _outcome: JobOutcome<String>) {}
 }
 
+struct WithAttribute;
+
+#[ordu::entity(kind = "order")]
+impl WithAttribute {
+    #[ordu(reply)]
+    fn taken(&mut self, #[serde(default)] _units: u32) {}
+}
+
 fn main() {}

@@ -132,7 +132,7 @@ pub(crate) fn note_sent(message: &Blob) {
 /// So can the reply to a message, which is empty if its sender wants none.
 pub(crate) fn note_stored_reply(reply: &[u8]) {
     if !reply.is_empty() {
-        note_write(Footprint::of_sent(reply));
+        note_write(Footprint::of_sent_value(reply));
     }
 }
 

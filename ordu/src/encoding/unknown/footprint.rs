@@ -118,17 +118,30 @@ impl Footprint {
         footprint
     }
 
-    /// Describes the structs within the `arguments` of a message, which leave the entity.
+    /// Describes the structs within the `arguments` of a message, which leave the entity. Those of
+    /// a method that gets a reply are the first half of a pair.
     pub(crate) fn of_sent(arguments: &[u8]) -> Self {
         let mut footprint = Self::default();
-        let Parts::Map(arguments) = split(arguments) else { return footprint };
-        for (_, value) in arguments {
-            let added = Self::of_added(value);
-            if !added.written.is_empty() {
-                footprint.join(added);
+        match split(arguments) {
+            Parts::Map(arguments) => {
+                for (_, value) in arguments {
+                    footprint.join(Self::of_sent_value(value));
+                }
             }
+            Parts::List(pair) => {
+                if let Some(arguments) = pair.first() {
+                    footprint = Self::of_sent(arguments);
+                }
+            }
+            Parts::Scalar => (),
         }
         footprint
+    }
+
+    /// Describes the structs in one argument or reply.
+    pub(crate) fn of_sent_value(value: &[u8]) -> Self {
+        let added = Self::of_added(value);
+        if added.written.is_empty() { Self::default() } else { added }
     }
 
     /// `field` is one of the unknown fields within `value`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ordu::{DiscardCause, Turn};
 use serde::{Deserialize, Serialize};
 
+use crate::harness::pass;
 use crate::upgrades::pages::{Deploys, cause};
 
 #[derive(Serialize, Deserialize)]
@@ -60,6 +61,28 @@ impl OldCart {
     fn reverse(&mut self) {
         self.lines.reverse();
     }
+
+    fn fetch(&mut self, from: String, cx: &mut Turn<Self>) {
+        cx.ask(cx.entity::<Self>(from).take(), cx.handle().fetched());
+    }
+
+    fn park(&mut self, cx: &mut Turn<Self>) {
+        cx.ask(cx.entity::<Self>("order").reverse(), cx.handle().unpark(self.take()));
+    }
+
+    #[ordu(reply)]
+    fn unpark(&mut self, lines: Vec<OldLine>, _reply: ()) {
+        self.put(lines);
+    }
+
+    fn take(&mut self) -> Vec<OldLine> {
+        std::mem::take(&mut self.lines)
+    }
+
+    #[ordu(reply)]
+    fn fetched(&mut self, lines: Vec<OldLine>) {
+        self.put(lines);
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -89,7 +112,7 @@ async fn turn_that_may_lose_a_new_field_is_discarded_and_reported() {
     let node = deploys.next::<OldCart>().await;
     let cart = node.entity::<OldCart>("7");
     cart.double(1).await.unwrap();
-    for call in [cart.double(2), cart.save(), cart.check_out(), cart.postpone()] {
+    for call in [cart.double(2), cart.save(), cart.check_out(), cart.postpone(), cart.park()] {
         assert_eq!(cause(call.await), DiscardCause::UnknownField { field: "gift".into() });
     }
     cart.reverse().await.unwrap();
@@ -102,4 +125,16 @@ async fn turn_that_may_lose_a_new_field_is_discarded_and_reported() {
     assert_eq!(cart.take().await.unwrap(), [line(2, 1), line(1, 2)]);
     cart.add(3).await.unwrap();
     deploys.next::<OldCart>().await.entity::<OldCart>("7").expire().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_waits_if_its_reply_would_lose_a_new_field() {
+    let mut deploys = Deploys::new();
+    deploys.next::<NewCart>().await.entity::<NewCart>("7").add(1).await.unwrap();
+
+    let node = deploys.next::<OldCart>().await;
+    node.entity::<OldCart>("order").fetch("7".into()).await.unwrap();
+    pass(5).await;
+    let failed = node.admin().failed_messages();
+    assert!(matches!(&failed[..], [message] if message.cause.contains("gift")), "{failed:?}");
 }
