@@ -16,6 +16,8 @@ use crate::encoding::parts::digest;
 use crate::encoding::{Data, encode};
 use crate::node::Node;
 use crate::process::entity::Entity;
+use crate::process::entity::job_call::JobCall;
+use crate::process::entity::reply::ReplyTo;
 use crate::process::method::{TrialDecoder, read};
 use crate::process::state::fields_of;
 use crate::process::{Actor, Process};
@@ -45,14 +47,16 @@ pub struct Samples<P> {
     path: PathBuf,
     node: Node,
     present: Vec<Result<Specimen, String>>,
+    /// The jobs of `P`, from its first sample of a job.
+    jobs: Vec<(&'static str, TrialDecoder)>,
     kind: PhantomData<fn() -> P>,
 }
 
 /// A line of the file.
 struct Specimen {
-    /// `state`, `args`, `call` or `reply`.
+    /// `state`, `args`, `call`, `reply` or `job`.
     sort: String,
-    /// The method of a call or a reply, or else the version of the kind.
+    /// The name of the method or the job, or else the version of the kind.
     name: String,
     bytes: Vec<u8>,
 }
@@ -69,7 +73,7 @@ impl<P: Actor> Samples<P> {
     /// Uses the file at `path`. In a test, a relative path begins in the folder of its package.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let node = idle_node(&NodeId::new("test").expect("valid name"), None);
-        Self { path: path.into(), node, present: Vec::new(), kind: PhantomData }
+        Self { path: path.into(), node, present: Vec::new(), jobs: Vec::new(), kind: PhantomData }
     }
 
     /// Adds a state, as a move passes it on and as a store keeps it.
@@ -115,17 +119,51 @@ impl<P: Actor> Samples<P> {
         self.add_call(&call(&handle).into_message(), reply)
     }
 
+    /// Adds the arguments of a job, which the store keeps until the job has an outcome.
+    pub fn job<O>(mut self, job: impl FnOnce(&P::Handle) -> JobCall<P, O>) -> Self
+    where
+        P: Entity,
+    {
+        self.jobs = P::JOBS.iter().map(|job| (job.name, job.read_arguments)).collect();
+        let handle = self.node.entity::<P>("sample");
+        self.add_arguments("job", &job(&handle).into_message())
+    }
+
+    /// Adds a method with `#[ordu(reply)]`, and the reply or the outcome that it gets. Both wait in
+    /// the store.
+    pub fn reply_to<V: Data>(
+        self,
+        method: impl FnOnce(&P::Handle) -> ReplyTo<P, V>,
+        value: &V,
+    ) -> Self
+    where
+        P: Entity,
+    {
+        let method = method(&self.node.entity::<P>("sample"));
+        let encoded = encode(value).map_err(|error| error.to_string());
+        match encoded
+            .and_then(|value| method.into_message(&value).map_err(|error| error.to_string()))
+        {
+            Ok(message) => self.add_arguments("call", &message),
+            Err(reason) => self.add("call", "", Err(reason)),
+        }
+    }
+
     fn add_call(self, message: &Message, reply: &impl Data) -> Self {
+        let reply = encode(reply).map_err(|error| error.to_string());
+        self.add_arguments("call", message).add("reply", message.method(), reply)
+    }
+
+    fn add_arguments(self, sort: &str, message: &Message) -> Self {
         let message = match message.encode() {
             Ok(bytes) => Message::Encoded(bytes),
-            Err(error) => return self.add("call", "", Err(error.to_string())),
+            Err(error) => return self.add(sort, "", Err(error.to_string())),
         };
         let header = message.header().filter(|((kind, _), _)| *kind == P::KIND);
         let Some(((_, method), offset)) = header else {
-            return self.add("call", "", Err("a call must use the given handle".into()));
+            return self.add(sort, "", Err(format!("a {sort} must use the given handle")));
         };
-        let reply = encode(reply).map_err(|error| error.to_string());
-        self.add("call", method, Ok(message.bytes()[offset..].to_vec())).add("reply", method, reply)
+        self.add(sort, method, Ok(message.bytes()[offset..].to_vec()))
     }
 
     fn add(mut self, sort: &str, name: &str, bytes: Result<Vec<u8>, String>) -> Self {
@@ -191,6 +229,10 @@ impl<P: Actor> Samples<P> {
             "args" => decode(read::<P::Args>),
             "call" => method.and_then(|method| decode(method.read_arguments)),
             "reply" => method.and_then(|method| decode(method.read_reply)),
+            "job" => match self.jobs.iter().find(|(job, _)| job == name) {
+                Some((_, read)) => decode(*read),
+                None => Err("the job is gone, or has no sample".to_owned()),
+            },
             _ => Err("this sort of sample is unknown".to_owned()),
         };
         result
@@ -250,6 +292,41 @@ mod tests {
     release! { NewParameter, [], fn add(&self, _more: u8, _new: u8) -> u8 { 0 } }
     release! { NewReply, [], fn add(&self, _more: u8) -> bool { true } }
     release! { Renamed, [], fn put(&self, _more: u8) -> u8 { 0 } }
+
+    macro_rules! order {
+        ($name:ident, $argument:ty, $result:ty) => {
+            #[derive(Default, Serialize, Deserialize)]
+            struct $name;
+
+            #[ordu::entity(kind = "order")]
+            impl $name {
+                #[ordu(job)]
+                async fn charge(_cents: $argument) -> ordu::JobResult<$result> {
+                    Ok(Default::default())
+                }
+
+                #[ordu(reply)]
+                fn charged(&mut self, _outcome: ordu::JobOutcome<$result>) {}
+            }
+        };
+    }
+
+    order! { Order, u8, u8 }
+    order! { NewArgument, bool, u8 }
+    order! { NewOutcome, u8, bool }
+
+    #[test]
+    fn later_releases_must_read_stored_jobs_and_their_outcomes() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("order.txt");
+        let first = Samples::<Order>::new(&path).job(|order| order.charge(5));
+        first.reply_to(|order| order.charged(), &ordu::JobOutcome::Done(7)).compare(true).unwrap();
+
+        let next = Samples::<NewArgument>::new(&path).job(|order| order.charge(true));
+        assert!(next.compare(true).unwrap_err().contains("cannot read the job `charge`"));
+        let next = Samples::<NewOutcome>::new(&path).job(|order| order.charge(5));
+        assert!(next.compare(true).unwrap_err().contains("cannot read the call `charged`"));
+    }
 
     #[test]
     fn later_releases_must_read_each_kept_encoding() {

@@ -22,6 +22,7 @@ use crate::process::context::Clock;
 use crate::process::entity::Entity;
 use crate::process::entity::handle::EntityHandle;
 use crate::process::entity::job_call::{JobCall, JobOutput};
+use crate::process::method::{TrialDecoder, read};
 
 /// One attempt of a job of the entity `E`.
 ///
@@ -173,6 +174,7 @@ type Begin<E> = for<'a> fn(Value, &'a Job<E>) -> Result<JobFuture<'a>, EncodingE
 pub struct JobHandler<E> {
     pub(crate) name: &'static str,
     pub(crate) begin: Begin<E>,
+    pub(crate) read_arguments: TrialDecoder,
 }
 
 impl<E: Entity> JobHandler<E> {
@@ -184,7 +186,7 @@ impl<E: Entity> JobHandler<E> {
                 Ok(Box::new(arguments.run(job).await.into_outcome()?) as Box<dyn AnyData>)
             }))
         };
-        Self { name: M::NAME, begin }
+        Self { name: M::NAME, begin, read_arguments: read::<M> }
     }
 }
 

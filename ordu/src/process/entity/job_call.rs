@@ -137,6 +137,10 @@ impl<E, O> JobCall<E, O> {
         self
     }
 
+    pub(crate) fn into_message(self) -> Message {
+        self.message
+    }
+
     /// Fails unless the job belongs to the entity `own`.
     pub(super) fn into_stored(
         self,

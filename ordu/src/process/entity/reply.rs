@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::collections::value::note_sent;
 use crate::encoding::Data;
-use crate::encoding::message::open_pair;
+use crate::encoding::message::{Message, open_pair};
 use crate::instance::current::current_trace;
 
 /// The MessagePack value `nil`.
@@ -40,6 +40,11 @@ impl<E, V> ReplyTo<E, V> {
         arguments: &impl Data,
     ) -> Self {
         Self { key, method: names.1, message: open_pair(names, arguments), types: PhantomData }
+    }
+
+    /// Returns the message as its method gets it, with the `encoded` last argument.
+    pub(crate) fn into_message(self, encoded: &[u8]) -> Result<Message, RequestError> {
+        Ok(Message::Encoded(Blob::from([&self.message?, encoded].concat()).into()))
     }
 
     /// Fails unless the method belongs to the entity `own`.
