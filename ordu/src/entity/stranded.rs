@@ -15,7 +15,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// Keeps the first such message of each kind in the health of `node`. Never completes.
 pub(super) async fn watch(node: &Node, store: &dyn Store) {
     let runtime = node.runtime();
-    loop {
+    'rounds: loop {
         runtime.sleep_until(runtime.now() + PERIOD).await;
         let mut stranded = Vec::new();
         for kind in node.entity_store().receivers() {
@@ -23,8 +23,11 @@ pub(super) async fn watch(node: &Node, store: &dyn Store) {
                 continue;
             }
             let first = first_message(node, store, &kind);
-            let found = store_calls::limited(node, runtime.now() + PERIOD, first).await;
-            stranded.extend(found.ok().flatten());
+            match store_calls::limited(node, runtime.now() + PERIOD, first).await {
+                Ok(found) => stranded.extend(found),
+                // Health keeps the last complete result.
+                Err(_) => continue 'rounds,
+            }
         }
         node.entity_store().gauges().set_stranded(stranded);
     }
