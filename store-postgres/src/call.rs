@@ -14,6 +14,7 @@ use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Client, Row};
 
 use crate::pool::Pool;
+use crate::schema::Schema;
 
 /// A Rust type that stands for one type of parameter in PostgreSQL.
 pub(crate) trait Parameter: ToSql + Send + Sync {
@@ -54,13 +55,14 @@ impl<T: Parameter> Parameter for Option<T> {
 /// A procedure and its first arguments.
 pub(crate) struct Call<'a> {
     pool: &'a Pool,
+    schema: &'a Schema,
     procedure: &'static str,
     arguments: Vec<(Box<dyn ToSql + Send + Sync + 'a>, Type)>,
 }
 
 impl<'a> Call<'a> {
-    pub(crate) fn new(pool: &'a Pool, procedure: &'static str) -> Self {
-        Self { pool, procedure, arguments: Vec::new() }
+    pub(crate) fn new(pool: &'a Pool, schema: &'a Schema, procedure: &'static str) -> Self {
+        Self { pool, schema, procedure, arguments: Vec::new() }
     }
 
     pub(crate) fn value<T: Parameter + 'a>(mut self, value: T) -> Self {
@@ -80,7 +82,7 @@ impl<'a> Call<'a> {
 
     /// Makes one round trip. `outputs` is the number of `OUT` parameters, which come last.
     pub(crate) async fn run(self, outputs: usize) -> Result<Outputs, StoreError> {
-        let mut statement = format!("CALL {}(", self.procedure);
+        let mut statement = format!("CALL {}.{}(", self.schema, self.procedure);
         for number in 1..=self.arguments.len() {
             write!(statement, "${number},").expect("a string has room");
         }

@@ -29,6 +29,7 @@ use tokio_postgres::Client;
 
 use crate::pool::Pool;
 use crate::procedures::Procedures;
+use crate::schema::Schema;
 #[cfg(all(unix, feature = "test-server"))]
 pub use crate::test_server::TestServer;
 
@@ -36,6 +37,8 @@ pub use crate::test_server::TestServer;
 pub struct Postgres {
     /// Each operation reports the error of invalid settings.
     pool: Result<Pool, StoreError>,
+    /// Without a setting, the first operation asks the server.
+    schema: OnceLock<Schema>,
     /// The store that `prepare` has found. The URL can lead to another one later.
     id: OnceLock<i64>,
 }
@@ -47,7 +50,19 @@ impl Postgres {
     /// `sslmode=require` and `sslmode=verify-full` need the feature `tls`. Both verify the server
     /// by the root certificates of the system. Without them, connections are not encrypted.
     pub fn new(url: impl AsRef<str>) -> Self {
-        Self { pool: Pool::new(url.as_ref()), id: OnceLock::new() }
+        Self { pool: Pool::new(url.as_ref()), schema: OnceLock::new(), id: OnceLock::new() }
+    }
+
+    /// Keeps the tables in this schema, which the first node creates if it is missing. The name is
+    /// case-sensitive, and has 1 to 63 bytes without `$`.
+    ///
+    /// Default: the first schema in `search_path` that exists, and that the user may use.
+    #[must_use]
+    pub fn schema(self, name: impl AsRef<str>) -> Self {
+        match Schema::new(name.as_ref()) {
+            Ok(schema) => Self { schema: schema.into(), ..self },
+            Err(error) => Self { pool: Err(error), ..self },
+        }
     }
 
     /// Requires TLS, and trusts only the certificates in `pem`.
@@ -61,15 +76,24 @@ impl Postgres {
         self.pool.as_ref().map_err(Clone::clone)
     }
 
-    fn procedures(&self) -> Result<Procedures<'_>, StoreError> {
-        Ok(Procedures::new(self.pool()?, self.id.get().copied()))
+    async fn find_schema(&self) -> Result<&Schema, StoreError> {
+        if let Some(schema) = self.schema.get() {
+            return Ok(schema);
+        }
+        let current = Box::pin(Schema::current(self.pool()?)).await?;
+        Ok(self.schema.get_or_init(|| current))
+    }
+
+    async fn procedures(&self) -> Result<Procedures<'_>, StoreError> {
+        Ok(Procedures::new(self.pool()?, self.find_schema().await?, self.id.get().copied()))
     }
 }
 
 #[async_trait]
 impl Store for Postgres {
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
-        let version = self.pool()?.run(async |client| schema::migrate(client, schema::STEPS).await);
+        let schema = self.find_schema().await?;
+        let version = self.pool()?.run(async |client| schema.migrate(client, schema::STEPS).await);
         let version = version.await?;
         let known = schema::STEPS.len();
         if version != known {
@@ -80,28 +104,28 @@ impl Store for Postgres {
             return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
         // The caller compares the manifest, so it gets that of another store too.
-        let kept = Procedures::new(self.pool()?, None).prepare(proposed).await?;
+        let kept = Procedures::new(self.pool()?, schema, None).prepare(proposed).await?;
         self.id.get_or_init(|| kept.id.cast_signed());
         Ok(kept)
     }
 
     async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
-        self.procedures()?.open(shards).await
+        self.procedures().await?.open(shards).await
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
-        self.procedures()?.read(reads).await
+        self.procedures().await?.read(reads).await
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
         if commits.iter().all(|commit| commit.writes.is_empty()) {
-            return self.procedures()?.check(commits).await;
+            return self.procedures().await?.check(commits).await;
         }
-        self.procedures()?.commit(commits).await
+        self.procedures().await?.commit(commits).await
     }
 
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
-        self.procedures()?.due(queries).await
+        self.procedures().await?.due(queries).await
     }
 
     async fn scan(
@@ -110,7 +134,7 @@ impl Store for Postgres {
         after: Option<&Key>,
         limit: usize,
     ) -> Result<Vec<Key>, StoreError> {
-        self.procedures()?.scan(kind, after, limit).await
+        self.procedures().await?.scan(kind, after, limit).await
     }
 
     async fn export(
@@ -118,11 +142,12 @@ impl Store for Postgres {
         after: Option<&RowId>,
         limit: usize,
     ) -> Result<Vec<(RowId, Row)>, StoreError> {
-        let version = async |client: &Client| schema::version(client).await;
+        let schema = self.find_schema().await?;
+        let version = async |client: &Client| schema.version(client).await;
         if self.id.get().is_none() && self.pool()?.run(version).await? == 0 {
             return Ok(Vec::new());
         }
-        self.procedures()?.export(after, limit).await
+        self.procedures().await?.export(after, limit).await
     }
 }
 

@@ -8,12 +8,14 @@ use ordu::{Blob, WallTime};
 
 use crate::call::{Call, Outputs};
 use crate::pool::Pool;
+use crate::schema::Schema;
 
 /// A cursor with this hash or this time precedes all rows.
 const BEFORE_ALL: i64 = -1;
 
 pub(crate) struct Procedures<'a> {
     pool: &'a Pool,
+    schema: &'a Schema,
     /// The id of the only store in which the procedures may run.
     store: Option<i64>,
 }
@@ -39,12 +41,12 @@ struct Bounds<'a> {
 }
 
 impl<'a> Procedures<'a> {
-    pub(crate) fn new(pool: &'a Pool, store: Option<i64>) -> Self {
-        Self { pool, store }
+    pub(crate) fn new(pool: &'a Pool, schema: &'a Schema, store: Option<i64>) -> Self {
+        Self { pool, schema, store }
     }
 
     fn call(&self, procedure: &'static str) -> Call<'_> {
-        Call::new(self.pool, procedure).value(self.store)
+        Call::new(self.pool, self.schema, procedure).value(self.store)
     }
 
     pub(crate) async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {

@@ -1,12 +1,33 @@
 -- The id of a store depends on the number of its database, so that a copy is another store. A
 -- session never changes its database, so a plan can keep the result.
-CREATE OR REPLACE FUNCTION ordu_database() RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+CREATE OR REPLACE FUNCTION @schema@.ordu_database() RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT oid::bigint FROM pg_database WHERE datname = current_database()
 $$;
 
+-- A commit becomes visible without the synchronous standby if its wait is cancelled, or if the
+-- server restarts. The lock of a row is written to the log. So a transaction with a slot ends only
+-- when the standby has all that it has seen, even if it changes nothing.
+--
+-- A backend that waits for the standby does not notice that its client has left. The slots keep
+-- such backends from taking more than half of all connections.
+CREATE OR REPLACE FUNCTION @schema@.ordu_take_slot() RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    slots integer := least((current_setting('max_connections')::integer + 1) / 2, 256);
+BEGIN
+    PERFORM FROM @schema@.ordu_slots WHERE slot < slots LIMIT 1 FOR UPDATE SKIP LOCKED;
+    IF NOT FOUND THEN
+        PERFORM FROM @schema@.ordu_slots WHERE slot = pg_backend_pid() % slots FOR UPDATE;
+    END IF;
+    IF NOT FOUND THEN
+        RAISE 'the table of slots has lost rows' USING ERRCODE = 'no_data_found';
+    END IF;
+    -- Only a warning tells the client of a cancelled wait.
+    RETURN set_config('client_min_messages', 'warning', true);
+END $$;
+
 -- Begins the transaction of a procedure. Fails on a standby, and in another store than `store`,
 -- unless that is null. Its result has no meaning, but an assignment costs less than PERFORM.
-CREATE OR REPLACE FUNCTION ordu_begin(store bigint) RETURNS text LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION @schema@.ordu_begin(store bigint) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     -- A backend that waits for a lock does not notice that its client has left.
     ignored text := set_config('lock_timeout', '2000', true)
@@ -16,46 +37,51 @@ BEGIN
     IF pg_is_in_recovery() THEN
         RAISE 'the server is a standby' USING ERRCODE = 'OR001';
     END IF;
-    PERFORM FROM ordu_manifest WHERE store IS NULL OR id = store # ordu_database();
+    PERFORM FROM @schema@.ordu_manifest
+    WHERE store IS NULL OR id = store # @schema@.ordu_database();
     IF NOT FOUND THEN
         RAISE 'its URL now leads to another store' USING ERRCODE = 'OR002';
     END IF;
     -- A plan can date from an empty table, so these rule out all but index scans.
-    RETURN set_config('enable_seqscan', 'off', true)
+    ignored := set_config('enable_seqscan', 'off', true)
         || set_config('enable_bitmapscan', 'off', true)
         || set_config('enable_sort', 'off', true)
         || set_config('jit', 'off', true);
+    IF current_setting('synchronous_standby_names') <> '' THEN
+        ignored := @schema@.ordu_take_slot();
+    END IF;
+    RETURN ignored;
 END $$;
 
 -- Each procedure below is one operation, and its arrays have one element for each item. It ends
 -- with COMMIT, so it holds no lock and no snapshot when the server turns to the client again.
 
-CREATE OR REPLACE PROCEDURE ordu_prepare(
+CREATE OR REPLACE PROCEDURE @schema@.ordu_prepare(
     store bigint, new_id bigint, new_cluster text, new_shards bigint,
     OUT kept_id bigint, OUT kept_cluster text, OUT kept_shards bigint
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
 BEGIN
-    IF EXISTS (SELECT FROM ordu_manifest WHERE id IS NULL) THEN
-        UPDATE ordu_manifest
-        SET id = new_id # ordu_database(), cluster = new_cluster, shards = new_shards
+    IF EXISTS (SELECT FROM @schema@.ordu_manifest WHERE id IS NULL) THEN
+        UPDATE @schema@.ordu_manifest
+        SET id = new_id # @schema@.ordu_database(), cluster = new_cluster, shards = new_shards
         WHERE id IS NULL;
     END IF;
-    SELECT id # ordu_database(), cluster, shards INTO kept_id, kept_cluster, kept_shards
-    FROM ordu_manifest;
+    SELECT id # @schema@.ordu_database(), cluster, shards INTO kept_id, kept_cluster, kept_shards
+    FROM @schema@.ordu_manifest;
     COMMIT;
 END $$;
 
 -- Locks the shards in the given order.
-CREATE OR REPLACE PROCEDURE ordu_open(
+CREATE OR REPLACE PROCEDURE @schema@.ordu_open(
     store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
 BEGIN
     WITH opened AS (
-        INSERT INTO ordu_shards AS old (kind, shard, epoch, sequence)
+        INSERT INTO @schema@.ordu_shards AS old (kind, shard, epoch, sequence)
         SELECT kind, shard, 1, 0 FROM unnest(kinds, shards) AS given(kind, shard)
         ON CONFLICT (shard, kind) DO UPDATE SET epoch = old.epoch + 1, sequence = 0
         RETURNING epoch
@@ -64,16 +90,16 @@ BEGIN
     COMMIT;
 END $$;
 
--- Locks no row. The epoch of a shard that was never opened is null.
-CREATE OR REPLACE PROCEDURE ordu_check(
+-- Locks no shard. The epoch of a shard that was never opened is null.
+CREATE OR REPLACE PROCEDURE @schema@.ordu_check(
     store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
     stored bigint;
 BEGIN
     FOR item IN 1..cardinality(kinds) LOOP
-        SELECT epoch INTO stored FROM ordu_shards
+        SELECT epoch INTO stored FROM @schema@.ordu_shards
         WHERE shard = shards[item] AND kind = kinds[item];
         epochs[item] := stored;
     END LOOP;
@@ -81,7 +107,7 @@ BEGIN
 END $$;
 
 -- Locks the shards in the given order, and then the rows in the given order.
-CREATE OR REPLACE PROCEDURE ordu_commit(
+CREATE OR REPLACE PROCEDURE @schema@.ordu_commit(
     store bigint,
     -- The commits. One without writes has no sequence.
     kinds text[], shards bigint[], epochs bigint[], sequences bigint[],
@@ -93,7 +119,7 @@ CREATE OR REPLACE PROCEDURE ordu_commit(
     OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
     is_new boolean[];
     run_start integer := 1;
     run_end integer;
@@ -101,16 +127,16 @@ DECLARE
 BEGIN
     FOR item IN 1..cardinality(kinds) LOOP
         IF sequences[item] IS NULL THEN
-            PERFORM FROM ordu_shards
+            PERFORM FROM @schema@.ordu_shards
             WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
         ELSE
-            UPDATE ordu_shards SET sequence = sequences[item]
+            UPDATE @schema@.ordu_shards SET sequence = sequences[item]
             WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
                 AND sequence < sequences[item];
             is_new[item] := FOUND;
             IF NOT FOUND THEN
                 -- A repetition also writes, so that it waits for the synchronous replicas.
-                UPDATE ordu_shards SET sequence = sequence
+                UPDATE @schema@.ordu_shards SET sequence = sequence
                 WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
             END IF;
         END IF;
@@ -121,15 +147,15 @@ BEGIN
         IF contents[run_start] IS NULL THEN
             -- A join could begin with the table. The second statement sees what the first locks.
             locked := ARRAY(
-                SELECT (SELECT ctid FROM ordu_rows
+                SELECT (SELECT ctid FROM @schema@.ordu_rows
                     WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
                         AND row_key = row_keys[item]
                     FOR UPDATE)
                 FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
             );
-            DELETE FROM ordu_rows WHERE ctid = ANY (locked);
+            DELETE FROM @schema@.ordu_rows WHERE ctid = ANY (locked);
         ELSE
-            INSERT INTO ordu_rows (hash, shard, due, is_listed, kind, key, row_key, bytes)
+            INSERT INTO @schema@.ordu_rows (hash, shard, due, is_listed, kind, key, row_key, bytes)
             SELECT hashes[item], row_shards[item], dues[item], listed[item], row_kinds[item],
                 keys[item], row_keys[item], contents[item]
             FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
@@ -143,7 +169,7 @@ END $$;
 
 -- Answers the first reads, until the rows have 16 MiB. Each gets an epoch, and each row has the
 -- place of its read. One statement finds the epoch and the rows, so they are of one moment.
-CREATE OR REPLACE PROCEDURE ordu_read(
+CREATE OR REPLACE PROCEDURE @schema@.ordu_read(
     store bigint, page_bytes bigint,
     -- So many reads come first. Each is of one row, and has only a start.
     singles integer,
@@ -152,7 +178,7 @@ CREATE OR REPLACE PROCEDURE ordu_read(
     OUT epochs bigint[], OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
     answer_bytes CONSTANT bigint := 16 << 20;
     entry record;
     paged record;
@@ -162,8 +188,9 @@ BEGIN
     -- The start of a statement costs more than a row, so these reads share one.
     FOR entry IN
         SELECT item,
-            (SELECT epoch FROM ordu_shards WHERE shard = shards[item] AND kind = kinds[item]),
-            (SELECT bytes FROM ordu_rows
+            (SELECT epoch FROM @schema@.ordu_shards
+            WHERE shard = shards[item] AND kind = kinds[item]),
+            (SELECT bytes FROM @schema@.ordu_rows
             WHERE hash = hashes[item] AND kind = kinds[item] AND key = keys[item]
                 AND row_key = starts[item])
         FROM generate_series(1, singles) AS item
@@ -182,14 +209,15 @@ BEGIN
         page_end := size + page_bytes;
         FOR paged IN
             SELECT row_key, bytes,
-                (SELECT epoch FROM ordu_shards WHERE shard = shards[item] AND kind = kinds[item])
+                (SELECT epoch FROM @schema@.ordu_shards
+                WHERE shard = shards[item] AND kind = kinds[item])
             FROM (SELECT) AS even_without_rows LEFT JOIN (
-                (SELECT row_key, bytes FROM ordu_rows
+                (SELECT row_key, bytes FROM @schema@.ordu_rows
                 WHERE NOT reversed[item] AND hash = hashes[item] AND kind = kinds[item]
                     AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
                 ORDER BY row_key LIMIT limits[item])
                 UNION ALL
-                (SELECT row_key, bytes FROM ordu_rows
+                (SELECT row_key, bytes FROM @schema@.ordu_rows
                 WHERE reversed[item] AND hash = hashes[item] AND kind = kinds[item]
                     AND key = keys[item] AND starts[item] <= row_key AND row_key < ends[item]
                 ORDER BY row_key DESC LIMIT limits[item])
@@ -208,19 +236,19 @@ BEGIN
 END $$;
 
 -- Each row has the place of its query.
-CREATE OR REPLACE PROCEDURE ordu_due(
+CREATE OR REPLACE PROCEDURE @schema@.ordu_due(
     store bigint, kinds text[], shards bigint[], untils bigint[], limits bigint[],
     after_dues bigint[], after_hashes bigint[], after_keys bytea[], after_row_keys bytea[],
     OUT places integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
     OUT row_keys bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
 BEGIN
     SELECT array_agg(item), array_agg(due), array_agg(hash), array_agg(key), array_agg(row_key)
     INTO places, dues, hashes, keys, row_keys
     FROM generate_series(1, cardinality(kinds)) AS item, LATERAL (
-        SELECT due, hash, key, row_key FROM ordu_rows
+        SELECT due, hash, key, row_key FROM @schema@.ordu_rows
         WHERE shard = shards[item] AND kind = kinds[item] AND due < untils[item]
             AND (due, hash, key, row_key)
                 > (after_dues[item], after_hashes[item], after_keys[item], after_row_keys[item])
@@ -229,15 +257,15 @@ BEGIN
     COMMIT;
 END $$;
 
-CREATE OR REPLACE PROCEDURE ordu_scan(
+CREATE OR REPLACE PROCEDURE @schema@.ordu_scan(
     store bigint, scanned_kind text, after_hash bigint, after_key bytea, most bigint,
     OUT hashes bigint[], OUT keys bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
 BEGIN
     SELECT array_agg(hash), array_agg(key) INTO hashes, keys FROM (
-        SELECT hash, key FROM ordu_rows
+        SELECT hash, key FROM @schema@.ordu_rows
         WHERE is_listed AND kind = scanned_kind AND (hash + 0, key) > (after_hash, after_key)
         ORDER BY hash + 0, key LIMIT most
     ) AS page;
@@ -245,14 +273,14 @@ BEGIN
 END $$;
 
 -- A page ends with the row that reaches 8 MB.
-CREATE OR REPLACE PROCEDURE ordu_export(
+CREATE OR REPLACE PROCEDURE @schema@.ordu_export(
     store bigint, after_hash bigint, after_kind text, after_key bytea, after_row_key bytea,
     most bigint,
     OUT kinds text[], OUT hashes bigint[], OUT keys bytea[], OUT row_keys bytea[],
     OUT contents bytea[], OUT dues bigint[], OUT listed boolean[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text := ordu_begin(store);
+    ignored text := @schema@.ordu_begin(store);
 BEGIN
     SELECT array_agg(kind), array_agg(hash), array_agg(key), array_agg(row_key), array_agg(bytes),
         array_agg(due), array_agg(is_listed)
@@ -260,7 +288,7 @@ BEGIN
     FROM (
         SELECT *, sum(length(bytes)) OVER (ORDER BY hash, kind, key, row_key) AS size
         FROM (
-            SELECT * FROM ordu_rows
+            SELECT * FROM @schema@.ordu_rows
             WHERE (hash, kind, key, row_key) > (after_hash, after_kind, after_key, after_row_key)
             ORDER BY hash, kind, key, row_key LIMIT most
         ) AS page

@@ -3,49 +3,105 @@
 //! Each script here is one message of the simple protocol. The server has all of it before it takes
 //! a lock, and ends the transaction without the client.
 
+use std::fmt;
+
+use ordu::store::StoreError;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
+
+use crate::pool::Pool;
 
 /// The version of a schema is the number of its steps. Only append to this list, and let each step
 /// keep the calls of the previous build working, because its nodes still run.
 pub(crate) const STEPS: &[&str] =
     &[concat!(include_str!("tables.sql"), include_str!("routines.sql"))];
 
-/// Returns the number of steps that the database has taken.
-pub(crate) async fn version(client: &Client) -> Result<usize, Error> {
-    let messages = match client.simple_query("SELECT version FROM ordu_manifest").await {
-        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(0),
-        result => result?,
-    };
-    let parse = |message: &SimpleQueryMessage| {
-        let SimpleQueryMessage::Row(row) = message else { return None };
-        row.get(0)?.parse().ok()
-    };
-    Ok(messages.iter().find_map(parse).unwrap_or(0))
+/// Stands before the name of each table and routine in a step, so `search_path` has no effect.
+const PLACEHOLDER: &str = "@schema@";
+
+/// The server would cut a longer name short, and two stores could then share a schema.
+const NAME_BYTES_MAX: usize = 63;
+
+/// The schema that has the tables and the routines. It displays as a quoted identifier.
+pub(crate) struct Schema(String);
+
+impl Schema {
+    pub(crate) fn new(name: &str) -> Result<Self, StoreError> {
+        // Dollar signs would end the body of a routine.
+        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || name.contains(['$', '\0']) {
+            return Err(StoreError::new(format!(
+                "its schema {name:?} is invalid; choose a name of 1 to {NAME_BYTES_MAX} bytes \
+                 without `$`"
+            )));
+        }
+        Ok(Self(format!("\"{}\"", name.replace('"', "\"\""))))
+    }
+
+    /// Returns the first schema in `search_path` that exists, and that the user may use.
+    pub(crate) async fn current(pool: &Pool) -> Result<Self, StoreError> {
+        let name = pool.run(async |client| select(client, "SELECT current_schema()").await).await?;
+        let advice = "its search_path has no usable schema; create one, or set `Postgres::schema`";
+        Self::new(&name.ok_or_else(|| StoreError::new(advice))?)
+    }
+
+    /// Returns the number of steps that the schema has taken.
+    pub(crate) async fn version(&self, client: &Client) -> Result<usize, Error> {
+        match select(client, &format!("SELECT version FROM {self}.ordu_manifest")).await {
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
+            result => Ok(result?.and_then(|version| version.parse().ok()).unwrap_or(0)),
+        }
+    }
+
+    /// Applies the missing `steps`, each in one transaction. Returns the version, which can be
+    /// higher.
+    pub(crate) async fn migrate(&self, client: &Client, steps: &[&str]) -> Result<usize, Error> {
+        let mut failure = None;
+        loop {
+            let version = self.version(client).await?;
+            let Some(step) = steps.get(version) else { return Ok(version) };
+            // A failure does not matter if another node has succeeded.
+            if let Some((_, error)) = failure.filter(|(failed, _)| *failed == version) {
+                return Err(error);
+            }
+            let mut script = String::from("SET LOCAL synchronous_commit = on;");
+            if 0 < version {
+                // Concurrent nodes wait for the row, and then fail: a version cannot be null.
+                script += &format!(
+                    "UPDATE {PLACEHOLDER}.ordu_manifest
+                     SET version = CASE version WHEN {version} THEN version + 1 END;
+                     SET LOCAL lock_timeout = 2000;"
+                );
+            }
+            script += step;
+            failure = self.execute(client, &script).await.err().map(|error| (version, error));
+        }
+    }
+
+    /// Creates the schema only if it is missing, because even `IF NOT EXISTS` needs a right.
+    async fn execute(&self, client: &Client, script: &str) -> Result<(), Error> {
+        let script = script.replace(PLACEHOLDER, &self.0);
+        match client.batch_execute(&script).await {
+            Err(error) if error.code() == Some(&SqlState::INVALID_SCHEMA_NAME) => {
+                client.batch_execute(&format!("CREATE SCHEMA {self}; {script}")).await
+            }
+            result => result,
+        }
+    }
 }
 
-/// Applies the missing `steps`, each in one transaction. Returns the version, which can be higher.
-pub(crate) async fn migrate(client: &Client, steps: &[&str]) -> Result<usize, Error> {
-    let mut failure = None;
-    loop {
-        let version = version(client).await?;
-        let Some(step) = steps.get(version) else { return Ok(version) };
-        // A failure does not matter if another node has succeeded.
-        if let Some((_, error)) = failure.filter(|(failed, _)| *failed == version) {
-            return Err(error);
-        }
-        let mut script = String::from("SET LOCAL synchronous_commit = on;");
-        if 0 < version {
-            // Concurrent nodes wait for the row, and then fail because a version cannot be null.
-            script += &format!(
-                "UPDATE ordu_manifest
-                 SET version = CASE version WHEN {version} THEN version + 1 END;
-                 SET LOCAL lock_timeout = 2000;"
-            );
-        }
-        script += step;
-        failure = client.batch_execute(&script).await.err().map(|error| (version, error));
+impl fmt::Display for Schema {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
+}
+
+/// Returns the first value that `query` finds.
+async fn select(client: &Client, query: &str) -> Result<Option<String>, Error> {
+    let first_value = |message: &SimpleQueryMessage| {
+        let SimpleQueryMessage::Row(row) = message else { return None };
+        row.get(0).map(String::from)
+    };
+    Ok(client.simple_query(query).await?.iter().find_map(first_value))
 }
 
 #[cfg(all(test, unix))]
@@ -55,6 +111,14 @@ mod tests {
 
     use super::*;
     use crate::{Postgres, TestServer};
+
+    #[test]
+    fn each_table_and_routine_is_named_with_its_schema() {
+        for line in STEPS.concat().lines().filter(|line| !line.trim().starts_with("--")) {
+            let rest = line.replace("@schema@.ordu_", "").replace("CREATE INDEX ordu_", "");
+            assert!(!rest.contains("ordu_"), "{line}");
+        }
+    }
 
     #[tokio::test]
     async fn later_step_runs_once_beside_an_older_node_and_a_failed_one_leaves_nothing() {
@@ -67,7 +131,8 @@ mod tests {
         let start = async |later: &[&str]| {
             let new = Postgres::new(server.url());
             let steps = [STEPS, later].concat();
-            new.pool()?.run(async |client| migrate(client, &steps).await).await
+            let schema = Schema::new("public")?;
+            new.pool()?.run(async |client| schema.migrate(client, &steps).await).await
         };
         let later = [
             "ALTER TABLE ordu_shards ADD IF NOT EXISTS runs integer DEFAULT 0;

@@ -1,5 +1,5 @@
 -- This table comes first. Concurrent creators wait here, and all but one fail.
-CREATE TABLE ordu_manifest (
+CREATE TABLE @schema@.ordu_manifest (
     version integer PRIMARY KEY,
     -- These are null until the first `ordu_prepare`.
     id bigint,
@@ -7,9 +7,14 @@ CREATE TABLE ordu_manifest (
     shards bigint
 );
 
-INSERT INTO ordu_manifest (version) VALUES (1);
+INSERT INTO @schema@.ordu_manifest (version) VALUES (1);
 
-CREATE TABLE ordu_shards (
+-- `ordu_take_slot` locks these rows. They never change.
+CREATE TABLE @schema@.ordu_slots (slot integer PRIMARY KEY);
+
+INSERT INTO @schema@.ordu_slots SELECT generate_series(0, 255);
+
+CREATE TABLE @schema@.ordu_shards (
     shard bigint,
     kind text COLLATE "C",
     epoch bigint NOT NULL,
@@ -19,7 +24,7 @@ CREATE TABLE ordu_shards (
 
 -- The free space lets an update stay in its page, and leave the indexes alone. By default, a
 -- vacuum would wait until a fifth of the table is dead.
-CREATE TABLE ordu_rows (
+CREATE TABLE @schema@.ordu_rows (
     hash bigint,
     shard bigint NOT NULL,
     due bigint,
@@ -36,9 +41,9 @@ CREATE TABLE ordu_rows (
     toast.autovacuum_vacuum_scale_factor = 0.02
 );
 
-CREATE INDEX ordu_due_rows ON ordu_rows (shard, kind, due, hash, key, row_key)
+CREATE INDEX ordu_due_rows ON @schema@.ordu_rows (shard, kind, due, hash, key, row_key)
 WHERE due IS NOT NULL;
 
 -- The primary key has the order of `hash`, but not that of `hash + 0`. So no plan for a scan takes
 -- it, and passes over the rows that are not listed.
-CREATE INDEX ordu_listed_rows ON ordu_rows (kind, (hash + 0), key) WHERE is_listed;
+CREATE INDEX ordu_listed_rows ON @schema@.ordu_rows (kind, (hash + 0), key) WHERE is_listed;

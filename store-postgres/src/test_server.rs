@@ -38,9 +38,73 @@ impl TestServer {
     /// `ORDU_NEEDS_POSTGRES`, it panics instead.
     pub fn start(settings: &[&str]) -> Option<Self> {
         let programs = Self::find("initdb")?.parent()?.to_owned();
-        let server = Self::create(programs, settings).expect("the temporary folder is writable");
+        let server = Self::create(programs).expect("the temporary folder is writable");
+        server.write("password", &server.password);
+        server.run("initdb", &["-Uordu", "-EUTF8", "--no-locale", "-N", "--pwfile=password"]);
+        let access = "host all,replication all all scram-sha-256";
+        server.write("data/pg_hba.conf", access);
+        let defaults = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''";
+        server.write("data/postgresql.conf", &format!("{defaults}\n{}", settings.join("\n")));
         server.resume();
         Some(server)
+    }
+
+    /// Starts an asynchronous standby of this server on another port. It has the same password, and
+    /// the settings of [`TestServer::start`].
+    pub fn start_standby(&self) -> Self {
+        let programs = self.programs.clone();
+        let mut standby = Self::create(programs).expect("the temporary folder is writable");
+        standby.password.clone_from(&self.password);
+        standby.run("pg_basebackup", &["-Ddata", "-cfast", "--no-sync", "-d", &self.url()]);
+        standby.write("data/postgresql.auto.conf", "wal_retrieve_retry_interval = 100");
+        standby.write("data/standby.signal", "");
+        standby.resume();
+        standby.follow(self);
+        standby
+    }
+
+    /// Links this standby to `primary`, and waits until it has all that is durable there.
+    pub fn follow(&self, primary: &Self) {
+        self.set("primary_conninfo", &primary.url());
+        let position = primary.sql("SELECT pg_current_wal_flush_lsn()");
+        self.wait_until(&format!(
+            "SELECT '{position}' <= flushed_lsn FROM pg_stat_wal_receiver
+             WHERE status = 'streaming'"
+        ));
+    }
+
+    /// Cuts the link of this standby. It receives nothing more until [`TestServer::follow`].
+    pub fn cut_link(&self) {
+        self.set("primary_conninfo", "");
+        self.wait_until("SELECT count(*) = 0 FROM pg_stat_wal_receiver");
+    }
+
+    /// Makes this standby a primary, and waits until it accepts writes.
+    pub fn promote(&self) {
+        self.run("pg_ctl", &["promote", "--timeout=300"]);
+    }
+
+    /// Makes the commits of this primary wait for a standby, which must be linked now.
+    pub fn make_synchronous(&self) {
+        self.set("synchronous_standby_names", "*");
+        self.wait_until("SELECT bool_or(sync_state = 'sync') FROM pg_stat_replication");
+        // The checkpointer tells the backends of this setting.
+        self.sql("CHECKPOINT");
+    }
+
+    fn set(&self, setting: &str, value: &str) {
+        let change = format!("ALTER SYSTEM SET {setting} = '{value}'");
+        self.run("psql", &["-Xc", &change, "-c", "SELECT pg_reload_conf()"]);
+    }
+
+    fn wait_until(&self, query: &str) {
+        for _ in 0..3_000 {
+            if self.sql(query) == "t" {
+                return;
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        panic!("this has not become true: {query}");
     }
 
     /// Returns the path of a program such as `pgbouncer`, or skips as [`TestServer::start`] does.
@@ -60,7 +124,7 @@ impl TestServer {
         found
     }
 
-    fn create(programs: PathBuf, settings: &[&str]) -> io::Result<Self> {
+    fn create(programs: PathBuf) -> io::Result<Self> {
         let folder = tempfile::Builder::new().prefix("ordu-postgres-").tempdir()?.keep();
         if folder.metadata()?.uid() == 0 {
             chown(&folder, Some(UNPRIVILEGED), Some(UNPRIVILEGED))?;
@@ -77,11 +141,6 @@ impl TestServer {
         let mut janitor = server.command("/bin/sh");
         janitor.args(["-c", JANITOR]).arg(server.programs.join("pg_ctl"));
         server.janitor = Some(janitor.stdin(Stdio::piped()).process_group(0).spawn()?);
-        server.write("password", &server.password);
-        server.run("initdb", &["-Uordu", "-EUTF8", "--no-locale", "-N", "--pwfile=password"]);
-        server.write("data/pg_hba.conf", "host all all all scram-sha-256");
-        let defaults = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''";
-        server.write("data/postgresql.conf", &format!("{defaults}\n{}", settings.join("\n")));
         Ok(server)
     }
 

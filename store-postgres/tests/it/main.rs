@@ -7,6 +7,7 @@ mod copy;
 mod frozen;
 mod locked_row;
 mod plans;
+mod schemas;
 
 use std::time::Duration;
 
@@ -301,29 +302,6 @@ async fn failed_commit_leaves_no_key_and_no_state_in_the_log() {
     let error = store.commit(&[commit]).await.unwrap_err().to_string();
     assert!(error.contains("look in pg_locks"), "{error}");
     let log = server.run("/bin/cat", &["log"]);
-    assert!(log.contains("CALL ordu_commit"), "{log}");
+    assert!(log.contains(".ordu_commit($1"), "{log}");
     assert!(!log.contains("hush") && !log.contains("68757368"), "{log}");
-}
-
-/// The standby never connects. The first attempt is cancelled while it waits for the standby, so
-/// the primary shows its rows.
-#[tokio::test]
-async fn repeated_commit_waits_for_the_synchronous_replica() {
-    let Some(server) = TestServer::start(&["autovacuum = off", NO_FSYNC]) else { return };
-    opened(server.url()).await;
-    server.stop();
-    server.write("data/postgresql.auto.conf", "synchronous_standby_names = 'absent'");
-    server.resume();
-    let store = Postgres::new(server.url());
-    let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    for _ in 0..2 {
-        tokio::select! {
-            answer = commit(&store, &["7"]) => panic!("the commit has not waited: {answer:?}"),
-            () = eventually(async || !server.sql(waiting).is_empty()) => (),
-        }
-        server.sql(cancel);
-        eventually(async || server.sql(waiting).is_empty()).await;
-        eventually(async || server.sql("SELECT sequence FROM ordu_shards") == "1").await;
-    }
 }
