@@ -113,7 +113,7 @@ pub mod operations {
 /// Where children run: strategies, requirements, weights and moves.
 pub mod placement {
     pub use ordu_core::placement::{
-        Candidate, Choice, Cordon, CordonView, Exclusion, Move, MovePlan, Placement,
+        Candidate, Choice, Cordon, CordonView, Exclusion, Fitness, Move, MovePlan, Placement,
         PlacementStrategy, Rebalance, Requirement,
     };
     pub use ordu_core::ring::Weight;

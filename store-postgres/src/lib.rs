@@ -21,9 +21,10 @@ use std::fmt;
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
+use ordu::Blob;
 use ordu::store::{
-    Commit, DueQuery, DueRow, Key, Manifest, Page, Read, Row, RowId, Shard, Store, StoreError,
-    StoreErrorKind,
+    Commit, DueQuery, DueRow, Heartbeat, Key, Manifest, Page, Read, Row, RowId, Shard, Store,
+    StoreError, StoreErrorKind,
 };
 use tokio_postgres::Client;
 
@@ -135,6 +136,10 @@ impl Store for Postgres {
         limit: usize,
     ) -> Result<Vec<Key>, StoreError> {
         self.procedures().await?.scan(kind, after, limit).await
+    }
+
+    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
+        self.procedures().await?.heartbeat(heartbeat).await
     }
 
     async fn export(

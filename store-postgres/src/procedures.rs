@@ -1,8 +1,8 @@
 //! The arguments and the results of the procedures in `routines.sql`.
 
 use ordu::store::{
-    Commit, DueQuery, DueRow, Key, Manifest, PAGE_BYTES, Page, Read, Row, RowId, Selection, Shard,
-    StoreError,
+    Commit, DueQuery, DueRow, Heartbeat, Key, Manifest, PAGE_BYTES, Page, Read, Row, RowId,
+    Selection, Shard, StoreError,
 };
 use ordu::{Blob, WallTime};
 
@@ -183,6 +183,20 @@ impl<'a> Procedures<'a> {
             .value(bytes_after(after.map(Key::bytes)))
             .value(signed(limit));
         Ok(keys(&call.run(2).await?).collect())
+    }
+
+    pub(crate) async fn heartbeat(
+        &self,
+        Heartbeat { note, removed }: &Heartbeat,
+    ) -> Result<Vec<(u64, Blob)>, StoreError> {
+        let call = self
+            .call("ordu_heartbeat")
+            .value(note.as_ref().map(|(member, _)| member.cast_signed()))
+            .value(note.as_ref().map(|(_, note)| note.as_bytes()))
+            .array(removed, |member| member.cast_signed());
+        let outputs = call.run(2).await?;
+        let members = outputs.array("members").into_iter().map(i64::cast_unsigned);
+        Ok(members.zip(outputs.array::<&[u8]>("notes").into_iter().map(Blob::from)).collect())
     }
 
     pub(crate) async fn export(

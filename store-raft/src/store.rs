@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ordu::Blob;
 use ordu::store::{
-    self, Commit, DueQuery, DueRow, Embedded, Key, Manifest, Page, ROW_KEY_BYTES_MAX, Row, RowId,
-    Shard, Store, StoreError,
+    self, Commit, DueQuery, DueRow, Embedded, Heartbeat, Key, Manifest, Page, ROW_KEY_BYTES_MAX,
+    Row, RowId, Shard, Store, StoreError,
 };
 
 use crate::Raft;
@@ -94,6 +95,11 @@ macro_rules! impl_store {
                 limit: usize,
             ) -> Result<Vec<(RowId, Row)>, StoreError> {
                 ask!(self, Read(Query::Export { after: after.cloned(), limit }), Rows)
+            }
+
+            /// Only a majority has a leader, so no notes are needed.
+            async fn heartbeat(&self, _: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
+                self.commit(&[]).await.map(|_| Vec::new())
             }
 
             fn embedded(&self) -> Option<Arc<dyn Embedded>> {

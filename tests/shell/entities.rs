@@ -5,6 +5,8 @@ mod bank;
 mod books;
 mod history;
 mod load;
+mod probes;
+mod sickness;
 mod workload;
 mod world;
 

@@ -11,7 +11,7 @@ use crate::api::transport::RejectionKind;
 use crate::crdt::CausalToken;
 use crate::placement::Cordon;
 use crate::resolution::Precedence;
-use crate::spec::{ChildSpec, VoterChange};
+use crate::spec::{ChildSpec, Fitness, VoterChange};
 use crate::types::{Address, Blob, ChildId, Name, NodeId, ProcessId, Scope, WallTime};
 use crate::wire::message::Envelope;
 
@@ -95,6 +95,8 @@ pub enum Input {
     /// Each `true` also restarts the timeout of a leave. Repeat it when a stopping process has made
     /// progress.
     HoldLeave(bool),
+    /// The kinds for which this node is not fit. They replace all earlier ones.
+    Fitness(Vec<(String, Fitness)>),
 }
 
 /// A request of a user. The reply reflects only what this node knows.

@@ -16,7 +16,7 @@ use crate::api::exit::ExitReason;
 use crate::api::start::Start;
 use crate::crdt::CausalToken;
 use crate::ring::Weight;
-use crate::spec::{VoterRecord, VoterSet};
+use crate::spec::{Fitness, VoterRecord, VoterSet};
 use crate::types::{
     Address, Blob, ChildId, Generation, Incarnation, Labels, Name, NodeId, ProcessId, Role, Scope,
     Time,
@@ -328,9 +328,16 @@ pub struct MemberView {
     /// The member's share of the children, relative to other members
     /// ([`Config::weight`](crate::Config)).
     pub weight: Weight,
+    /// The kinds for which the member is not [fit](Fitness::Fit).
+    pub fitness: Vec<(String, Fitness)>,
 }
 
 impl MemberView {
+    /// Returns how well the member can run `kind`; `None` if it has no code for it.
+    pub fn fitness_for(&self, kind: &str) -> Option<Fitness> {
+        self.kinds.iter().any(|own| own == kind).then(|| Fitness::find(&self.fitness, kind))
+    }
+
     /// Returns the view of a member with `Role::Worker`, no address, and empty `kinds` and
     /// `labels`.
     pub fn new(node: NodeId, incarnation: Incarnation, status: MemberStatus) -> Self {
@@ -344,6 +351,7 @@ impl MemberView {
             labels: Labels::new(),
             full: false,
             weight: Weight::DEFAULT,
+            fitness: Vec::new(),
         }
     }
 }

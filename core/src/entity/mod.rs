@@ -1,8 +1,9 @@
 //! Entities as a state machine: values with methods that never lose what they have answered.
 //!
 //! [`Shards`] runs the shards that one node owns, and [`Retries`] repeats the call of one caller.
-//! Neither needs a [`Node`](crate::Node). A shell runs the code of users and the operations of the
-//! store, and decides nothing. `core/examples/entity.rs` is such a shell, without a runtime.
+//! [`StoreWatch`] tells whether the node should own any. None needs a [`Node`](crate::Node). A
+//! shell runs the code of users and the operations of the store, and decides nothing.
+//! `core/examples/entity.rs` is such a shell, without a runtime.
 //!
 //! ```text
 //!   Request ──▶ mailbox ──▶ turn ──▶ commit queue ──▶ store client ──▶ store
@@ -93,8 +94,10 @@ mod request_queue;
 mod rows;
 mod shard_record;
 mod shards;
+mod sides;
 pub mod store;
 mod store_client;
+mod store_watch;
 #[cfg(test)]
 mod tests;
 mod timer_queue;
@@ -126,4 +129,5 @@ pub use crate::entity::rows::{
 };
 pub use crate::entity::shard_record::ShardRecord;
 pub use crate::entity::shards::Shards;
+pub use crate::entity::store_watch::{Obstacle, Probe, StoreWatch};
 pub use crate::entity::timers::{Firing, Timers};

@@ -74,6 +74,16 @@ pub enum Failure {
     TimedOut,
 }
 
+/// Changes the **notes** of a store, by which nodes find each other although they have no link.
+/// Notes are no rows: they need not be durable, and no copy or backup needs them.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Heartbeat {
+    /// A member, and up to 16 KiB that replace its note.
+    pub note: Option<(u64, Blob)>,
+    /// Other members, whose notes go. A store can skip a note that is being written.
+    pub removed: Vec<u64>,
+}
+
 /// Asks for rows of one entity.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Read {

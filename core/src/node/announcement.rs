@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::api::Config;
+use crate::spec::Fitness;
 use crate::wire::entry::{MemberEntry, Presence};
 
 /// The fields of this node's [`MemberEntry`] that can change, as last written.
@@ -15,6 +16,7 @@ pub(super) struct Announcement {
     /// Whether the node has reached its maximum number of children.
     is_full: bool,
     can_lease: bool,
+    fitness: Vec<(String, Fitness)>,
 }
 
 impl Announcement {
@@ -28,6 +30,10 @@ impl Announcement {
 
     pub(super) fn set_presence(&mut self, presence: Presence) {
         self.presence = presence;
+    }
+
+    pub(super) fn set_fitness(&mut self, fitness: Vec<(String, Fitness)>) {
+        self.fitness = fitness;
     }
 
     pub(super) fn can_lease(&self) -> bool {
@@ -62,6 +68,11 @@ impl Announcement {
 
     pub(super) fn entry(&self, config: &Config) -> MemberEntry {
         let runs_children = config.role.runs_children();
+        // Only the own kinds count, so that no input can enlarge the entry without a bound.
+        let fitness = config.kinds.iter().filter_map(|kind| {
+            let fitness = Fitness::find(&self.fitness, kind);
+            (fitness != Fitness::Fit).then(|| (kind.clone(), fitness))
+        });
         MemberEntry {
             address: config.address.clone(),
             kinds: if runs_children { config.kinds.clone() } else { Vec::new() },
@@ -73,6 +84,7 @@ impl Announcement {
             strategies: config.strategies.names().map(String::from).collect(),
             weight: config.weight,
             can_lease: self.can_lease,
+            fitness: fitness.collect(),
         }
     }
 }

@@ -527,7 +527,7 @@ impl Node {
     }
 
     /// A leaving node stays silent, because it waits for the acknowledgement of its last entry.
-    pub(super) fn announce_address(&mut self) {
+    pub(super) fn announce_change(&mut self) {
         let presence = self.announcement.presence();
         if self.me.is_some() && matches!(presence, Presence::Bootstrapping | Presence::Active) {
             self.write_member(presence);

@@ -79,7 +79,11 @@ impl Node {
             Input::Address(address) => {
                 self.membership.handle_address(address.clone());
                 self.config.address = address;
-                self.announce_address();
+                self.announce_change();
+            }
+            Input::Fitness(fitness) => {
+                self.announcement.set_fitness(fitness);
+                self.announce_change();
             }
         }
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::placement::moves::Cordon;
 use crate::ring::Ring;
 use crate::ring::Weight;
-use crate::spec::{ChildSpec, Exclusion, Placement};
+use crate::spec::{ChildSpec, Exclusion, Fitness, Placement};
 use crate::types::{Blob, Generation, Labels, Map, NodeId, Time, hash64};
 use crate::wire::entry::MemberEntry;
 
@@ -42,13 +42,6 @@ pub(crate) struct Restrictions {
     /// The rollouts of new code, by kind of child. Each value is the percentage of that kind's
     /// children that must run the new version of the code.
     pub(crate) rollouts: Map<Blob, u8>,
-}
-
-impl Restrictions {
-    /// Returns whether children may have to leave `node` because of a drain or a code rollout.
-    pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
-        !self.rollouts.is_empty() || self.cordons.get(node) == Some(&Cordon::Drained)
-    }
 }
 
 /// What this node knows about the state of the cluster.
@@ -167,6 +160,33 @@ impl CandidateSet {
             Some(Cordon::Closed) => Some(Exclusion::Cordoned),
             None => able.is_full.then_some(Exclusion::Full),
         }
+    }
+
+    /// Returns whether children may have to leave `node`: for a drain, a rollout or its fitness.
+    pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
+        let mut kinds = self.members.get(node).into_iter().flat_map(|member| &member.fitness);
+        !self.restrictions.rollouts.is_empty()
+            || self.restrictions.cordons.get(node) == Some(&Cordon::Drained)
+            || kinds.any(|(_, fitness)| *fitness == Fitness::Unfit)
+    }
+
+    /// Returns how `node` must give way to a member that is fit for `kind`. `is_able` tells whether
+    /// a member can run the child.
+    pub(crate) fn lack_of_fitness(
+        &self,
+        node: &NodeId,
+        kind: &str,
+        is_able: impl Fn(&NodeId) -> bool,
+    ) -> Option<Exclusion> {
+        let exclusion = match self.members.get(node)?.fitness_for(kind) {
+            Fitness::Fit => return None,
+            Fitness::Doubtful => Exclusion::Doubtful,
+            Fitness::Unfit => Exclusion::Unfit,
+        };
+        let is_alternative = |(other, member): (&NodeId, &MemberEntry)| {
+            member.fitness_for(kind) == Fitness::Fit && is_able(other)
+        };
+        self.members.iter().any(is_alternative).then_some(exclusion)
     }
 
     /// Returns whether `node` has the wrong version of the code for the child that `entry`

@@ -5,5 +5,6 @@ mod moves;
 
 pub use crate::placement::moves::{Cordon, CordonView, Move, MovePlan, Rebalance};
 pub use crate::spec::{
-    Candidate, Choice, Exclusion, Placement, PlacementStrategy, Requirement, UserStrategies,
+    Candidate, Choice, Exclusion, Fitness, Placement, PlacementStrategy, Requirement,
+    UserStrategies,
 };

@@ -72,24 +72,48 @@ pub enum Exclusion {
     /// The member has reached its maximum number of children, or its journal is full.
     #[error("has reached its maximum number of children")]
     Full,
+    /// The member is [doubtful](Fitness::Doubtful) for the kind, and a fit one can run the child.
+    #[error("doubts that it can run the child's kind; see its health")]
+    Doubtful,
+    /// The member is [unfit](Fitness::Unfit) for the kind, and a fit one can run the child.
+    #[error("cannot run the child's kind now; see its health")]
+    Unfit,
+}
+
+/// How well a member can run the children of a kind, by its own judgement. It matters only while a
+/// fit member can run the child, so a fault of all members moves and strands nothing.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Fitness {
+    /// The member knows of no trouble.
+    Fit,
+    /// The member keeps its children, but gets no new ones.
+    Doubtful,
+    /// Its children move away, as in a drain.
+    Unfit,
+}
+
+impl Fitness {
+    pub(crate) fn find(by_kind: &[(String, Self)], kind: &str) -> Self {
+        by_kind.iter().find(|(name, _)| name == kind).map_or(Self::Fit, |(_, fitness)| *fitness)
+    }
 }
 
 impl Exclusion {
-    /// Returns whether the exclusion is temporary: the member is full, cordoned or being drained,
-    /// or a rollout excludes it.
+    /// Returns whether the exclusion is temporary: the member is full, not fit, cordoned or being
+    /// drained, or a rollout excludes it.
     pub(crate) fn is_temporary(&self) -> bool {
         self.ends_runs() || self.allows_runs()
     }
 
     /// Returns whether this exclusion also forces a running child to move off the member.
     pub(crate) fn ends_runs(&self) -> bool {
-        matches!(self, Self::Version | Self::Drained)
+        matches!(self, Self::Version | Self::Drained | Self::Unfit)
     }
 
     /// Returns whether this exclusion bars only new children from the member. A child that already
     /// runs there may then stay.
     pub(crate) fn allows_runs(&self) -> bool {
-        matches!(self, Self::Cordoned | Self::Full)
+        matches!(self, Self::Cordoned | Self::Full | Self::Doubtful)
     }
 }
 

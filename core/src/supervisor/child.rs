@@ -422,15 +422,21 @@ impl Child {
             !self.is_given_up_by(other)
                 && exclusion.is_none_or(|exclusion| exclusion.allows_runs() && runs())
         };
+        let lack_of_fitness =
+            |node: &NodeId| candidate_set.lack_of_fitness(node, &spec.kind, is_able);
+        // A rollout gives way to fitness. Otherwise the two together could exclude all members.
+        let is_fit = |other: &NodeId| is_able(other) && lack_of_fitness(other).is_none();
         if exclusion.as_ref().is_some_and(|exclusion| !exclusion.is_temporary()) {
             exclusion
         } else if self.is_given_up_by(node) {
             Some(Exclusion::GaveUp)
-        } else if candidate_set.has_wrong_version(node, (&spec.kind, current.generation()), is_able)
+        } else if candidate_set.has_wrong_version(node, (&spec.kind, current.generation()), is_fit)
         {
             Some(Exclusion::Version)
-        } else {
+        } else if exclusion == Some(Exclusion::Drained) {
             exclusion
+        } else {
+            lack_of_fitness(node).or(exclusion)
         }
     }
 

@@ -95,7 +95,7 @@ impl Moves {
     pub(super) fn rebalance(&mut self, context: &Context<'_>, runs: &Runs) {
         let candidate_set = context.candidate_set;
         let config = context.config;
-        let has_orders = candidate_set.restrictions.may_end_runs_on(&config.id);
+        let has_orders = candidate_set.may_end_runs_on(&config.id);
         let may_move = has_orders || self.rebalancing(context).is_some();
         if context.is_leaving || !may_move || !self.due.is_empty() {
             return;

@@ -37,7 +37,7 @@ impl<'a> MovePlanner<'a> {
     /// Returns whether rebalancing, a drain or a rollout can move any child off this node.
     pub(super) fn may_move_from_here(&self) -> bool {
         self.config.rebalance != Rebalance::Passive
-            || self.candidate_set.restrictions.may_end_runs_on(&self.config.id)
+            || self.candidate_set.may_end_runs_on(&self.config.id)
     }
 
     /// Returns the node to which the local child `key` must move because of rebalancing, a drain or
@@ -56,10 +56,10 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Returns whether the child `key` must leave the node `from`, because an operator is draining
-    /// that node or rolling out new code.
+    /// that node or rolling out new code, or because that node is unfit.
     fn is_ordered(&self, key: ChildKey, from: &NodeId) -> bool {
         let exclusion = || self.children.child(&key)?.exclusion(from, self.candidate_set);
-        self.candidate_set.restrictions.may_end_runs_on(from)
+        self.candidate_set.may_end_runs_on(from)
             && exclusion().is_some_and(|exclusion| exclusion.ends_runs())
     }
 

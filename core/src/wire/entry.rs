@@ -24,7 +24,7 @@ use crate::codec;
 use crate::crdt::Dot;
 use crate::resolution::{Origin, Precedence, Rank};
 use crate::ring::Weight;
-use crate::spec::{ChildSpec, Outcome, Restart};
+use crate::spec::{ChildSpec, Fitness, Outcome, Restart};
 use crate::types::limits::{HANDOVERS_MAX, KINDS_MAX, STRATEGIES_MAX};
 use crate::types::{
     Address, Blob, ChildId, Generation, Incarnation, Labels, MemberId, MemberKey, Name, NodeId,
@@ -523,9 +523,16 @@ pub(crate) struct MemberEntry {
     pub(crate) weight: Weight,
     /// Whether the member can reach a majority of the voters.
     pub(crate) can_lease: bool,
+    /// The kinds for which the member is not fit.
+    #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
+    pub(crate) fitness: Vec<(String, Fitness)>,
 }
 
 impl MemberEntry {
+    pub(crate) fn fitness_for(&self, kind: &str) -> Fitness {
+        Fitness::find(&self.fitness, kind)
+    }
+
     /// Returns `None` if the member has no code for `kind`.
     pub(crate) fn version_of(&self, kind: &str) -> Option<u32> {
         let version =

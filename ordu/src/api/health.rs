@@ -56,6 +56,7 @@ impl Health {
         }
         problems.extend(found);
         problems.extend(node.entity_store().problems(now, node.runtime().wall()));
+        problems.extend(node.lack_of_owners());
         let mut queues = node.queues().into_longest();
         queues.retain(QueueView::is_slow);
         problems.extend((!queues.is_empty()).then_some(Problem::SlowQueues { queues }));

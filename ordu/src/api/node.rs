@@ -177,7 +177,9 @@ impl Node {
     /// after its start. So a rolling restart that waits here keeps the majority. Operations do not
     /// wait for that time.
     ///
-    /// A node with entities also waits for up to 2 s until the shards that it creates have started.
+    /// A node with entities is ready only while it can serve them. It must reach the store of its
+    /// cluster, decode a sample of each kind, and be on the side of a split that keeps the shards.
+    /// It also waits for up to 2 s until the shards that it creates have started.
     ///
     /// Fails if the node stops, for example because its secret or conflict rule differs from that
     /// of a peer.

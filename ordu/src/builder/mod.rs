@@ -487,7 +487,7 @@ impl NodeBuilder {
             cluster: self.tcp.cluster,
             address: address.into(),
             domains: self.domains,
-            entity_store: self.entities.entity_store(),
+            entity_store: self.entities.entity_store(config.id.clone()),
             tcp: self.parts.transport.clone(),
             mailbox_capacity: self.mailbox_capacity,
             always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),

@@ -195,7 +195,7 @@ fn explain(node: &Node, error: CallError) -> CallError {
     let trouble = if matches!(error, CallError::TimedOut { .. }) {
         store.store_trouble(now)
     } else if matches!(error, CallError::NoShard { .. }) {
-        store.delay(now).or_else(|| store.gauges().store_mismatch())
+        store.delay(now)
     } else {
         None
     };

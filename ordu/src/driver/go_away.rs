@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use ordu_core::{CallError, CallFailure, Input, LeaveError, Time};
 
 use crate::engine::mail::Mail;
+use crate::entity::heartbeats;
 use crate::links::Link;
 use crate::node::Node;
 
@@ -24,6 +25,8 @@ pub(super) async fn end_calls(node: Node, halfway: Time) {
     node.scheduler().until(runtime.now() + rest / 2, node.open_calls().ended()).await;
     if let Some(store) = node.entity_store().embedded() {
         node.scheduler().until(deadline, store.hand_over()).await;
+    } else {
+        heartbeats::end(node, deadline).await;
     }
     let go_aways = node.links().all().into_iter().map(|link| async move {
         (!close_link(node, &link, deadline).await).then(|| link.node.clone())

@@ -3,18 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::Blob;
 use ordu_core::entity::{Action, KindConfig};
+use ordu_core::{Blob, DiscardCause};
 
+use crate::collections::listing::Listing;
+use crate::collections::turn_rows::TurnRows;
 use crate::encoding::EncodingError;
 use crate::encoding::message::Message;
 use crate::entity::job::{self, JobFn};
 use crate::entity::turn::{self, TurnFn};
 use crate::instance::kind::Kind;
 use crate::node::Node;
-use crate::process::entity::Entity;
 use crate::process::entity::config::EntityConfig;
+use crate::process::entity::{Entity, commit};
 use crate::process::kind_of;
+
+type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, DiscardCause>;
 
 pub(super) struct EntityKind {
     name: &'static str,
@@ -23,6 +27,7 @@ pub(super) struct EntityKind {
     config: EntityConfig,
     run: TurnFn,
     run_job: JobFn,
+    list_collections: ListFn,
     /// The encoding of the default value.
     default: Vec<u8>,
     machine_config: fn(&Self, &Node) -> KindConfig,
@@ -37,6 +42,10 @@ impl EntityKind {
             config,
             run: turn::run::<E>,
             run_job: job::run::<E>,
+            list_collections: |state, rows| {
+                let value = commit::read::<E>(state, rows)?;
+                rows.list(|| commit::visit(&value))
+            },
             default: E::STATE.ok_or_else(advice)?.encode(&E::default())?,
             machine_config: Self::machine_config_of::<E>,
         })
@@ -56,6 +65,15 @@ impl EntityKind {
 
     pub(super) fn run_job(&self) -> JobFn {
         self.run_job
+    }
+
+    /// Decodes a stored `state`, and returns its maps and logs.
+    pub(super) fn list_collections(
+        &self,
+        state: &[u8],
+        rows: &TurnRows,
+    ) -> Result<Vec<Listing>, DiscardCause> {
+        (self.list_collections)(state, rows)
     }
 
     pub(super) fn turn_timeout(&self) -> Duration {

@@ -5,6 +5,7 @@
 pub(crate) mod copy;
 mod driver;
 mod events;
+pub(crate) mod heartbeats;
 mod job;
 mod kind;
 mod peers;
@@ -13,12 +14,13 @@ mod shard;
 mod store_calls;
 pub(crate) mod stranded;
 pub(crate) mod sweep;
+mod trial;
 mod turn;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join, join3};
 use ordu_core::NodeId;
 use ordu_core::entity::{Config, Input};
 use ordu_core::transport::Runtime;
@@ -96,9 +98,9 @@ impl EntitySetup {
         !self.kinds.is_empty()
     }
 
-    pub(crate) fn entity_store(&self) -> EntityStore {
+    pub(crate) fn entity_store(&self, node: NodeId) -> EntityStore {
         let embedded = self.store.as_ref().and_then(|store| store.embedded());
-        EntityStore::new(Arc::clone(&self.store_id), self.has_kinds(), embedded)
+        EntityStore::new(node, Arc::clone(&self.store_id), self.has_kinds(), embedded)
     }
 
     /// Checks that the store is there, and belongs to this cluster. Of an embedded store, it checks
@@ -170,8 +172,11 @@ impl EntitySetup {
         self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
         node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);
         let own = node.clone();
+        let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
         node.runtime().spawn(Box::pin(async move {
-            own.until_stopped(join(driver.run(), stranded::watch(&own, &**driver.store()))).await;
+            let stranded = stranded::watch(&own, &**driver.store());
+            let heartbeats = (!kinds.is_empty()).then(|| heartbeats::run(&own, &driver, &kinds));
+            own.until_stopped(join3(driver.run(), stranded, OptionFuture::from(heartbeats))).await;
             // A node that has panicked has not done this yet.
             driver.handle(Input::Stop);
         }));
@@ -192,7 +197,14 @@ impl EntitySetup {
                 }
                 let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
                 let store_id = *self.store_id.wait().await;
-                placement::ensure_shards(&node, &kinds, self.settings.shards, store_id).await;
+                let checks = async {
+                    node.lifecycle().joined().await;
+                    if self.has_kinds() && placement::check_store(&node).await.is_ok() {
+                        trial::run(&node, &*store, &self.kinds).await;
+                    }
+                };
+                let shards = self.settings.shards;
+                join(placement::ensure_shards(&node, &kinds, shards, store_id), checks).await;
             };
             node.until_stopped(join(OptionFuture::from(run_store), run_shards)).await;
         }));

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::placement::Placement;
-use ordu_core::{Map, MemberStatus, Scope, Set, Time};
+use ordu_core::placement::{Fitness, Placement};
+use ordu_core::{ChildView, Map, MemberId, MemberStatus, MemberView, Scope, Set, Time};
 
 use crate::call::shard::SHARDS;
+use crate::encoding::decode_own;
 use crate::node::Node;
+use crate::node::entity_store::SHARD_SUFFIX;
 use crate::process::supervisor::Supervisor;
 use crate::store::Shard;
 
@@ -23,14 +25,12 @@ const RETIRE_PERIOD: Duration = Duration::from_secs(10);
 /// How long no member must have had a kind, so that a restart of its only node keeps the shards.
 const RETIRE_AFTER: Duration = Duration::from_secs(60);
 
-const KIND_SUFFIX: &str = "/shard";
-
 /// A shard sets the deadlines of its stop itself, so its supervisor must not cut it off.
 const GRACE: Duration = Duration::from_secs(24 * 3_600);
 
 /// Returns the kind of the children that run the entities of `kind`.
 pub(crate) fn shard_kind(kind: &str) -> String {
-    format!("{kind}{KIND_SUFFIX}")
+    format!("{kind}{SHARD_SUFFIX}")
 }
 
 /// Starts the task that retires shards. Each node runs it, because the last node with an entity or
@@ -44,7 +44,7 @@ pub(crate) fn start_retirement(node: &Node) {
 /// does not wait behind thousands of starts. Ends by `deadline`, and after [`FIRST_ROUND_WAIT`].
 pub(crate) async fn wait_for_first_round(node: &Node, deadline: Time) {
     let own = node.view().read().members.get(node.id()).cloned();
-    if own.is_some_and(|own| own.kinds.iter().any(|kind| kind.ends_with(KIND_SUFFIX))) {
+    if own.is_some_and(|own| own.kinds.iter().any(|kind| kind.ends_with(SHARD_SUFFIX))) {
         let deadline = deadline.min(node.runtime().now() + FIRST_ROUND_WAIT);
         let created = node.until_stopped(node.lifecycle().shards_created());
         node.scheduler().until(deadline, created).await;
@@ -65,17 +65,52 @@ pub(crate) fn has_heir(node: &Node) -> bool {
         others.any(|member| member.status == MemberStatus::Alive && member.kinds.contains(kind))
     };
     let own = members.get(node.id()).into_iter().flat_map(|own| &own.kinds);
-    own.filter(|kind| kind.ends_with(KIND_SUFFIX)).all(is_taken)
+    own.filter(|kind| kind.ends_with(SHARD_SUFFIX)).all(is_taken)
+}
+
+/// Returns whether another member is fit for shards, and so reaches the store.
+pub(super) fn has_fit_heir(node: &Node) -> bool {
+    let is_fit = |member: &MemberView| {
+        let mut kinds = member.kinds.iter().filter(|kind| kind.ends_with(SHARD_SUFFIX));
+        kinds.any(|kind| member.fitness_for(kind) == Some(Fitness::Fit))
+    };
+    let members = &node.view().read().members;
+    let mut others = members.values().filter(|member| member.node != *node.id());
+    others.any(|member| member.status == MemberStatus::Alive && is_fit(member))
+}
+
+/// Returns the members that are not down, as the machines of entities identify them.
+pub(super) fn members_up(node: &Node) -> Vec<u64> {
+    let key = |member: &MemberView| MemberId::new(member.node.clone(), member.incarnation).key().0;
+    let members = &node.view().read().members;
+    members.values().filter(|member| member.status != MemberStatus::Down).map(key).collect()
+}
+
+/// Compares the store of this node with that of one shard, if there is a shard.
+pub(super) async fn check_store(node: &Node) -> Result<(), String> {
+    let scope = Scope::named(SHARDS);
+    let is_shard = |child: &ChildView| child.kind.ends_with(SHARD_SUFFIX);
+    let shard = node.view().read().scope(scope).children.views().find(is_shard);
+    let Some(shard) = shard else { return Ok(()) };
+    let spec = node.requests().inspect(move |machine| machine.spec(scope, shard.id)).await;
+    match spec.flatten().and_then(|spec| decode_own::<(u32, u64)>(&spec.args).ok()) {
+        Some((_, store_id)) => node.entity_store().meet(store_id),
+        None => Ok(()),
+    }
 }
 
 /// Keeps `count` shards of each of `kinds` running, because a shard without callers must still fire
-/// its timers. The arguments of a shard are its number and `store_id`. Never completes.
+/// its timers. The arguments of a shard are its number and `store_id`. Completes only if the
+/// cluster has another store.
 pub(super) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store_id: u64) {
     let supervisor = Supervisor::new(node, SHARDS);
     let runtime = node.runtime();
     loop {
         while node.lifecycle().ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
             runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
+        }
+        if !kinds.is_empty() && check_store(node).await.is_err() {
+            return;
         }
         let mut starts = Vec::new();
         for kind in kinds {
@@ -123,7 +158,7 @@ fn abandoned_kinds(node: &Node) -> Set<String> {
     let tables = node.view().read();
     let mut waiting = Set::new();
     for (kind, runs) in tables.scope(Scope::named(SHARDS)).children.kinds() {
-        if !runs && kind.ends_with(KIND_SUFFIX) {
+        if !runs && kind.ends_with(SHARD_SUFFIX) {
             waiting.insert(kind);
         }
     }

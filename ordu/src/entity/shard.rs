@@ -14,8 +14,8 @@ use crate::call::shard::{KeysQuery, ShardRequest};
 use crate::encoding::decode_own;
 use crate::entity::driver::{Ownership, ShardDriver};
 use crate::entity::kind::EntityKind;
-use crate::entity::store_calls;
 use crate::entity::turn::encode_reply;
+use crate::entity::{heartbeats, store_calls};
 use crate::instance::Incoming;
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::{Delivery, ReplyCell};
@@ -77,7 +77,7 @@ impl ShardChild {
             |(number, id): &(u32, u64)| number < count && store.id().is_none_or(|own| own == *id);
         let Some((number, store_id)) = decode_own(&local.instance().args()).ok().filter(is_ours)
         else {
-            return Err(store.gauges().meet_other_store());
+            return Err(store.standing().meet_other_store());
         };
         let shard = Shard::new(kind.name(), number, *count);
         Ok(Self {
@@ -92,44 +92,65 @@ impl ShardChild {
 
     async fn run(self) -> ProcessEvent {
         self.local.report_started().await;
-        if let Err(end) = self.wait_for_store().await {
-            return end;
+        loop {
+            if let Err(end) = self.wait_for_store().await {
+                return end;
+            }
+            if let Some(end) = self.serve().await {
+                return end;
+            }
         }
+    }
+
+    /// Owns the shard until its release. Returns `None` if the node has yielded it to a rival.
+    async fn serve(&self) -> Option<ProcessEvent> {
+        let standing = self.local.node().entity_store().standing();
         let ownership = self.driver.own(&self.local, &self.kind, self.shard.clone(), self.store_id);
         let mut released = pin!(ownership.released());
-        let mut end = ProcessEvent::Exited { failure: None };
+        let mut end = None;
         loop {
             select! {
                 biased;
-                () = &mut released => return end,
+                () = &mut released => {
+                    let exit = ProcessEvent::Exited { failure: None };
+                    return end.or(standing.may_own().then_some(exit));
+                }
                 next = self.local.instance().next() => match next {
                     Ok(Incoming::Message(delivery)) => self.receive(&ownership, delivery),
                     Ok(Incoming::Stop(reason)) => {
-                        end = STOPPED;
+                        end = Some(STOPPED);
                         let grace = self.grace(&reason);
+                        let must_hurry = heartbeats::must_hurry(self.local.node());
+                        let grace = if must_hurry { Duration::ZERO } else { grace };
                         self.driver.handle(Input::Release { id: ownership.id(), grace });
                     }
                     Ok(Incoming::Question(_) | Incoming::Merge(_)) => (),
-                    Err(end) => return end,
+                    Err(end) => return Some(end),
                 },
             }
         }
     }
 
-    /// Waits until an embedded store is there, and sends callers away meanwhile.
+    /// Waits until the node may open shards in its store, and sends callers away meanwhile.
     async fn wait_for_store(&self) -> Result<(), ProcessEvent> {
         let store = self.local.node().entity_store();
+        let mut admitted = pin!(async {
+            store.standing().wait_until_may_own().await;
+            store.wait_for_id().await
+        });
         let id = loop {
             select! {
                 biased;
-                id = store.wait_for_id() => break id,
+                id = &mut admitted => break id,
                 next = self.local.instance().next() => if let Incoming::Stop(_) = next? {
                     return Err(STOPPED);
                 },
             }
         };
         if id != self.store_id {
-            return Err(ProcessEvent::Exited { failure: Some(store.gauges().meet_other_store()) });
+            return Err(ProcessEvent::Exited {
+                failure: Some(store.standing().meet_other_store()),
+            });
         }
         Ok(())
     }

@@ -4,6 +4,8 @@ use std::pin::pin;
 
 use ordu_core::Time;
 use ordu_core::entity::store::{Answer, Attempt, Failure, Operation};
+use ordu_core::entity::{Obstacle, StoreWatch};
+use tokio::select;
 
 use crate::node::Node;
 use crate::store::{Store, StoreError};
@@ -23,7 +25,12 @@ pub(super) async fn run(
             Operation::Due(queries) => store.due(queries).await.map(Answer::Due),
         }
     };
-    let answer = limited(node, attempt.deadline, operation).await?;
+    let began_in_outage = node.entity_store().standing().obstacle() == Some(Obstacle::OutOfReach);
+    let answer = select! {
+        biased;
+        answer = limited(node, attempt.deadline, operation) => answer?,
+        () = outage_has_ended(node), if began_in_outage => return Err(Failure::TimedOut),
+    };
     let records = written_records(attempt);
     if 0 < records {
         let latency = node.runtime().now().since(attempt.since);
@@ -32,19 +39,30 @@ pub(super) async fn run(
     Ok(answer)
 }
 
+/// An attempt from an outage has a long timeout, and probably hangs on a dead connection.
+async fn outage_has_ended(node: &Node) {
+    node.entity_store().standing().wait_until_in_reach().await;
+    node.runtime().sleep_until(node.runtime().now() + StoreWatch::PERIOD).await;
+}
+
 pub(super) fn written_records(attempt: &Attempt) -> usize {
     let Operation::Commit(commits) = &attempt.operation else { return 0 };
     commits.iter().flat_map(|commit| &commit.writes).filter(|(id, _)| id.is_record()).count()
 }
 
-/// Turns a panic or an endless wait of the store into a failure, and logs each failure.
+/// Turns a panic or an endless wait of the store into a failure, and logs each failure. Each
+/// success shows that the node reaches the store.
 pub(super) async fn limited<T>(
     node: &Node,
     deadline: Time,
     operation: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, Failure> {
+    let began = node.runtime().now();
     let error = match node.scheduler().limit(deadline, pin!(catch_future(operation))).await {
-        Some(Ok(Ok(result))) => return Ok(result),
+        Some(Ok(Ok(result))) => {
+            node.entity_store().standing().record_success(node.runtime().now().since(began));
+            return Ok(result);
+        }
         Some(Ok(Err(error))) => Failure::Error(error.to_string()),
         Some(Err(text)) => Failure::Error(format!("it panicked: {text}")),
         // The node has stopped.

@@ -6,15 +6,19 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use ordu_core::entity::{self, ENTITY_BYTES_MAX, Report};
-use ordu_core::{LeaveError, Time, WallTime};
+use ordu_core::{LeaveError, NodeId, Time, WallTime};
 use tokio::sync::SetOnce;
 
 use crate::node::awaited_reads::AwaitedReads;
+use crate::node::standing::Standing;
 use crate::store::{Embedded, Store};
 use crate::telemetry::entity_gauges::{EntityGauges, EntityStats};
 use crate::telemetry::failed_message::FailedMessage;
 use crate::telemetry::problem::Problem;
 use crate::telemetry::queues::Queues;
+
+/// Turns the kind of an entity into the kind of its shards.
+pub(crate) const SHARD_SUFFIX: &str = "/shard";
 
 /// The shards that run on a node.
 pub(crate) trait LocalShards: Send + Sync {
@@ -48,6 +52,7 @@ pub(crate) struct EntityStore {
     has_entities: bool,
     embedded: Option<Arc<dyn Embedded>>,
     gauges: EntityGauges,
+    standing: Standing,
     awaited_reads: AwaitedReads,
     local_shards: OnceLock<Weak<dyn LocalShards>>,
 }
@@ -55,6 +60,7 @@ pub(crate) struct EntityStore {
 impl EntityStore {
     /// If the node has entities, its check of the store sets `id`.
     pub(crate) fn new(
+        node: NodeId,
         id: Arc<SetOnce<u64>>,
         has_entities: bool,
         embedded: Option<Arc<dyn Embedded>>,
@@ -65,6 +71,7 @@ impl EntityStore {
             has_entities,
             embedded,
             gauges: EntityGauges::default(),
+            standing: Standing::new(node),
             awaited_reads: AwaitedReads::default(),
             local_shards: OnceLock::new(),
         }
@@ -92,7 +99,7 @@ impl EntityStore {
             self.id.set(id).ok();
         }
         if self.id().is_some_and(|own| own != id) {
-            return Err(self.gauges.meet_other_store());
+            return Err(self.standing.meet_other_store());
         }
         Ok(())
     }
@@ -114,13 +121,30 @@ impl EntityStore {
         &self.awaited_reads
     }
 
-    /// Returns why the embedded store keeps this node from being ready.
+    pub(crate) fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// Returns whether the node has no entities, but has called some.
+    pub(crate) fn only_calls(&self) -> bool {
+        !self.has_entities && self.id().is_some() && self.local_shards().is_none()
+    }
+
+    /// Returns why the store keeps this node from being ready.
     pub(crate) fn delay(&self, now: Time) -> Option<String> {
-        self.embedded()?.delay().or_else(|| {
-            let trouble = || self.store_trouble(now);
-            let is_unchecked = self.has_entities && !self.id.initialized();
-            is_unchecked.then(|| trouble().unwrap_or_else(|| "this node still checks it".into()))
-        })
+        let embedded = self.embedded().and_then(|store| store.delay());
+        embedded.or_else(|| self.standing.store_mismatch()).or_else(|| self.obstacle(now))
+    }
+
+    /// Returns why this node cannot run its shards, with the words of the store if it has some.
+    fn obstacle(&self, now: Time) -> Option<String> {
+        let obstacle = self.standing.obstacle().filter(|_| self.has_entities)?;
+        Some(self.store_trouble(now).unwrap_or_else(|| obstacle.to_string()))
+    }
+
+    /// Returns why the release keeps this node from being ready.
+    pub(crate) fn decoding_doubt(&self) -> Option<String> {
+        self.standing.decoding_doubt().filter(|_| self.has_entities)
     }
 
     /// Returns the requests that wait for the entities of this node.
@@ -134,7 +158,7 @@ impl EntityStore {
 
     /// Returns why an operation of the store does not finish.
     pub(crate) fn store_trouble(&self, now: Time) -> Option<String> {
-        self.gauges.check_failure().or_else(|| self.local_shards()?.store_trouble(now))
+        self.local_shards()?.store_trouble(now).or_else(|| self.gauges.check_failure())
     }
 
     /// Returns the kinds to which the shards of this node have sent messages.
@@ -158,7 +182,8 @@ impl EntityStore {
     }
 
     pub(crate) fn problems(&self, now: Time, wall: WallTime) -> impl Iterator<Item = Problem> {
-        let trouble = self.store_trouble(now).or_else(|| self.gauges.store_mismatch());
+        let trouble = self.store_trouble(now).or_else(|| self.standing.store_mismatch());
+        let trouble = trouble.or_else(|| self.obstacle(now));
         let report = self.report();
         let failed = self.with_stranded(report.failed_messages, wall);
         let degradation =
@@ -183,7 +208,7 @@ impl EntityStore {
             }),
             degradation.map(|reason| Problem::StoreDegraded { reason }),
         ];
-        problems.into_iter().flatten()
+        self.standing.problems().into_iter().chain(problems.into_iter().flatten())
     }
 
     pub(crate) fn set_local_shards(&self, shards: Weak<dyn LocalShards>) {

@@ -8,6 +8,7 @@ pub(crate) mod entity_store;
 mod identity;
 pub(crate) mod local;
 pub(crate) mod operation;
+pub(crate) mod standing;
 pub(crate) mod tails;
 
 use std::fmt;
@@ -17,8 +18,9 @@ use std::time::Duration;
 
 use futures_util::future::select;
 use ordu_core::entity::CallIds;
+use ordu_core::placement::Fitness;
 use ordu_core::transport::Runtime;
-use ordu_core::{Address, Config, MemberView, NodeId, Time};
+use ordu_core::{Address, Config, MemberStatus, MemberView, NodeId, Time};
 use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::engine::Engine;
@@ -31,7 +33,7 @@ use crate::instance::processes::Processes;
 use crate::links::Links;
 use crate::links::open_calls::OpenCalls;
 use crate::links::publications::Publications;
-use crate::node::entity_store::EntityStore;
+use crate::node::entity_store::{EntityStore, SHARD_SUFFIX};
 use crate::node::identity::Identity;
 use crate::node::tails::Tails;
 use crate::telemetry::callbacks::CallbackPanics;
@@ -335,11 +337,33 @@ impl Node {
         select(pin!(self.lifecycle().stopped()), pin!(work)).await;
     }
 
-    /// Returns why this node does not count yet, although it has joined.
+    /// Returns why this node cannot serve, although it has joined.
     pub(crate) fn readiness_delay(&self) -> Option<String> {
         let now = self.runtime().now();
         let abstains = self.lifecycle().abstains(now);
-        self.entity_store().delay(now).or_else(|| abstains.then(|| Problem::Abstaining.to_string()))
+        let store = self.entity_store();
+        let entities = store.delay(now).or_else(|| store.decoding_doubt());
+        let problem = || self.lack_of_owners().or(abstains.then_some(Problem::Abstaining));
+        entities.or_else(|| Some(problem()?.to_string()))
+    }
+
+    /// Returns the problem of a node that only calls entities, if no member can serve them.
+    pub(crate) fn lack_of_owners(&self) -> Option<Problem> {
+        if !self.entity_store().only_calls() {
+            return None;
+        }
+        let mut has_owners = false;
+        for member in self.view().read().members.values() {
+            for kind in member.kinds.iter().filter(|kind| kind.ends_with(SHARD_SUFFIX)) {
+                let is_unfit = member.fitness_for(kind) == Some(Fitness::Unfit);
+                if member.status != MemberStatus::Down && !is_unfit {
+                    return None;
+                }
+                has_owners = true;
+            }
+        }
+        let reason = "each member with entities is down or unfit; see their health";
+        has_owners.then(|| Problem::StoreUnavailable { reason: reason.into() })
     }
 }
 

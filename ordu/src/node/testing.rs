@@ -162,7 +162,7 @@ pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
         cluster: String::new(),
         address: config.address.clone().into(),
         domains: Domains::default(),
-        entity_store: EntityStore::new(Arc::default(), false, None),
+        entity_store: EntityStore::new(config.id.clone(), Arc::default(), false, None),
         tcp: Weak::new(),
         mailbox_capacity: 8,
         always_encodes: false,

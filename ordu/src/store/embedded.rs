@@ -31,7 +31,7 @@ pub trait Embedded: Send + Sync + 'static {
     /// at the deadline of the call.
     async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8>;
 
-    /// Returns why the node is not ready yet. A ready node stays ready until it stops.
+    /// Returns why the node is not ready yet. After `None`, it stays `None`.
     fn delay(&self) -> Option<String>;
 
     /// Returns what an operator must mend, although calls may still succeed.

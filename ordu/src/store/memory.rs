@@ -11,8 +11,8 @@ use ordu_core::transport::Runtime;
 use ordu_core::{Blob, Map};
 
 use crate::store::{
-    Commit, DueQuery, DueRow, Key, Manifest, Page, Read, Row, RowId, Selection, Shard, Store,
-    StoreError,
+    Commit, DueQuery, DueRow, Heartbeat, Key, Manifest, Page, Read, Row, RowId, Selection, Shard,
+    Store, StoreError,
 };
 use crate::util::locks::lock;
 
@@ -53,6 +53,7 @@ struct MemoryTables {
     due: BTreeSet<(Arc<str>, u32, DueRow)>,
     /// The kind and the key of each listed record.
     listed: BTreeSet<(Arc<str>, Key)>,
+    notes: Map<u64, Blob>,
 }
 
 impl MemoryStore {
@@ -188,6 +189,14 @@ impl MemoryTables {
         found.map(|(.., row)| row.clone()).take(*limit).collect()
     }
 
+    fn heartbeat(&mut self, Heartbeat { note, removed }: Heartbeat) -> Vec<(u64, Blob)> {
+        self.notes.retain(|member, _| !removed.contains(member));
+        if let Some((member, note)) = note {
+            self.notes.insert(member, note);
+        }
+        self.notes.clone().into_iter().collect()
+    }
+
     fn scan(&self, kind: &Arc<str>, after: Option<Key>, limit: usize) -> Vec<Key> {
         let entry = |key| (Arc::clone(kind), key);
         let start = after.map_or(Included(entry(lowest_key())), |key| Excluded(entry(key)));
@@ -254,6 +263,11 @@ impl Store for MemoryStore {
             rows.map(|(id, row)| (id.clone(), row.clone())).collect()
         };
         self.run(find).await
+    }
+
+    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
+        let heartbeat = heartbeat.clone();
+        self.run(|content| content.heartbeat(heartbeat)).await
     }
 }
 

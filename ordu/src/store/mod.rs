@@ -13,9 +13,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ordu_core::Blob;
 pub use ordu_core::entity::store::{
-    Commit, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row, RowId, RowRange,
-    Selection, Shard,
+    Commit, DueQuery, DueRow, Heartbeat, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row,
+    RowId, RowRange, Selection, Shard,
 };
 pub use ordu_core::messages::Payload;
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,13 @@ pub trait Store: Send + Sync + 'static {
         after: Option<&RowId>,
         limit: usize,
     ) -> Result<Vec<(RowId, Row)>, StoreError>;
+
+    /// Applies `heartbeat`, and then returns each member with its note, in any order. Each node
+    /// calls this twice a second, so it should wait for no disk.
+    ///
+    /// A store that only one side of a split can reach may keep no notes, and return none. It must
+    /// still fail or hang while the node cannot reach it.
+    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError>;
 
     /// Returns the part that runs inside the node, for a store without a server. Default: `None`.
     fn embedded(&self) -> Option<Arc<dyn Embedded>> {

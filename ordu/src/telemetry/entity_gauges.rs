@@ -12,9 +12,6 @@ use crate::util::locks::lock;
 /// The timeout of a leave that no request has started, such as a leave after an eviction.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-const OTHER_STORE: &str =
-    "a shard belongs to another store; stop all nodes, and start them with the same one";
-
 /// The entities on one node.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
@@ -52,9 +49,7 @@ pub(crate) struct EntityGauges(Mutex<Readings>);
 #[derive(Default)]
 struct Readings {
     totals: EntityStats,
-    /// Only a restart of all nodes mends that.
-    has_met_other_store: bool,
-    /// Why the first check of an embedded store keeps failing.
+    /// Why the last heartbeat has failed, or before that, the first check of an embedded store.
     check_failure: Option<String>,
     leave: Option<Leave>,
     /// The first message to each kind that no member has.
@@ -69,16 +64,6 @@ struct Leave {
 }
 
 impl EntityGauges {
-    /// Records that a shard belongs to another store than this node. Returns the advice.
-    pub(crate) fn meet_other_store(&self) -> String {
-        lock(&self.0).has_met_other_store = true;
-        OTHER_STORE.into()
-    }
-
-    pub(crate) fn store_mismatch(&self) -> Option<String> {
-        lock(&self.0).has_met_other_store.then(|| OTHER_STORE.into())
-    }
-
     pub(crate) fn set_check_failure(&self, failure: Option<String>) {
         lock(&self.0).check_failure = failure;
     }

@@ -273,6 +273,38 @@ pub enum Problem {
         /// The text of the last error.
         reason: String,
     },
+    /// Nodes that this one cannot reach use its store: the other side of a split, or another
+    /// program. The larger side keeps the shards, and of equal sides the older one.
+    #[error(
+        "nodes that this one cannot reach use its store: {}; {}; repair the network or the seeds, \
+         or give each cluster its own store",
+        .nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "),
+        if *.keeps_shards { "this side keeps the shards" } else { "this node runs no shard" }
+    )]
+    StoreShared {
+        /// The other nodes, sorted by name.
+        nodes: Vec<NodeId>,
+        /// Whether the side of this node keeps the shards. If not, the node is not ready.
+        keeps_shards: bool,
+    },
+    /// At its start, the node could not decode a quarter of a sample of the stored entities, and at
+    /// least two. It is not ready, and leaves their shards to other members.
+    #[error(
+        "this release cannot decode {failed} of {sampled} sampled entities of kind {kind:?}, such \
+         as {key}: {reason}; roll it back, or delete these entities"
+    )]
+    KindUnreadable {
+        /// The kind of the entities.
+        kind: String,
+        /// How many entities of the sample do not decode.
+        failed: usize,
+        /// The size of the sample, up to 32.
+        sampled: usize,
+        /// The key of the first entity that does not decode.
+        key: String,
+        /// Why it does not decode.
+        reason: String,
+    },
     /// This node is a restarted voter, and waits until the leases that it granted have expired.
     #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
     Abstaining,
@@ -393,6 +425,8 @@ impl Problem {
             Self::UnknownFields { .. } => "unknown-fields",
             Self::Panicked { .. } => "panicked",
             Self::StoreUnavailable { .. } => "store-unavailable",
+            Self::StoreShared { .. } => "store-shared",
+            Self::KindUnreadable { .. } => "kind-unreadable",
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
             Self::TimersOverdue { .. } => "timers-overdue",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::Role;
-use ordu::store::{Commit, Fault, Key, MemoryStore, Read, Row, Shard, Store};
+use ordu::store::{Commit, Fault, Heartbeat, Key, MemoryStore, Read, Row, Shard, Store};
 use ordu::{Blob, CallError, Later, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
@@ -299,9 +299,20 @@ async fn call_takes_effect_once_if_the_owner_dies_between_commit_and_reply() {
     assert_eq!((call.await.unwrap(), b.entity::<Tally>("7").sum().await), (Ok(2), Ok(2)));
 }
 
+/// Safety does not depend on the heartbeats, so the test hides them.
 #[tokio::test(start_paused = true)]
-async fn two_sides_of_a_split_share_one_history_and_both_progress() {
+async fn two_owners_share_one_history_and_both_progress() {
     let (world, _, a) = World::with_tally().await;
+    let store = world.store.clone();
+    tokio::spawn(async move {
+        let mut removed = Vec::new();
+        loop {
+            let notes = store.heartbeat(&Heartbeat { note: None, removed }).await.unwrap();
+            removed = notes.into_iter().map(|(member, _)| member).collect();
+            tokio::time::sleep(SECOND / 50).await;
+        }
+    });
+    tokio::time::sleep(SECOND / 4).await;
     let b = started(world.node("b")).await.entity::<Tally>("7");
     assert_eq!((b.add(1).await, a.sum().await), (Ok(2), Ok(2)));
     world.set_fault(Fault::Delay(SECOND / 50));
@@ -413,7 +424,8 @@ async fn start_refuses_a_store_that_does_not_fit() {
 #[tokio::test(start_paused = true)]
 async fn shard_does_not_continue_on_another_store() {
     let (world, a, _) = World::with_tally().await;
-    let b = started(world.node("b").store(MemoryStore::new()).seeds(["a"])).await;
+    let b = world.node("b").store(MemoryStore::new()).seeds(["a"]).start().await.unwrap();
+    pass(1).await;
     a.abort().await;
     let error = b.entity::<Tally>("7").sum().timeout(60 * SECOND).await.unwrap_err();
     assert!(error.to_string().contains("another store"), "{error}");
@@ -432,7 +444,7 @@ async fn call_is_not_answered_from_another_store() {
         assert_eq!(client.entity::<Tally>("7").add(sum).await, Ok(sum));
     }
 
-    let _bridge = started(world.node("c").seeds(["a", "b"])).await;
+    let _bridge = world.node("c").seeds(["a", "b"]).start().await.unwrap();
     tokio::time::sleep(60 * SECOND).await;
     assert!(a.members().iter().any(|member| member.node == *b.id()));
     let mut refusals = 0;

@@ -37,6 +37,7 @@ mod queries;
 mod rotation;
 mod rows;
 mod shards;
+mod sick_nodes;
 #[cfg(unix)]
 mod signals;
 mod slow_links;

@@ -195,6 +195,13 @@ impl Store for Counted {
         epochs
     }
 
+    async fn heartbeat(
+        &self,
+        beat: &store::Heartbeat,
+    ) -> Result<Vec<(u64, ordu::Blob)>, StoreError> {
+        self.count().heartbeat(beat).await
+    }
+
     async fn read(&self, reads: &[store::Read]) -> Result<Vec<Page>, StoreError> {
         self.count().read(reads).await
     }

@@ -17,6 +17,7 @@ use ordu_sim::shell::{Lab, Log, MadsimRuntime, spawn};
 use ordu_store_raft::{Raft, SimulatedDisk};
 use ordu_transport_mem::{Config, Hub, Mem};
 
+use crate::entities::probes::{Echo, Tally};
 use crate::entities::workload::{Entry, Load, RECOVERY, Workload};
 
 /// Longer than an entity remembers a caller, or the store a deleted entity.
@@ -27,13 +28,20 @@ struct Machine<E> {
     clock_ahead_ms: Arc<AtomicI64>,
     /// How many of four operations of the store have a fault.
     store_faults: u64,
+    lasting_store_fault: Option<Fault>,
     disk: SimulatedDisk,
 }
 
 impl<E> Default for Machine<E> {
     fn default() -> Self {
         let disk = SimulatedDisk::default();
-        Self { running: None, clock_ahead_ms: Arc::default(), store_faults: 0, disk }
+        Self {
+            running: None,
+            clock_ahead_ms: Arc::default(),
+            store_faults: 0,
+            lasting_store_fault: None,
+            disk,
+        }
     }
 }
 
@@ -48,6 +56,7 @@ pub(super) struct World<E> {
     /// How many hosts form a store on their disks; 0 for the store in memory.
     replicas: usize,
     is_formed: AtomicBool,
+    has_probes: bool,
     /// The last one is a client.
     machines: Vec<Mutex<Machine<E>>>,
     entries: Mutex<Vec<Entry<E>>>,
@@ -75,6 +84,24 @@ where
     Load<E>: Workload,
 {
     pub(super) async fn boot(log: Log, has_disks: bool, pause: Duration) -> (Arc<Self>, Lab) {
+        Self::start(log, has_disks, pause, false).await
+    }
+
+    /// The workers also have the kinds [`Tally`] and [`Echo`].
+    pub(super) async fn boot_with_probes(
+        log: Log,
+        has_disks: bool,
+        pause: Duration,
+    ) -> (Arc<Self>, Lab) {
+        Self::start(log, has_disks, pause, true).await
+    }
+
+    async fn start(
+        log: Log,
+        has_disks: bool,
+        pause: Duration,
+        has_probes: bool,
+    ) -> (Arc<Self>, Lab) {
         let (workers, replicas) = [(3, 3), (3, 3), (5, 5), (5, 3)][below(4) as usize];
         let (workers, replicas) = if has_disks { (workers, replicas) } else { (3, 0) };
         let world = Arc::new(Self {
@@ -85,6 +112,7 @@ where
             pause,
             replicas,
             is_formed: AtomicBool::new(false),
+            has_probes,
             machines: (0..=workers).map(|_| Mutex::default()).collect(),
             entries: Mutex::default(),
             log,
@@ -184,7 +212,19 @@ where
         self.machine(index).clock_ahead_ms.store(ms.cast_signed(), Ordering::Relaxed);
     }
 
+    /// A disk takes the delay of `fault`, and is full in place of a refusal.
+    pub(super) fn set_lasting_store_fault(&self, index: usize, fault: Option<Fault>) {
+        let mut machine = self.machine(index);
+        machine.lasting_store_fault = fault;
+        machine.disk.set_full(fault == Some(Fault::Refuse));
+        let delay = if let Some(Fault::Delay(delay)) = fault { delay } else { Duration::ZERO };
+        machine.disk.set_delay(delay);
+    }
+
     fn store_fault(&self, index: usize) -> Fault {
+        if let Some(fault) = self.machine(index).lasting_store_fault {
+            return fault;
+        }
         let delay = up_to([10, 300, 4_000][below(3) as usize]);
         let faults = [Fault::Refuse, Fault::LoseAnswer(delay), Fault::Delay(delay)];
         let is_faulty = below(4) < self.machine(index).store_faults;
@@ -212,10 +252,13 @@ where
                 .seeds((0..client).filter(|seed| *seed != index).map(address))
                 .transport(Arc::new(mem))
                 .runtime(Arc::clone(&runtime));
-            let builder = match index == client {
+            let mut builder = match index == client {
                 true => builder.role(Role::Client),
                 false => self.add_store(load.add_entities(builder), index).shards(self.shards()),
             };
+            if self.has_probes && index != client {
+                builder = builder.entity::<Tally>(()).kind::<Echo>(());
+            }
             let Ok(node) = builder.start().await else { continue };
             self.machine(index).running = Some((node.clone(), Arc::clone(&load)));
             let stopped = async {
@@ -235,6 +278,15 @@ where
         lab.kill(host(index));
         self.hub.kill(&host(index).id());
         self.machine(index).running = None;
+    }
+
+    pub(super) fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    pub(super) fn heal_links(&self) {
+        self.hub.heal();
+        self.delay_links();
     }
 
     fn delay_links(&self) {

@@ -16,4 +16,5 @@ mod stored_calls;
 mod stores;
 mod timers;
 mod turns;
+mod watches;
 mod world;

@@ -47,6 +47,7 @@ impl Members {
             labels: entry.map(|entry| entry.labels.clone()).unwrap_or_default(),
             full: entry.is_some_and(|entry| entry.is_full),
             weight: entry.map_or(Weight::DEFAULT, |entry| entry.weight),
+            fitness: entry.map(|entry| entry.fitness.clone()).unwrap_or_default(),
         })
     }
 

@@ -28,6 +28,7 @@ impl MemberEntry {
             strategies: vec![],
             weight: Weight::DEFAULT,
             can_lease: false,
+            fitness: vec![],
         }
     }
 }
@@ -62,6 +63,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         labels,
         is_full: true,
         strategies: vec!["near".into()],
+        fitness: vec![("cart/2".into(), Fitness::Unfit)],
         ..MemberEntry::of_worker(Address::new("h:1").unwrap())
     };
     let rank_inputs = RankInputs {

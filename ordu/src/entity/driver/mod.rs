@@ -15,7 +15,7 @@ use ordu_core::entity::{
     AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Report, Response,
     ShardId, Shards, TurnId,
 };
-use ordu_core::{Map, MemberId, MemberStatus, MemberView, Name, Set, Time};
+use ordu_core::{Map, Name, Set, Time};
 use tokio::select;
 use tokio::sync::{Notify, Semaphore, SetOnce};
 
@@ -24,6 +24,7 @@ use crate::engine::mail::Mail;
 use crate::entity::driver::job_task::{JobSignals, JobTask};
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
 use crate::entity::kind::EntityKind;
+use crate::entity::placement::members_up;
 use crate::entity::turn::NodeShell;
 use crate::entity::{events, store_calls};
 use crate::instance::gate::Effect;
@@ -160,15 +161,15 @@ impl ShardDriver {
         if !self.node.is_ready() {
             return;
         }
-        let up = {
-            let key = |member: &MemberView| {
-                MemberId::new(member.node.clone(), member.incarnation).key().0
-            };
-            let view = self.node.view().read();
-            let up = view.members.values().filter(|member| member.status != MemberStatus::Down);
-            up.map(key).collect()
-        };
-        self.handle(Input::Members { own, up });
+        self.handle(Input::Members { own, up: members_up(&self.node) });
+    }
+
+    /// Ends the epochs of all shards at once. Their children stay.
+    pub(super) fn release_all(self: &Arc<Self>) {
+        let ids = Vec::from_iter(lock(&self.state).shards.keys().copied());
+        for id in ids {
+            self.handle(Input::Release { id, grace: Duration::ZERO });
+        }
     }
 
     /// Passes on the flushes and the ticks. Never completes.

@@ -13,6 +13,7 @@ mod history;
 mod load;
 mod node;
 mod proxy;
+mod standing;
 #[path = "../../../shell/entities/workload.rs"]
 mod workload;
 
@@ -151,11 +152,15 @@ impl Run<'_> {
         }
     }
 
-    fn start_node(&self, host: usize) -> NodeProcess {
-        let url = match self.server {
+    fn url(&self, host: usize) -> String {
+        match self.server {
             Some(server) => server.url_at(&self.folder.to_str().unwrap().replace('/', "%2F")),
             None => self.disk(host).display().to_string(),
-        };
+        }
+    }
+
+    fn start_node(&self, host: usize) -> NodeProcess {
+        let url = self.url(host);
         let ips = self.network.ips.clone();
         let shards = *self.shards.lock().unwrap();
         let setup = Setup { host, ips, url, shards, history: self.folder.join("history") };
@@ -380,9 +385,9 @@ fn check_lists(run: &Run<'_>, fault: Fault, seed: u64) -> Vec<Call> {
     let is_affected = |call: &&Call| call.end.as_ref().is_some_and(|(at, _)| span.start < *at);
     let calls: Vec<_> = history.calls().iter().filter(is_affected).cloned().collect();
     if fault == Fault::Split && run.server.is_some() {
-        // The margins leave out the commands that cut and heal.
-        let margin = Duration::from_secs(1);
-        check_both_sides_progress(&calls, host, span.start + margin..span.end - margin);
+        // The last second has the commands that heal.
+        let settled = span.start + Duration::from_secs(5)..span.end - Duration::from_secs(1);
+        check_majority_keeps_the_shards(&calls, host, settled);
     }
     if matches!(fault, Fault::KillOne | Fault::RollingRestart | Fault::CutCommits) {
         let failed: Vec<_> = calls.iter().filter(|call| has_failed(call)).collect();
@@ -391,15 +396,15 @@ fn check_lists(run: &Run<'_>, fault: Fault, seed: u64) -> Vec<Call> {
     calls
 }
 
-/// Each answer needs the current epoch, so the sides must take turns in each shard.
-fn check_both_sides_progress(calls: &[Call], alone: usize, split: Range<Duration>) {
+fn check_majority_keeps_the_shards(calls: &[Call], alone: usize, split: Range<Duration>) {
     let mut answers = [[0; KEYS as usize]; 2];
     for call in calls.iter().filter(|call| call.is_answered()) {
         let is_within = split.contains(&(call.began + wait_of(call)));
         answers[usize::from(call.host == alone)][call.request.key as usize] += u32::from(is_within);
     }
     println!("answers of each entity to the majority and to the minority: {answers:?}");
-    assert!(!answers.as_flattened().contains(&0), "one side starves");
+    assert!(!answers[0].contains(&0), "the majority starves");
+    assert_eq!(answers[1], [0; KEYS as usize], "the minority takes shards");
 }
 
 /// A turn that panics on demand does not count, even if the call was repeated.

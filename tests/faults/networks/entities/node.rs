@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use ordu::StartNodeError;
-use ordu::inspect::{Health, MemberStatus, Problem};
+use ordu::inspect::{MemberStatus, Problem};
 use ordu_launcher::wait_for;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
@@ -44,12 +44,18 @@ pub(super) struct Condition {
     pub(super) is_ready: bool,
     /// The code and the text of each problem.
     pub(super) problems: Vec<(String, String)>,
+    pub(super) fences: u64,
 }
 
 impl Condition {
-    fn new(health: &Health) -> Self {
+    pub(super) async fn read(node: &ordu::Node) -> Self {
+        let health = node.health().await;
         let describe = |problem: &Problem| (problem.code().to_owned(), problem.to_string());
-        Self { is_ready: health.is_ready, problems: health.problems.iter().map(describe).collect() }
+        Self {
+            is_ready: health.is_ready,
+            problems: health.problems.iter().map(describe).collect(),
+            fences: node.stats().entities.fences,
+        }
     }
 
     pub(super) fn has(&self, code: &str) -> bool {
@@ -124,7 +130,7 @@ where
         match request {
             Request::Ready => (),
             Request::Health => {
-                caller.answer(Condition::new(&runtime.block_on(async { node.health().await })));
+                caller.answer(runtime.block_on(Condition::read(&node)));
                 continue;
             }
             Request::AddReplica(host) => runtime.block_on(raft.add_replica(&host)).unwrap(),

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
@@ -20,6 +21,7 @@ const IDLE: &[u8] = b"Z\0\0\0\x05I";
 pub(super) struct Proxy {
     is_cutting: AtomicBool,
     commits: AtomicUsize,
+    stalled: Mutex<Vec<u32>>,
 }
 
 impl Proxy {
@@ -45,9 +47,15 @@ impl Proxy {
         self.commits.swap(0, SeqCst).div_ceil(4)
     }
 
+    /// From now on, passes no byte from or to exactly these processes.
+    pub(super) fn stall(&self, pids: Vec<u32>) {
+        *self.stalled.lock().unwrap() = pids;
+    }
+
     async fn relay(self: Arc<Self>, mut client: UnixStream, port: u16) -> io::Result<()> {
         let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
         server.set_nodelay(true)?;
+        let pid = client.peer_cred()?.pid().unwrap().cast_unsigned();
         let mut is_doomed = false;
         loop {
             let mut request = Vec::with_capacity(1 << 16);
@@ -61,6 +69,9 @@ impl Proxy {
                 && self.commits.fetch_add(1, SeqCst).is_multiple_of(4);
             if length == 0 || is_doomed && answer.ends_with(IDLE) {
                 return Ok(());
+            }
+            while self.stalled.lock().unwrap().contains(&pid) {
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
             server.write_all(&request).await?;
             client.write_all(&answer).await?;

@@ -1,0 +1,157 @@
+//! Decodes a sample of the stored entities before the node is ready, so that the rollout of a
+//! release that cannot read them stops at its first node. Nothing is written, and no hook runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use ordu_core::entity::{EntityRecord, Rows};
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, DiscardCause, Map};
+
+use crate::collections::listing::Listing;
+use crate::collections::turn_rows::{RowSource, TurnRows};
+use crate::entity::kind::EntityKind;
+use crate::entity::store_calls;
+use crate::node::Node;
+use crate::store::{Key, Read, Selection, Shard, Store, StoreError};
+use crate::telemetry::problem::Problem;
+use crate::util::panics::catch;
+
+/// Keys have the order of their hashes, so the first ones are a fair sample.
+const SAMPLE_SIZE: usize = 32;
+
+/// Of so many maps and logs of each entity, the sample has the last entry.
+const COLLECTIONS_MAX: usize = 4;
+
+/// The kinds that a node samples at once. Each can read [`SAMPLE_SIZE`] large records.
+const KINDS_AT_ONCE: usize = 4;
+
+/// A kind is unreadable with so many failures, if they are a quarter of its sample.
+const FAILURES_MIN: usize = 2;
+
+/// The timeout for one kind doubles up to its maximum, so that a slow store gets through.
+const TIMEOUT_MIN: Duration = Duration::from_secs(3);
+const TIMEOUT_MAX: Duration = Duration::from_secs(96);
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+
+/// How often a node looks whether an operator has repaired an unreadable kind.
+const PERIOD: Duration = Duration::from_secs(5);
+
+/// Completes once the node can decode all `kinds`.
+pub(super) async fn run(node: &Node, store: &dyn Store, kinds: &[Arc<EntityKind>]) {
+    let runtime = node.runtime();
+    let mut doubtful = kinds.to_vec();
+    loop {
+        let mut unreadable = Map::new();
+        for kinds in doubtful.chunks(KINDS_AT_ONCE) {
+            let problems = join_all(kinds.iter().map(|kind| judge(node, store, kind))).await;
+            for (kind, problem) in kinds.iter().zip(problems) {
+                unreadable.set(kind.name(), problem);
+            }
+        }
+        doubtful.retain(|kind| unreadable.contains_key(&kind.name()));
+        node.entity_store().standing().set_unreadable(unreadable);
+        if doubtful.is_empty() {
+            return;
+        }
+        runtime.sleep_until(runtime.now() + PERIOD).await;
+    }
+}
+
+async fn judge(node: &Node, store: &dyn Store, kind: &EntityKind) -> Option<Problem> {
+    let runtime = node.runtime();
+    let mut timeout = TIMEOUT_MIN;
+    loop {
+        let sample = decode_sample(node, store, kind);
+        if let Ok(problem) = store_calls::limited(node, runtime.now() + timeout, sample).await {
+            return problem;
+        }
+        timeout = TIMEOUT_MAX.min(2 * timeout);
+        runtime.sleep_until(runtime.now() + FAILURE_PAUSE).await;
+    }
+}
+
+async fn decode_sample(
+    node: &Node,
+    store: &dyn Store,
+    kind: &EntityKind,
+) -> Result<Option<Problem>, StoreError> {
+    let keys = store.scan(kind.name(), None, SAMPLE_SIZE).await?;
+    if keys.len() < FAILURES_MIN {
+        return Ok(None);
+    }
+    let count = node.entity_store().shards();
+    let shard_of = |key: &Key| Shard::new(kind.name(), key.shard(count), count);
+    let records = Vec::from_iter(keys.iter().map(|key| Read::record(shard_of(key), key.clone())));
+
+    let mut failures = Map::<&Key, String>::new();
+    let mut entries = Vec::new();
+    let mut decoders = Vec::new();
+    for (key, page) in keys.iter().zip(store.read(&records).await?) {
+        let Some(bytes) = page.into_bytes() else { continue };
+        match decode_record(node, kind, &bytes) {
+            Ok((turn, listings)) => {
+                for Listing { rows: range, codec } in listings.into_iter().take(COLLECTIONS_MAX) {
+                    let rows = Selection::Range { range, is_reversed: true, limit: 1 };
+                    entries.push(Read { shard: shard_of(key), key: key.clone(), rows });
+                    decoders.push((key, Arc::clone(&turn), codec));
+                }
+            }
+            Err(reason) => drop(failures.insert(key, reason)),
+        }
+    }
+    let pages = if entries.is_empty() { Vec::new() } else { store.read(&entries).await? };
+    for ((key, turn, codec), page) in decoders.into_iter().zip(pages) {
+        if let Some(bytes) = page.into_bytes()
+            && let Err(reason) = decode(&turn, || (codec.read)(&bytes))
+        {
+            failures.insert(key, reason);
+        }
+    }
+
+    let failed = failures.len();
+    let is_unreadable = FAILURES_MIN <= failed && keys.len() <= 4 * failed;
+    Ok(failures.pop_first().filter(|_| is_unreadable).map(|(key, reason)| {
+        let kind = kind.name().to_owned();
+        let key = key.bytes().to_string();
+        Problem::KindUnreadable { kind, failed, sampled: keys.len(), key, reason }
+    }))
+}
+
+/// Returns the collections of an entity, and the context in which their entries decode.
+fn decode_record(
+    node: &Node,
+    kind: &EntityKind,
+    bytes: &Blob,
+) -> Result<(Arc<TurnRows>, Vec<Listing>), String> {
+    let record = EntityRecord::decode(bytes)?;
+    let source = Arc::new(NoRows(node.clone()));
+    let turn = TurnRows::new(source, record.generation(), 0, record.state().cloned());
+    let listings = match record.state() {
+        Some(state) => decode(&turn, || kind.list_collections(state, &turn))?,
+        None => Vec::new(),
+    };
+    Ok((turn, listings))
+}
+
+/// Runs a decoder of the user, which can panic.
+fn decode<T>(
+    turn: &Arc<TurnRows>,
+    decoder: impl FnOnce() -> Result<T, DiscardCause>,
+) -> Result<T, String> {
+    catch(|| turn.enter(decoder)?)?.map_err(|cause| cause.to_string())
+}
+
+/// A decoder cannot await, so it reads no rows.
+struct NoRows(Node);
+
+impl RowSource for NoRows {
+    fn node(&self) -> &Node {
+        &self.0
+    }
+
+    fn read(self: Arc<Self>, _: Selection) -> BoxFuture<Rows> {
+        Box::pin(std::future::pending())
+    }
+}

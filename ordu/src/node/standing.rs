@@ -1,0 +1,122 @@
+//! Whether this node can serve its entities.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ordu_core::entity::{Obstacle, StoreWatch};
+use ordu_core::placement::Fitness;
+use ordu_core::{Map, NodeId};
+use tokio::sync::Notify;
+
+use crate::telemetry::problem::Problem;
+use crate::util::locks::{lock, wait_for};
+
+const OTHER_STORE: &str = "the shards of the cluster belong to another store; restart this node \
+    with that store, or stop all nodes and start them with the same one";
+
+/// What the checks of a node have found about its store and its release.
+pub(crate) struct Standing {
+    findings: Mutex<Findings>,
+    watch_changed: Notify,
+}
+
+struct Findings {
+    watch: StoreWatch,
+    /// Only a restart mends that.
+    has_met_other_store: bool,
+    /// The kinds that this release cannot decode; `None` until the node has looked.
+    unreadable: Option<Map<&'static str, Problem>>,
+    has_left: bool,
+}
+
+impl Standing {
+    pub(crate) fn new(node: NodeId) -> Self {
+        let findings = Findings {
+            watch: StoreWatch::new(node),
+            has_met_other_store: false,
+            unreadable: None,
+            has_left: false,
+        };
+        Self { findings: Mutex::new(findings), watch_changed: Notify::new() }
+    }
+
+    pub(crate) fn with_watch<T>(&self, change: impl FnOnce(&mut StoreWatch) -> T) -> T {
+        let result = change(&mut lock(&self.findings).watch);
+        self.watch_changed.notify_waiters();
+        result
+    }
+
+    pub(crate) fn record_success(&self, latency: Duration) {
+        lock(&self.findings).watch.handle_success(latency);
+    }
+
+    /// Records that a shard belongs to another store than this node. Returns the advice.
+    pub(crate) fn meet_other_store(&self) -> String {
+        lock(&self.findings).has_met_other_store = true;
+        OTHER_STORE.into()
+    }
+
+    pub(crate) fn store_mismatch(&self) -> Option<String> {
+        lock(&self.findings).has_met_other_store.then(|| OTHER_STORE.into())
+    }
+
+    pub(crate) fn set_unreadable(&self, kinds: Map<&'static str, Problem>) {
+        lock(&self.findings).unreadable = Some(kinds);
+    }
+
+    pub(crate) fn leave(&self) {
+        lock(&self.findings).has_left = true;
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        lock(&self.findings).has_left
+    }
+
+    pub(crate) fn may_own(&self) -> bool {
+        lock(&self.findings).watch.may_own()
+    }
+
+    pub(crate) async fn wait_until_may_own(&self) {
+        let may_own = |findings: &mut Findings| findings.watch.may_own().then_some(());
+        wait_for(&self.findings, &self.watch_changed, may_own).await;
+    }
+
+    pub(crate) async fn wait_until_in_reach(&self) {
+        let is_in_reach = |findings: &mut Findings| {
+            (findings.watch.obstacle() != Some(Obstacle::OutOfReach)).then_some(())
+        };
+        wait_for(&self.findings, &self.watch_changed, is_in_reach).await;
+    }
+
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        lock(&self.findings).watch.obstacle()
+    }
+
+    /// Returns why the node is not sure that it can decode its entities.
+    pub(crate) fn decoding_doubt(&self) -> Option<String> {
+        match &lock(&self.findings).unreadable {
+            Some(kinds) => kinds.values().next().map(Problem::to_string),
+            None => Some("this node still checks that it can decode its entities".into()),
+        }
+    }
+
+    pub(crate) fn fitness(&self, kind: &'static str) -> Fitness {
+        let findings = lock(&self.findings);
+        let is_unreadable = findings.unreadable.iter().any(|kinds| kinds.contains_key(&kind));
+        if findings.has_met_other_store || is_unreadable {
+            return Fitness::Unfit;
+        }
+        findings.watch.fitness()
+    }
+
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let findings = lock(&self.findings);
+        let mut problems =
+            Vec::from_iter(findings.unreadable.iter().flat_map(Map::values).cloned());
+        let nodes = findings.watch.rivals().to_vec();
+        if !nodes.is_empty() {
+            problems.push(Problem::StoreShared { nodes, keeps_shards: findings.watch.may_own() });
+        }
+        problems
+    }
+}

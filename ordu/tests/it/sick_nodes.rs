@@ -1,0 +1,274 @@
+//! A node that cannot serve its entities gives their shards away, is not ready, and says why.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use ordu::config::Role;
+use ordu::store::{Fault, MemoryStore};
+use ordu::test::Network;
+use ordu::{CallError, Log, Node, NodeBuilder, Turn};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::harness::{codes, pass, problems, started};
+
+const SHARDS: usize = 6;
+
+/// Long enough for rebalancing to begin.
+const PATIENCE: Duration = Duration::from_secs(12);
+
+const HANG: Fault = Fault::Delay(Duration::from_secs(3_600));
+
+#[derive(Default, Serialize, Deserialize)]
+struct Meter {
+    count: u64,
+    unit: u64,
+    readings: Log<u64>,
+}
+
+/// The environment counts the slow turns that have begun.
+#[ordu::entity(kind = "meter", env = Arc<AtomicU64>)]
+impl Meter {
+    fn count(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+
+    async fn count_slowly(&mut self, cx: &Turn<Self>) -> u64 {
+        cx.env().fetch_add(1, Ordering::Relaxed);
+        cx.sleep(Duration::from_millis(1_500)).await;
+        self.count()
+    }
+
+    fn set(&mut self, unit: u64, reading: u64) {
+        self.unit = unit;
+        self.readings.append(reading);
+    }
+}
+
+/// A release that reads no unit and no reading above 255.
+#[derive(Default, Serialize, Deserialize)]
+struct NarrowMeter {
+    count: u64,
+    unit: u8,
+    readings: Log<u8>,
+}
+
+#[ordu::entity(kind = "meter")]
+impl NarrowMeter {
+    fn count(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+}
+
+struct Cluster {
+    network: Network,
+    store: MemoryStore,
+    slow_turns: Arc<AtomicU64>,
+    /// The fault on the way from each node to the store.
+    faults: Arc<Mutex<[Option<Fault>; 3]>>,
+    nodes: Vec<Node>,
+}
+
+impl Cluster {
+    async fn new() -> Self {
+        let mut cluster = Self {
+            network: Network::new(),
+            store: MemoryStore::new(),
+            slow_turns: Arc::default(),
+            faults: Arc::default(),
+            nodes: Vec::new(),
+        };
+        for (index, name) in ["a", "b", "c"].into_iter().enumerate() {
+            let faults = Arc::clone(&cluster.faults);
+            let next = move || faults.lock().unwrap()[index];
+            let store = cluster.store.with_faults(cluster.network.runtime(), next);
+            let seed = cluster.nodes.first().map(Node::local_addr);
+            cluster.nodes.push(started(cluster.node(name, store).seeds(seed)).await);
+            // The heartbeats of the nodes get different phases.
+            sleep(Duration::from_millis(210)).await;
+        }
+        cluster.nodes[2].wait_converged().await.unwrap();
+        assert_eq!(cluster.shards(), [2; 3]);
+        cluster
+    }
+
+    fn node(&self, name: &str, store: MemoryStore) -> NodeBuilder {
+        let builder = self.network.node(name).store(store).shards(SHARDS as u32);
+        builder.entity::<Meter>(Arc::clone(&self.slow_turns))
+    }
+
+    fn set_faults(&self, faults: [Option<Fault>; 3]) {
+        *self.faults.lock().unwrap() = faults;
+    }
+
+    fn shards(&self) -> Vec<usize> {
+        self.nodes.iter().map(|node| node.stats().entities.shards).collect()
+    }
+
+    fn fences(&self) -> u64 {
+        self.nodes.iter().map(|node| node.stats().entities.fences).sum()
+    }
+
+    async fn readiness(&self) -> Vec<bool> {
+        join_all(self.nodes.iter().map(is_ready)).await
+    }
+}
+
+async fn is_ready(node: &Node) -> bool {
+    node.health().await.is_ready
+}
+
+fn meters(node: &Node, count: usize) -> impl Iterator<Item = MeterHandle> {
+    (0..count).map(|key| node.entity::<Meter>(key.to_string()))
+}
+
+/// Calls entities of all shards at once.
+async fn assert_counts(node: &Node, expected: u64) {
+    let counts = join_all(meters(node, 32).map(|meter| meter.count().into_future())).await;
+    assert_eq!(counts, vec![Ok(expected); 32]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_loses_the_store_fails_no_call() {
+    for fault in [Fault::Refuse, HANG, Fault::Delay(Duration::from_secs(2))] {
+        let cluster = Cluster::new().await;
+        assert_counts(&cluster.nodes[1], 1).await;
+
+        cluster.set_faults([Some(fault), None, None]);
+        assert_counts(&cluster.nodes[1], 2).await;
+        pass(30).await;
+        assert_eq!(cluster.shards(), [0, 3, 3]);
+        assert_eq!(cluster.readiness().await, [false, true, true]);
+        assert_eq!(codes(&cluster.nodes[0]).await, ["store-unavailable"]);
+
+        cluster.set_faults([None; 3]);
+        pass(2).await;
+        assert_eq!(cluster.readiness().await, [true; 3]);
+        pass(20).await;
+        assert_eq!(cluster.shards(), [2; 3]);
+        assert_counts(&cluster.nodes[0], 3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_shard_moves_if_all_nodes_lose_the_store() {
+    for fault in [Fault::Refuse, HANG] {
+        let cluster = Cluster::new().await;
+        let client = started(cluster.network.node("z").role(Role::Client).seeds(["a"])).await;
+        assert_counts(&client, 1).await;
+        let before = client.supervisor("shards").children();
+
+        cluster.set_faults([Some(fault); 3]);
+        pass(30).await;
+        assert_eq!(cluster.readiness().await, [false; 3]);
+        assert!(!is_ready(&client).await);
+        assert_eq!(codes(&client).await, ["store-unavailable"]);
+
+        cluster.set_faults([None; 3]);
+        assert_counts(&client, 2).await;
+        pass(20).await;
+        assert!(is_ready(&client).await);
+        assert_eq!(client.supervisor("shards").children(), before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn majority_keeps_the_shards_if_both_sides_reach_the_store() {
+    let cluster = Cluster::new().await;
+    let [a, b, c] = &cluster.nodes[..] else { panic!() };
+    cluster.network.split(&[a], &[b, c]);
+    pass(5).await;
+    let fences = cluster.fences();
+    for expected in 1..=10 {
+        let calls = meters(b, 32).map(|meter| meter.count_slowly().into_future());
+        assert_eq!(join_all(calls).await, vec![Ok(expected); 32]);
+    }
+    let error = a.entity::<Meter>("0").count_slowly().await.unwrap_err();
+    assert!(matches!(error, CallError::StoreUnavailable { .. }), "{error}");
+    assert_eq!(cluster.slow_turns.load(Ordering::Relaxed), 320);
+    assert_eq!(cluster.fences(), fences);
+    assert_eq!(cluster.readiness().await, [false, true, true]);
+    for node in &cluster.nodes {
+        assert!(codes(node).await.contains(&"store-shared"));
+    }
+
+    cluster.network.heal();
+    pass(30).await;
+    assert_counts(a, 11).await;
+    assert_eq!(cluster.shards(), [2; 3]);
+    assert_eq!(codes(a).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn program_without_seeds_takes_nothing_from_a_service() {
+    let cluster = Cluster::new().await;
+    let stranger = cluster.node("laptop", cluster.store.clone()).start().await.unwrap();
+    stranger.wait_ready().timeout(PATIENCE).await.unwrap_err();
+    assert_counts(&cluster.nodes[0], 1).await;
+    assert_eq!(cluster.fences(), 0);
+    let text = problems(&stranger).await[0].to_string();
+    assert!(text.contains("a, b, c; this node runs no shard"), "{text}");
+    let text = problems(&cluster.nodes[0]).await[0].to_string();
+    assert!(text.contains("laptop; this side keeps the shards"), "{text}");
+
+    stranger.abort().await;
+    pass(4).await;
+    assert_eq!(codes(&cluster.nodes[0]).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_after_a_leave_does_not_wait() {
+    let cluster = Cluster::new().await;
+    for node in &cluster.nodes {
+        drop(node.leave().await);
+    }
+    let began = Instant::now();
+    started(cluster.node("d", cluster.store.clone())).await;
+    assert!(began.elapsed() < Duration::from_millis(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_another_store_is_never_ready_and_gets_no_shard() {
+    let cluster = Cluster::new().await;
+    let before = cluster.nodes[0].supervisor("shards").children();
+    let other = cluster.node("d", MemoryStore::new()).seeds(["a"]).start().await.unwrap();
+    let error = other.wait_ready().timeout(PATIENCE).await.unwrap_err();
+    assert!(error.to_string().contains("another store"), "{error}");
+    assert_eq!(cluster.readiness().await, [true; 3]);
+    assert_eq!(cluster.nodes[0].supervisor("shards").children(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_is_not_ready_if_it_cannot_decode_a_quarter_of_its_entities() {
+    for (stored, bad, (unit, reading), is_refused) in [
+        (1, 1, (256, 256), false),
+        (2, 1, (256, 256), false),
+        (2, 2, (256, 0), true),
+        (32, 7, (256, 0), false),
+        (32, 8, (0, 256), true),
+        (40, 40, (256, 0), true),
+    ] {
+        let cluster = Cluster::new().await;
+        let old = &cluster.nodes[0];
+        for (index, meter) in meters(old, stored).enumerate() {
+            let call = if index < bad { meter.set(unit, reading) } else { meter.set(1, 1) };
+            call.await.unwrap();
+        }
+        let builder = cluster.network.node("d").seeds(["a"]).store(cluster.store.clone());
+        let new = builder.shards(SHARDS as u32).entity::<NarrowMeter>(()).start().await.unwrap();
+        let ready = new.wait_ready().timeout(PATIENCE).await;
+        assert_eq!(ready.is_err(), is_refused, "{bad} of {stored}");
+        if is_refused {
+            assert_eq!(codes(&new).await, ["kind-unreadable"]);
+            assert_eq!(cluster.shards(), [2; 3]);
+            for meter in meters(old, bad) {
+                meter.as_handle().delete().await.unwrap();
+            }
+            new.wait_ready().await.unwrap();
+        }
+    }
+}
