@@ -10,7 +10,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use ordu_core::entity::store::{
-    Answer, Commit, DueQuery, DueRow, Key, Operation, Page, Read, Row, RowId, Selection, Shard,
+    Answer, Commit, CommitId, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId,
+    Selection, Shard,
 };
 use ordu_core::entity::{
     Action, Arrival, CallIds, Change, Config, Correction, Finished, Input, KindConfig, Next, Now,
@@ -113,7 +114,14 @@ impl Node {
         let result = loop {
             let action = Action::Call { message: encode(more), idempotency_key: None };
             let store_id = Some(STORE_ID);
-            let request = Request { store_id, key: name.clone(), id, action, attempt: None };
+            let request = Request {
+                store_id,
+                key: name.clone(),
+                id,
+                action,
+                attempt: None,
+                seen: CommitId::default(),
+            };
             let response = self.serve(store, request, deadline);
             match retries.handle(self.now(), Ok(response)) {
                 Next::Reply(reply) => break Ok(decode(&reply)),
@@ -167,19 +175,14 @@ impl Node {
 /// A store for one shard, in memory.
 #[derive(Default)]
 struct Store {
-    epoch: u64,
-    sequence: u64,
+    fence: Fence,
     rows: BTreeMap<RowId, Row>,
 }
 
 impl Store {
     fn run(&mut self, operation: Operation) -> Answer {
         match operation {
-            Operation::Open(_) => {
-                self.epoch += 1;
-                self.sequence = 0;
-                Answer::Open(vec![self.epoch])
-            }
+            Operation::Open(_, step) => Answer::Open(vec![self.fence.open(step)]),
             Operation::Read(reads) => {
                 Answer::Read(reads.iter().map(|read| self.read(read)).collect())
             }
@@ -202,13 +205,12 @@ impl Store {
         if matches!(selection, Selection::Range { is_reversed: true, .. }) {
             rows.reverse();
         }
-        Page { epoch: self.epoch, rows: selection.take_page(rows) }
+        Page { epoch: self.fence.epoch(), last: self.fence.last(), rows: selection.take_page(rows) }
     }
 
     fn commit(&mut self, commit: Commit) -> bool {
-        let is_current = commit.epoch == self.epoch;
-        if is_current && self.sequence < commit.sequence {
-            self.sequence = commit.sequence;
+        let is_accepted = self.fence.accepts(&commit);
+        if self.fence.advance(&commit) {
             for (id, row) in commit.writes {
                 match row {
                     Some(row) => self.rows.insert(id, row),
@@ -216,7 +218,7 @@ impl Store {
                 };
             }
         }
-        is_current
+        is_accepted
     }
 
     fn due(&self, query: &DueQuery) -> Vec<DueRow> {

@@ -7,14 +7,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ordu_core::entity::{
-    Action, AttemptId, CallId, EntityRecord, JobReport, Request, Response, StoredCall,
+    Action, AttemptId, CallId, ClockReading, EntityRecord, JobReport, Request, Response, StoredCall,
 };
 use ordu_core::placement::Placement;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, Restart, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::builder::sandbox::idle_node;
-use crate::call::shard::{KeysQuery, SHARD_METHOD, SHARDS, ShardRequest};
+use crate::call::shard::{KeysQuery, SHARD_METHOD, SHARDS, ShardReply, ShardRequest};
 use crate::collections::value::encode_key;
 use crate::collections::{Cursor, Log, Map};
 use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES};
@@ -23,14 +23,14 @@ use crate::entity::{EntityView, shard_kind};
 use crate::instance::delivery::Delivery;
 use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, NoState};
-use crate::links::STORE_NUMBER;
 use crate::links::publications::{Author, PublicationStamp};
+use crate::links::{CLOCK_NUMBER, STORE_NUMBER};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::testing::{SECOND, process};
 use crate::process::Actor;
 use crate::process::handle::Handle;
-use crate::store::{Key, Shard};
+use crate::store::{CommitId, Key, Shard};
 use crate::tests::golden::{assert_golden, read_golden};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -46,6 +46,8 @@ struct Till;
 
 #[ordu::entity(kind = "till")]
 impl Till {}
+
+const SEEN: CommitId = CommitId { epoch: 7, sequence: 8 };
 
 fn node() -> Node {
     idle_node(process(1).member_id.node(), None)
@@ -87,7 +89,9 @@ fn messages_and_states_match_their_golden_file() {
     let handover = HandoverPayload::new(Some(state.clone()), unread.iter()).encode().unwrap();
     let questions = [ASK_MAILBOX, ASK_STATE, ASK_ROOM].concat();
     let store = STORE_NUMBER.to_le_bytes();
-    let samples = [&call[..], &publication, &state, &handover, &questions, &store];
+    let clock =
+        ordu_core::wire::encode(&(CLOCK_NUMBER, ClockReading::new(WallTime::from_millis(9))));
+    let samples = [&call[..], &publication, &state, &handover, &questions, &store, &clock];
     assert_golden("protocol-1/messages.txt", &samples.map(Vec::from));
 
     assert_eq!(HandoverPayload::decode(handover.clone()).encode(), Some(handover));
@@ -119,6 +123,7 @@ fn requests_to_shards_match_their_golden_file() {
             id,
             action,
             attempt: Some(attempt),
+            seen: SEEN,
         })
     };
     let stored = StoredCall { method: "add".into(), message: "add".into(), trace: None };
@@ -148,6 +153,8 @@ fn requests_to_shards_match_their_golden_file() {
         },
         ShardRequest::Hint(vec![Key::new("7")]),
         ShardRequest::AwaitedReads(key.clone()),
+        ShardRequest::Seen { store_id: 4, commit: SEEN },
+        ShardRequest::AcceptLoss,
     ];
     let requests = actions.into_iter().chain(reports).map(request).chain(others);
     let samples = requests.map(|request| encode(&request).unwrap());
@@ -189,9 +196,10 @@ fn responses_of_shards_match_their_golden_file() {
         Response::StoreUnavailable(text()),
         Response::ReplyLost(text()),
         Response::Superseded,
+        Response::WritesLost("jar/shard/2".into()),
     ];
     let responses = others.into_iter().chain(causes.map(Response::Discarded));
-    let samples = responses.map(|response| encode(&response).unwrap());
+    let samples = responses.map(|response| encode(&ShardReply { response, seen: SEEN }).unwrap());
     assert_golden("protocol-1/shard-responses.txt", &Vec::from_iter(samples));
 }
 

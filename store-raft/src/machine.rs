@@ -127,11 +127,11 @@ impl Machine {
         Ok(answer)
     }
 
-    /// Returns for each commit whether its epoch is the current one, by what has been applied.
+    /// Returns for each commit whether its shard accepts it, by what has been applied.
     pub(crate) fn check(&self, commits: &[Commit]) -> Vec<bool> {
         self.with_head(|head| {
             let is_current = |commit: &Commit| {
-                head.shards.get(&commit.shard).is_some_and(|fence| fence.epoch == commit.epoch)
+                head.shards.get(&commit.shard).is_some_and(|fence| fence.accepts(commit))
             };
             commits.iter().map(is_current).collect()
         })
@@ -299,17 +299,17 @@ impl Machine {
 /// Returns the pages of the first reads: of all, unless they exceed [`ANSWER_BYTES`].
 fn read_pages(state: &Mutex<State>, reads: &[Read]) -> io::Result<Vec<Page>> {
     let state = lock(state);
-    let epoch = |read: &Read| state.head().shards.get(&read.shard).map_or(0, |fence| fence.epoch);
-    let epochs = Vec::from_iter(reads.iter().map(epoch));
+    let fence = |read: &Read| state.head().shards.get(&read.shard).copied().unwrap_or_default();
+    let fences = Vec::from_iter(reads.iter().map(fence));
     let layers = state.rows().clone();
     drop(state);
 
     let mut pages = Vec::new();
     let mut sum = 0;
-    for (read, epoch) in reads.iter().zip(epochs) {
+    for (read, fence) in reads.iter().zip(fences) {
         let rows = layers.select(read)?;
         sum += rows.iter().map(|(row, bytes)| 8 + row.len() + bytes.len()).sum::<usize>();
-        pages.push(Page { epoch, rows });
+        pages.push(Page { epoch: fence.epoch(), last: fence.last(), rows });
         if ANSWER_BYTES <= sum {
             break;
         }

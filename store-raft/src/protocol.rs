@@ -12,7 +12,7 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf}
 use openraft::{BasicNode, EntryPayload};
 use ordu::NodeId;
 use ordu::store::{
-    Commit, DueQuery, DueRow, Key, Manifest, Page, Read, Row, RowId, Shard, StoreError,
+    Commit, DueQuery, DueRow, Fence, Key, Manifest, Page, Read, Row, RowId, Shard, StoreError,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ pub(crate) enum Command {
     /// Takes a node from them, unless it is the last.
     Remove(NodeId),
     Prepare(Manifest),
-    Open(Vec<Shard>),
+    Open(Vec<Shard>, u64),
     /// The log, each follower's message and the machine take a clone of an entry.
     Commit(Arc<[Commit]>),
 }
@@ -65,7 +65,7 @@ impl Command {
     fn weight(&self) -> usize {
         match self {
             Self::Form(_) | Self::Add(_) | Self::Remove(_) | Self::Prepare(_) => 0,
-            Self::Open(shards) => shards.iter().map(|shard| 8 + shard.kind().len()).sum(),
+            Self::Open(shards, _) => shards.iter().map(|shard| 8 + shard.kind().len()).sum(),
             Self::Commit(commits) => {
                 let writes = commits.iter().flat_map(|commit| &commit.writes);
                 writes.map(|(id, row)| write_weight(id, row.as_ref())).sum()
@@ -276,15 +276,6 @@ pub(crate) struct Head {
     pub(crate) manifest: Option<Manifest>,
     /// Each shard that was ever opened.
     pub(crate) shards: BTreeMap<Shard, Fence>,
-}
-
-/// Decides which commits of a shard take effect.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Fence {
-    /// The store refuses each commit of another epoch.
-    pub(crate) epoch: u64,
-    /// The sequence of the last commit that has written in this epoch, or 0.
-    pub(crate) sequence: u64,
 }
 
 impl Head {

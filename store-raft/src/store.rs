@@ -47,8 +47,8 @@ macro_rules! impl_store {
                 ask!(self, Write(Command::Prepare(proposed.clone())), Manifest)
             }
 
-            async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
-                ask!(self, Write(Command::Open(shards.to_vec())), Epochs)
+            async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
+                ask!(self, Write(Command::Open(shards.to_vec(), step)), Epochs)
             }
 
             async fn read(&self, reads: &[store::Read]) -> Result<Vec<Page>, StoreError> {

@@ -44,7 +44,7 @@ async fn storage_passes_the_suite_of_openraft() {
 /// Writes or removes one record, and makes a checkpoint.
 async fn save(machine: &Machine, row: Option<Row>) {
     let shard = Shard::new("kind", 0, 1);
-    let opened = machine.execute(Command::Open(vec![shard.clone()])).await;
+    let opened = machine.execute(Command::Open(vec![shard.clone()], 1)).await;
     let Ok(Answer::Epochs(epochs)) = opened else { panic!("{opened:?}") };
     let writes = vec![(shard.record_id(Key::new("key")), row)];
     let commit = Commit { shard, epoch: epochs[0], sequence: 1, writes };

@@ -1,10 +1,13 @@
 //! The promise of entities, under random faults of nodes, links, clocks and the store.
 
 mod accounts;
+mod alarms;
 mod bank;
 mod books;
+mod clocks;
 mod history;
 mod load;
+mod lost_writes;
 mod workload;
 mod world;
 

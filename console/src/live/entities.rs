@@ -45,6 +45,14 @@ fn kinds(node: &Node) -> BTreeSet<String> {
     all.filter_map(|kind| kind.strip_suffix("/shard").map(String::from)).collect()
 }
 
+pub(super) async fn accept_lost_writes(node: &Node) -> Result<String, ApiError> {
+    match node.admin().accept_lost_writes().await {
+        Ok(shards) if shards.is_empty() => Ok("no shard has halted".to_owned()),
+        Ok(shards) => Ok(format!("accepted the lost writes of {}", shards.join(", "))),
+        Err(error) => Err(ApiError::new(ErrorCode::Unavailable, error)),
+    }
+}
+
 pub(super) async fn inspect(node: &Node, kind: &str, key: Name) -> Result<Entity, ApiError> {
     let not_found = |text| ApiError::new(ErrorCode::NotFound, text);
     if node.is_ready() && !kinds(node).contains(kind) {

@@ -39,8 +39,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a scrape waits for the state machine, before it uses the last reading.
 const METRICS_TIMEOUT: Duration = Duration::from_millis(500);
 
-const ACTIONS: [&str; 7] =
-    ["restart", "release", "drain", "cordon", "uncordon", "pause_moves", "resume_moves"];
+const ACTIONS: [&str; 8] = [
+    "restart",
+    "release",
+    "drain",
+    "cordon",
+    "uncordon",
+    "pause_moves",
+    "resume_moves",
+    "accept_lost_writes",
+];
 
 pub(crate) struct Live {
     node: Node,
@@ -156,6 +164,7 @@ impl Live {
                 self.supervisor(&supervisor).await?.resume_moves().await?;
                 format!("resumed the moves of supervisor {supervisor}")
             }
+            Action::AcceptLostWrites {} => entities::accept_lost_writes(&self.node).await?,
             Action::Dump {} => return self.dump().await,
         };
         Ok(Outcome::new(text))
@@ -274,6 +283,7 @@ impl Source for Live {
                 "members-down",
                 "shared-connection",
                 "slow-queues",
+                "wrong-clock",
             ];
             let is_early =
                 matches!(problem, ordu::inspect::Problem::CertificateExpires { hours_left: 1.. });

@@ -46,6 +46,8 @@ pub enum Action {
     },
     /// Writes a flight dump of the observer, on its machine.
     Dump {},
+    /// Lets all shards serve again that have halted because the store has lost writes.
+    AcceptLostWrites {},
 }
 
 /// A change of the time or the observer of a replay. In JSON, the field `control`

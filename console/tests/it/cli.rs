@@ -72,6 +72,7 @@ async fn commands_show_and_change_the_cluster() {
     cli.text("pause-moves --supervisor default").await;
     assert!(cli.text("plan").await.ends_with("The moves of supervisor default are paused.\n"));
     cli.text("resume-moves").await;
+    assert!(cli.text("accept-lost-writes").await.contains("no shard has halted"));
     assert_eq!(cli.json("plan").await["paused"], Value::Array(Vec::new()));
     cli.text("cordon b").await;
     assert_eq!(cli.json("members").await[1]["cordon"], "cordoned");

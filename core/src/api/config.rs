@@ -75,7 +75,9 @@ pub struct Config {
     /// member that has been down the longest.
     pub forget_after: Duration,
     /// The maximum difference between the wall clocks of two nodes. If the difference is larger,
-    /// both nodes report [`Event::ClockDiffers`](crate::Event::ClockDiffers). Default: 500 ms.
+    /// both nodes report [`Event::ClockDiffers`](crate::Event::ClockDiffers). Entities ignore a
+    /// clock that differs by more from [that of the cluster](crate::entity::ClusterClock). Default:
+    /// 500 ms.
     pub clock_tolerance: Duration,
     /// How long the start function of a process may take. Default: 10 s.
     pub start_timeout: Duration,

@@ -332,6 +332,16 @@ pub enum CallError {
     /// The call has not run, and the node drops the attempt.
     #[error("the entity does not wait for this attempt of its job any more")]
     JobSuperseded,
+    /// The store has lost writes that it had confirmed, for example in a failover to a standby that
+    /// lagged. The call has not run. The shard serves again once an operator accepts the loss.
+    #[error(
+        "the store has lost answered writes of {shard}, so that shard has halted; bring the \
+         writes back, or accept the loss with `ordu accept-lost-writes`"
+    )]
+    WritesLost {
+        /// The name of the shard of the entity.
+        shard: String,
+    },
 }
 
 impl CallError {
@@ -361,6 +371,7 @@ impl CallError {
             | Self::WriteInTurn { .. }
             | Self::WriteWithoutKey { .. }
             | Self::JobSuperseded
+            | Self::WritesLost { .. }
             | Self::Refused { .. }
             | Self::Discarded { .. }
             | Self::Unreachable { .. }

@@ -139,6 +139,7 @@ impl Retries {
             Response::Refused(failure) => self.fail(self.refused(failure)),
             Response::KeyReused => self.fail(CallError::IdempotencyKeyReused),
             Response::Superseded => self.fail(CallError::JobSuperseded),
+            Response::WritesLost(shard) => self.fail(CallError::WritesLost { shard }),
             Response::ReplyLost(reason) => self.fail(in_doubt(&reason)),
             Response::TooLate | Response::MailboxFull => {
                 self.wait_for_room(now, self.refused(CallFailure::Overloaded))

@@ -1,7 +1,7 @@
 //! What a shard commits next, and which outputs wait for that (rules 2 and 3).
 //!
 //! While one commit is on its way, later turns collect in the next batch. A batch without writes
-//! only checks the epoch.
+//! only checks the epoch, and leaves its sequence to the next batch.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 pub(super) struct CommitQueue<T> {
     batches: VecDeque<Batch<T>>,
     first: Progress,
-    /// The sequence of the last commit that the store has accepted.
+    /// The sequence of the last commit with writes that the store has accepted.
     confirmed: u64,
     /// How long a batch is the first one.
     latency: ServiceTime,
@@ -94,7 +94,8 @@ impl<T> CommitQueue<T> {
             batch.bytes += bytes_of(id.row.len(), Some(&row));
             batch.messages.push((id, row));
         }
-        self.confirmed.saturating_add(self.batches.len() as u64)
+        let writing = self.batches.iter().filter(|batch| 0 < batch.bytes);
+        self.confirmed.saturating_add(writing.count() as u64)
     }
 
     /// Returns the selected writes of the entity `key` that the store may lack, oldest first.
@@ -151,7 +152,9 @@ impl<T> CommitQueue<T> {
             panic!("rule 3: only a commit that was sent lets outputs pass");
         };
         assert_eq!(sequence, self.confirmed.saturating_add(1), "rule 2: commits keep their order");
-        self.confirmed = sequence;
+        if 0 < self.batches[0].bytes {
+            self.confirmed = sequence;
+        }
         self.latency.record(now.since(since));
         self.take_sent()
     }

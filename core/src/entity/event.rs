@@ -78,7 +78,7 @@ pub enum EventKind {
     },
     /// A step: this node has given the shard up.
     Released,
-    /// Another owner has opened the shard.
+    /// Another owner has opened the shard, or the store has gone back.
     Fenced,
     /// A turn has failed.
     TurnDiscarded(DiscardCause),
@@ -90,12 +90,16 @@ pub enum EventKind {
     EffectLost(Loss),
     /// The record cannot be decoded, for this reason.
     RecordDamaged(String),
+    /// The store has lost commits of the shard, so it serves nothing.
+    Halted,
+    /// An operator has accepted that loss.
+    LossAccepted,
 }
 
 /// Why work in a shard has ended early.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 pub enum Loss {
-    /// Another owner has opened the shard.
+    /// Another owner has opened the shard, or the store has gone back.
     #[error("another node has taken its shard")]
     Fenced,
     /// The shard was released first.
@@ -156,6 +160,8 @@ impl fmt::Display for EventKind {
             Self::TurnLost(loss) => write!(f, "a turn is cut off: {loss}"),
             Self::ReplyLost(loss) => write!(f, "a later reply is dropped: {loss}"),
             Self::EffectLost(loss) => write!(f, "a message is dropped: {loss}"),
+            Self::Halted => f.write_str("halted, because the store has lost commits"),
+            Self::LossAccepted => f.write_str("an operator has accepted the loss of commits"),
             Self::RecordDamaged(reason) => write!(f, "cannot decode {reason}"),
         }
     }
@@ -180,6 +186,8 @@ impl fmt::Display for Routine {
 pub struct Report {
     /// The shards that the node owns.
     pub shards: usize,
+    /// Those that serve nothing, because the store has lost commits of them.
+    pub halted: Vec<Shard>,
     /// The entities in memory, also those that are just waking or going to sleep.
     pub awake: usize,
     /// The estimated memory of those that wait for a message.

@@ -291,6 +291,12 @@ impl<W> Inboxes<W> {
         next.filter(|envelope| envelope.failure().is_none()).map(Envelope::sent_at).min()
     }
 
+    /// Drops the repairs of the inboxes that wait for their turn, and returns their callers.
+    pub(super) fn take_repairs(&mut self) -> Vec<W> {
+        let queued = self.open.values_mut().filter(|open| open.stage == Stage::Queued);
+        queued.flat_map(|open| open.repairs.drain(..)).map(|repair| repair.waiter).collect()
+    }
+
     /// Gives the memory of all pages back. Returns the callers of the repairs.
     pub(super) fn end(&mut self, free_bytes: &mut usize) -> Vec<W> {
         let mut waiters = Vec::new();

@@ -12,7 +12,7 @@ use crate::entity::jobs::{AttemptId, JobOrder, JobRun, JobView};
 use crate::entity::message::{Delivery, Message};
 use crate::entity::protocol::{CallId, Request, Response};
 use crate::entity::rows::{Generation, RowChanges, Rows};
-use crate::entity::store::{Answer, Attempt, Failure, Key, RowRange, Selection, Shard};
+use crate::entity::store::{Answer, Attempt, CommitId, Failure, Key, RowRange, Selection, Shard};
 use crate::entity::timers::{Firing, Timers};
 use crate::types::{Blob, Time};
 use crate::wire::message::CallFailure;
@@ -152,6 +152,19 @@ pub enum Input<S: Shell> {
     Request(ShardId, Arrival<S>),
     /// An [`Output::Hint`] of any node has reached a shard.
     Hint(ShardId, Vec<Key>),
+    /// An [`Output::Confirmed`] of any node has reached a shard. A shard that lacks the commit
+    /// halts. Pass the highest one that this node knows right after [`Input::Own`].
+    Seen(ShardId, CommitId),
+    /// An operator lets a halted shard serve again, from what the store has. The caller gets one
+    /// [`Output::Respond`], which [tells](Response::Exists) whether the shard was halted.
+    AcceptLoss {
+        /// The shard.
+        id: ShardId,
+        /// Returns in the response.
+        caller: S::Caller,
+        /// When the caller stops waiting.
+        deadline: Time,
+    },
     /// Tells which members are up. The attempts of all others count as lost, and begin again. No
     /// job runs before this input. A wrong list can let two attempts overlap, and the entity then
     /// refuses the older one.
@@ -254,6 +267,10 @@ pub enum Output<S: Shell> {
     /// These entities have new messages. Pass that to the owner of their shard as [`Input::Hint`].
     /// The loss of a hint delays the messages by a second, and beside a backlog by up to ten.
     Hint(Shard, Vec<Key>),
+    /// The store has this commit, and later responses can reveal it. Keep the highest one of each
+    /// shard, and send it along with those responses, for [`Request::seen`] and [`Input::Seen`].
+    /// Otherwise only an owner that keeps its shard notices a loss.
+    Confirmed(Shard, CommitId),
     /// Do this for an attempt of a job.
     Job(AttemptId, JobStep),
     /// Run an operation of the store, and report [`Input::Stored`] by its deadline.

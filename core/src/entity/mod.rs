@@ -55,6 +55,20 @@
 //! A job is a part of the record, as a timer is. The commit that removes it inserts its outcome as
 //! a message, so the entity learns that outcome once.
 //!
+//! # Why a store that goes back is noticed
+//!
+//! A store can break its contract, and return to an earlier moment: a standby lags when it is
+//! promoted, or a backup is restored. Only a node that has seen a lost commit can know that.
+//!
+//! 11. **An epoch never continues behind a gap.** The store refuses a commit that skips a sequence,
+//!     and a page counts only if it has each commit that was confirmed before the read. An open
+//!     raises the epoch by a random step, so that no owner gets the number of a lost epoch.
+//! 12. **The first write of an epoch records from which commit it continues.** So a later owner can
+//!     tell whether the history has a given commit. It checks the commits that its node has seen,
+//!     and the one that each request names, before it serves that request.
+//! 13. **A missing commit halts the shard**, by a mark in its own record. The owner first opens
+//!     with a leap over the lost epochs. So an acceptance covers all commits below its own.
+//!
 //! The epochs follow Temporal's history shards, and the gate follows Cloudflare's Durable Objects.
 //! The dedup table follows RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low
 //! Latency", 2015), with the low watermark in place of its leases.
@@ -64,6 +78,7 @@ mod attempts;
 mod backoff;
 mod caller;
 mod cleanup;
+mod cluster_clock;
 mod commit_queue;
 mod context;
 mod crash_scan;
@@ -73,6 +88,7 @@ mod epoch;
 mod event;
 mod followers;
 mod gate;
+mod history;
 mod idempotency;
 mod idle;
 mod inbox;
@@ -103,6 +119,7 @@ mod timers;
 pub use crate::driver::Now;
 pub use crate::entity::backoff::Backoff;
 pub use crate::entity::caller::{CallIds, Correction, Next, Retries};
+pub use crate::entity::cluster_clock::{ClockReading, ClusterClock};
 pub use crate::entity::event::{
     Event, EventKind, LargeEntity, Loss, MailboxView, Report, Routine, Totals,
 };

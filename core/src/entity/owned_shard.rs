@@ -8,6 +8,7 @@ use crate::entity::context::Context;
 use crate::entity::epoch::ShardEpoch;
 use crate::entity::event::Loss;
 use crate::entity::gate::Held;
+use crate::entity::history::Evidence;
 use crate::entity::interface::{Arrival, Shell};
 use crate::entity::protocol::Response;
 use crate::entity::store::{Key, Shard};
@@ -36,7 +37,7 @@ pub(super) struct OwnedShard<S: Shell> {
 
 impl<S: Shell> OwnedShard<S> {
     pub(super) fn new(now: Time, id: EpochId, shard: Shard, kind: usize, store_id: u64) -> Self {
-        let epoch = ShardEpoch::new(id, shard, now);
+        let epoch = ShardEpoch::new(id, shard, now, Evidence::default());
         Self {
             epoch,
             kind,
@@ -108,7 +109,8 @@ impl<S: Shell> OwnedShard<S> {
         self.backoff = self.backoff.saturating_mul(2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         self.epoch_began = cx.now + cx.random.jittered(self.backoff);
         let id = EpochId { shard: self.epoch.id().shard, ticket: cx.tickets.next() };
-        let next = ShardEpoch::new(id, self.epoch.shard().clone(), self.epoch_began);
+        let evidence = self.epoch.take_evidence();
+        let next = ShardEpoch::new(id, self.epoch.shard().clone(), self.epoch_began, evidence);
         mem::replace(&mut self.epoch, next).end(cx, loss)
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::DiscardCause;
 use crate::entity::jobs::{AttemptId, JobReport};
 use crate::entity::message::StoredCall;
+use crate::entity::store::CommitId;
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Name};
 use crate::wire::message::CallFailure;
@@ -28,6 +29,9 @@ pub struct Request {
     pub action: Action,
     /// The attempt of a job of this entity that makes the request. The entity refuses a former one.
     pub attempt: Option<AttemptId>,
+    /// The highest [confirmed](super::Output::Confirmed) commit of the shard that the caller knows.
+    /// A shard that lacks it halts.
+    pub seen: CommitId,
 }
 
 /// What a [`Request`] asks of an entity.
@@ -142,4 +146,6 @@ pub enum Response {
     ReplyLost(String),
     /// The entity does not wait for the [attempt](Request::attempt) any more. Nothing has run.
     Superseded,
+    /// The shard with this name is halted, because its store has lost commits. Nothing has run.
+    WritesLost(String),
 }

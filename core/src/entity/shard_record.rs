@@ -1,4 +1,4 @@
-//! The record that a shard keeps for itself: its low watermark, its clock, and its era.
+//! The record that a shard keeps for itself: its low watermark, its clock, its era, its history.
 //!
 //! Idempotency keys expire by the **clock of the shard**. While a key is kept, that clock advances
 //! only by time that an owner has measured on its monotonic clock. So no wall clock shortens the
@@ -11,6 +11,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::entity::history::History;
 use crate::entity::message::Stamp;
 use crate::entity::rows::{decode_row, encode_row};
 use crate::entity::store::Row;
@@ -32,6 +33,7 @@ pub struct ShardRecord {
     era: u64,
     /// The kinds to which its entities have sent messages, in their order.
     receivers: Vec<Arc<str>>,
+    history: History,
 }
 
 impl ShardRecord {
@@ -64,6 +66,7 @@ impl ShardRecord {
             keys_until: self.keys_until.max(other.keys_until),
             era: self.era.max(other.era),
             receivers,
+            history: self.history.merge(&other.history),
         }
     }
 
@@ -85,6 +88,18 @@ pub(super) struct LiveShardRecord {
 impl LiveShardRecord {
     pub(super) fn new(now: Time, saved: ShardRecord) -> Self {
         Self { saved, saved_at: now, stamps: 0 }
+    }
+
+    pub(super) fn history(&self) -> &History {
+        &self.saved.history
+    }
+
+    pub(super) fn history_mut(&mut self) -> &mut History {
+        &mut self.saved.history
+    }
+
+    pub(super) fn encode(&self) -> Row {
+        self.saved.encode()
     }
 
     pub(super) fn low_watermark(&self) -> u64 {

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use crate::codec::encode;
 use crate::driver::Now;
 use crate::entity::context::{Context, Outputs, Tickets};
 use crate::entity::due_index::Band;
 use crate::entity::epoch::{HOUSEKEEPING_PERIOD, ShardEpoch};
 use crate::entity::event::{Loss, MailboxView, Report, Totals};
-use crate::entity::gate::{Abandoned, Held};
+use crate::entity::gate::{Abandoned, Held, Waiter};
 use crate::entity::idle::IdleEntity;
 use crate::entity::interface::{Config, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
 use crate::entity::kind::KindState;
@@ -21,7 +22,7 @@ use crate::entity::protocol::Response;
 use crate::entity::release::Release;
 use crate::entity::store::{Commit, Key, Shard};
 use crate::entity::store_client::{Completion, EpochId, StoreClient};
-use crate::types::{Map, Random, Set, Time};
+use crate::types::{Map, Random, Set, Time, hash64};
 
 /// How often idle shards check their epochs, all in one operation.
 const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
@@ -62,7 +63,8 @@ pub struct Shards<S: Shell> {
 }
 
 impl<S: Shell> Shards<S> {
-    /// Creates the machine of a node that owns no shard. `seed` varies its pauses.
+    /// Creates the machine of a node that owns no shard. `seed` varies its pauses and its epochs,
+    /// and must differ between nodes.
     pub fn new(config: Config, seed: u64, now: Now) -> Self {
         Self {
             now,
@@ -79,7 +81,7 @@ impl<S: Shell> Shards<S> {
             budget: MailboxBudget::new(&config),
             inbox_bytes: config.max_inbox_bytes,
             totals: Totals::default(),
-            store: StoreClient::new(),
+            store: StoreClient::new(hash64(&encode(&(seed, now.wall())))),
             tickets: Tickets::default(),
             outputs: Outputs::new(),
             config,
@@ -106,6 +108,8 @@ impl<S: Shell> Shards<S> {
                 self.with_shard(id, |owned, cx| owned.handle_request(cx, arrival));
             }
             Input::Hint(id, keys) => self.with_epoch(id, |epoch, _| epoch.handle_hint(&keys)),
+            Input::Seen(id, commit) => self.with_epoch(id, |epoch, _| epoch.handle_seen(commit)),
+            Input::AcceptLoss { id, caller, deadline } => self.accept_loss(id, caller, deadline),
             Input::Members { own, up } => {
                 if self.outputs.attempts_mut().set_members(own, up) {
                     self.with_all_epochs(|epoch, _| epoch.handle_lost_member());
@@ -193,6 +197,7 @@ impl<S: Shell> Shards<S> {
         for owned in self.owned.values() {
             owned.epoch().add_to(&mut report, now.wall());
         }
+        report.halted.sort();
         report.receivers.sort();
         report.receivers.dedup();
         report
@@ -216,6 +221,14 @@ impl<S: Shell> Shards<S> {
         self.follow_up(id);
     }
 
+    fn accept_loss(&mut self, id: ShardId, caller: S::Caller, deadline: Time) {
+        if !self.owned.contains_key(&id) {
+            return self.outputs.respond(caller, Response::NotOwner);
+        }
+        let waiter = Waiter { caller, deadline, ticket: self.tickets.next() };
+        self.with_epoch(id, |epoch, cx| epoch.accept_loss(cx, waiter));
+    }
+
     fn end_turn(&mut self, turn: TurnId, value: Option<S::Value>, outcome: Outcome<S>) {
         if self.owned.get(&turn.shard).is_some_and(|owned| owned.epoch().is_running(turn)) {
             self.with_epoch(turn.shard, |epoch, cx| {
@@ -230,7 +243,10 @@ impl<S: Shell> Shards<S> {
     }
 
     fn complete(&mut self, id: EpochId, completion: Completion) {
-        if let Completion::Accepted(commit) = &completion {
+        if let Completion::Accepted(commit) = &completion
+            && !commit.writes.is_empty()
+        {
+            self.outputs.push(Output::Confirmed(commit.shard.clone(), commit.id()));
             self.hint_receivers(commit);
         }
         if current(&self.owned, id).is_some() {

@@ -38,13 +38,12 @@ pub struct Attempt {
 /// A batch of requests to the store. Its [`Answer`] has one result for each, in their order.
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// Raise the epoch of each shard durably. The first epoch is 1. Each commit of an older epoch
+    /// Raise the epoch of each shard durably by this step, from 0. Each commit of an older epoch
     /// takes effect before this operation ends, or never.
-    Open(Vec<Shard>),
-    /// Read rows of an entity and the epoch of its shard, both of one moment.
+    Open(Vec<Shard>, u64),
+    /// Read rows of an entity and the [`Fence`] of its shard, both of one moment.
     Read(Vec<Read>),
-    /// Apply each commit of the current epoch of its shard, durably and all at once. Skip its
-    /// writes if a commit with writes, that epoch and the same or a higher sequence was applied.
+    /// Apply each commit that [advances](Fence::advance) its shard, durably and all at once.
     Commit(Vec<Commit>),
     /// Find the rows that are due soon.
     Due(Vec<DueQuery>),
@@ -57,7 +56,7 @@ pub enum Answer {
     Open(Vec<u64>),
     /// A page for each read.
     Read(Vec<Page>),
-    /// Whether each commit has the current epoch.
+    /// Whether its shard [accepts](Fence::accepts) each commit.
     Commit(Vec<bool>),
     /// The sorted rows for each query.
     Due(Vec<Vec<DueRow>>),
@@ -163,6 +162,8 @@ impl RowRange {
 pub struct Page {
     /// The epoch of the shard; 0 if it was never opened.
     pub epoch: u64,
+    /// The [last commit](Fence::last) of the shard.
+    pub last: CommitId,
     /// The key and the bytes of each row. They end exactly when the page
     /// [is full](Selection::is_full), or when no further row is selected.
     pub rows: Vec<(Blob, Blob)>,
@@ -337,16 +338,73 @@ impl Row {
     }
 }
 
-/// The changes of some turns in one shard. Without writes, it only checks the epoch.
+/// The changes of some turns in one shard. Without writes, it only checks the [`Fence`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Commit {
     /// The shard that commits.
     pub shard: Shard,
     /// The result of the open of the shard.
     pub epoch: u64,
-    /// Rises with each commit of the epoch, from 1.
+    /// One more than the number of earlier commits with writes in the epoch.
     pub sequence: u64,
     /// `None` removes a row, if it exists. A row can belong to any shard of any kind. It occurs
     /// once among the commits of a batch that take effect.
     pub writes: Vec<(RowId, Option<Row>)>,
+}
+
+impl Commit {
+    /// Returns its place in the history of its shard.
+    pub fn id(&self) -> CommitId {
+        CommitId { epoch: self.epoch, sequence: self.sequence }
+    }
+}
+
+/// A commit with writes, in the history of its shard. The default precedes all commits.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct CommitId {
+    /// See [`Commit::epoch`].
+    pub epoch: u64,
+    /// See [`Commit::sequence`].
+    pub sequence: u64,
+}
+
+/// What a store keeps for each shard, to decide which commits take effect.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Fence {
+    epoch: u64,
+    last: CommitId,
+}
+
+impl Fence {
+    /// Returns the current epoch; 0 if the shard was never opened.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Returns the last commit whose writes have taken effect, in any epoch.
+    pub fn last(&self) -> CommitId {
+        self.last
+    }
+
+    /// Raises the epoch by `step`, and returns it.
+    pub fn open(&mut self, step: u64) -> u64 {
+        self.epoch = self.epoch.saturating_add(step);
+        self.epoch
+    }
+
+    /// Returns whether `commit` has the current epoch, and leaves no gap in its sequence.
+    pub fn accepts(&self, commit: &Commit) -> bool {
+        let applied = if self.last.epoch == self.epoch { self.last.sequence } else { 0 };
+        0 < self.epoch && commit.epoch == self.epoch && commit.sequence.saturating_sub(1) <= applied
+    }
+
+    /// Makes `commit` the last one if it is accepted, has writes, and is no repetition. Returns
+    /// whether it has done so. Exactly then, the store must apply the writes.
+    pub fn advance(&mut self, commit: &Commit) -> bool {
+        let is_next = self.accepts(commit) && self.last < commit.id() && !commit.writes.is_empty();
+        if is_next {
+            self.last = commit.id();
+        }
+        is_next
+    }
 }

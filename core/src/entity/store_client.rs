@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 
 use crate::entity::commit_queue::{BATCH_BYTES, bytes_of};
 use crate::entity::due_index::Band;
+use crate::entity::history;
 use crate::entity::interface::{ShardId, TurnId};
 use crate::entity::request_queue::{Batched, Outgoing, RequestQueue};
 use crate::entity::store::{
-    Answer, Attempt, Commit, DueQuery, DueRow, Failure, Operation, Page, Read, Shard,
+    Answer, Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Operation, Page, Read, Shard,
 };
-use crate::types::{Blob, Time};
+use crate::types::{Blob, Random, Time};
 
 /// How many shards share an operation.
 const SHARDS_MAX: usize = 4_096;
@@ -51,6 +52,8 @@ pub(super) struct Query {
     pub(super) reader: Reader,
     /// The selected writes that the store had not confirmed when the read was made (rule 1).
     pub(super) unconfirmed: Vec<(Blob, Option<Blob>)>,
+    /// The last commit that the store had confirmed by then (rule 11).
+    pub(super) after: CommitId,
 }
 
 /// What waits for a read.
@@ -71,12 +74,20 @@ pub(super) enum Reader {
 }
 
 pub(super) struct StoreClient {
-    opens: RequestQueue<Pending<Shard>>,
+    opens: RequestQueue<Pending<Open>>,
     reads: RequestQueue<Pending<Query>>,
     commits: RequestQueue<Pending<Commit>>,
     due: RequestQueue<Pending<(Band, DueQuery)>>,
     /// The epochs with a batch to commit. That batch grows until there is room for it.
     announced: VecDeque<EpochId>,
+    /// Draws the steps of the opens.
+    random: Random,
+}
+
+#[derive(Clone)]
+struct Open {
+    shard: Shard,
+    leaps: bool,
 }
 
 struct Pending<R> {
@@ -86,18 +97,19 @@ struct Pending<R> {
 }
 
 impl StoreClient {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         Self {
             opens: RequestQueue::new(),
             reads: RequestQueue::new(),
             commits: RequestQueue::new(),
             due: RequestQueue::new(),
             announced: VecDeque::new(),
+            random: Random::new(seed),
         }
     }
 
-    pub(super) fn open(&mut self, epoch: EpochId, shard: Shard) {
-        self.opens.push(Pending::new(epoch, shard));
+    pub(super) fn open(&mut self, epoch: EpochId, shard: Shard, leaps: bool) {
+        self.opens.push(Pending::new(epoch, Open { shard, leaps }));
     }
 
     pub(super) fn read(&mut self, epoch: EpochId, query: Query) {
@@ -146,12 +158,14 @@ impl StoreClient {
             let mut announced = core::iter::from_fn(|| self.announced.pop_front());
             announced.find_map(|epoch| Some(Pending::new(epoch, seal(epoch)?)))
         };
+        let open = |opens: Vec<Open>| {
+            let step = history::step(self.random.draw(), opens.iter().any(|open| open.leaps));
+            Operation::Open(opens.into_iter().map(|open| open.shard).collect(), step)
+        };
         let read = |query: &Query| query.read.clone();
         let due = |(_, query): &(Band, DueQuery)| query.clone();
         attempt(id, self.commits.send(now, id, next_commit), Clone::clone, Operation::Commit)
-            .or_else(|| {
-                attempt(id, self.opens.send(now, id, || None), Clone::clone, Operation::Open)
-            })
+            .or_else(|| attempt(id, self.opens.send(now, id, || None), Clone::clone, open))
             .or_else(|| attempt(id, self.reads.send(now, id, || None), read, Operation::Read))
             .or_else(|| attempt(id, self.due.send(now, id, || None), due, Operation::Due))
     }
@@ -213,7 +227,7 @@ fn attempt<R, C>(
     id: u64,
     batch: Option<Outgoing<'_, Pending<R>>>,
     copy: fn(&R) -> C,
-    operation: fn(Vec<C>) -> Operation,
+    operation: impl FnOnce(Vec<C>) -> Operation,
 ) -> Option<Attempt> {
     let Outgoing { requests, since, deadline } = batch?;
     let mut copies = Vec::with_capacity(requests.len());
@@ -238,7 +252,7 @@ impl<R> Pending<R> {
     }
 }
 
-impl Batched for Pending<Shard> {
+impl Batched for Pending<Open> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 }
 

@@ -33,6 +33,8 @@ use crate::driver::voter_store::{self, RecordSaver, VoterStorage};
 use crate::driver::watchdog::Watchdog;
 use crate::engine::scopes::Domains;
 use crate::entity::EntitySetup;
+use crate::entity::clock_rounds::start_clock;
+use crate::entity::lost_writes::start_witness;
 use crate::entity::placement::start_retirement;
 use crate::instance::kind::Kind;
 use crate::links::Links;
@@ -506,6 +508,8 @@ impl NodeBuilder {
         node.engine().start(Box::new(machine));
         self.parts.start(&node);
         start_retirement(&node);
+        start_witness(&node);
+        start_clock(&node);
         DiscoveryTask::start_all(&node, seeds, self.discoveries);
         let own = node.clone();
         own_runtime.spawn(Box::pin(async move { own.until_stopped(own.scheduler().run()).await }));

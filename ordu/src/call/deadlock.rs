@@ -60,9 +60,9 @@ async fn leads_back(node: &Node, reader: PathEntry, first: Target) -> bool {
 
 /// Returns nothing if the shard does not answer. The next search asks again.
 async fn awaited_by(node: &Node, kind: &str, key: Name) -> Vec<Target> {
-    let route = shard::route_of(node, kind, &Key::new(key.as_bytes()));
+    let shard = shard::of(node, kind, &Key::new(key.as_bytes()));
     let options = CallOptions::new(node.runtime().now(), PAUSE_MAX);
-    match shard::attempt(&route, ShardRequest::AwaitedReads(key), &options).await {
+    match shard::attempt(node, &shard, ShardRequest::AwaitedReads(key), &options).await {
         Ok(Response::Reply(reply)) => decode_own(&reply).unwrap_or_default(),
         Ok(_) | Err(_) => Vec::new(),
     }

@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::node::call_ids::OpenId;
 use crate::node::decoder::decode_on;
 use crate::node::operation::{Operation, TIMEOUT};
-use crate::store::Key;
+use crate::store::{Key, Shard};
 use crate::telemetry::observer::Fact;
 
 /// What a caller wants from a shard.
@@ -45,7 +45,7 @@ impl Query {
         }
     }
 
-    fn into_request(self, node: &Node, key: &Name, id: CallId) -> ShardRequest {
+    fn into_request(self, node: &Node, shard: &Shard, key: &Name, id: CallId) -> ShardRequest {
         let store_id = node.entity_store().id();
         let (action, attempt) = match self {
             Self::Entity(action) => (action, None),
@@ -53,7 +53,8 @@ impl Query {
             Self::Feed(message) => (Action::Call { message, idempotency_key: None }, None),
             Self::Keys(query) => return ShardRequest::Keys { store_id, query },
         };
-        ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, attempt })
+        let seen = node.entity_store().seen_commits().get(shard);
+        ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, attempt, seen })
     }
 }
 
@@ -151,7 +152,7 @@ pub(super) async fn request(
     let store = node.entity_store();
     let key = Key::new(name.as_bytes());
     let origin = node.identity().key().0;
-    let open_id = |min| OpenId::new(node.call_ids(), origin, &key, runtime.wall(), min);
+    let open_id = |min| OpenId::new(node.call_ids(), origin, &key, node.cluster_time(), min);
     let mut call = (!matches!(query, Query::Feed(_))).then(|| open_id(0));
     let id_of = |call: &Option<OpenId<'_>>| call.as_ref().map_or(CallId::FOLLOWER, OpenId::id);
     let seed = origin ^ id_of(&call).number ^ options.began.as_micros();
@@ -159,8 +160,9 @@ pub(super) async fn request(
         Retries::new(kind.clone(), name.clone(), options.began, options.deadline, seed);
     loop {
         node.note(|| Fact::Request(Some((origin, id_of(&call).number))));
-        let request = query.clone().into_request(node, name, id_of(&call));
-        let response = shard::attempt(&shard::route_of(node, &kind, &key), request, &once).await;
+        let shard = shard::of(node, &kind, &key);
+        let request = query.clone().into_request(node, &shard, name, id_of(&call));
+        let response = shard::attempt(node, &shard, request, &once).await;
         match retries.handle(runtime.now(), response) {
             Next::Reply(reply) => {
                 node.note(|| Fact::Reply(reply.clone()));

@@ -12,14 +12,16 @@ use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::message::Message;
 use crate::encoding::{EncodingError, decode_own};
+use crate::instance::delivery::ReplyCell;
 use crate::node::Node;
 use crate::node::decoder::take_with;
-use crate::store::{Key, Shard};
+use crate::node::seen_commits::SeenCommit;
+use crate::store::{CommitId, Key, Shard};
 
 /// The supervisor of all shards.
 pub(crate) const SHARDS: &str = "shards";
 
-/// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`Response`].
+/// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`ShardReply`].
 pub(crate) const SHARD_METHOD: &str = "entity";
 
 /// After this time, the shard has found the messages of a hint by itself.
@@ -43,28 +45,64 @@ pub(crate) enum ShardRequest {
     Hint(Vec<Key>),
     /// Asks for which entities the turn of this one waits.
     AwaitedReads(Name),
+    /// The sender has seen this commit of the shard.
+    Seen {
+        store_id: u64,
+        commit: CommitId,
+    },
+    AcceptLoss,
 }
 
-pub(super) async fn attempt(
-    route: &Route,
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShardReply {
+    pub(crate) response: Response,
+    /// The response reveals no later commit.
+    pub(crate) seen: CommitId,
+}
+
+/// The way to answer a [`ShardRequest`].
+pub(crate) struct ShardCaller {
+    cell: ReplyCell,
+    /// `None` unless the caller uses the store of the shard.
+    seen: Option<SeenCommit>,
+}
+
+impl ShardCaller {
+    pub(crate) fn new(cell: ReplyCell, seen: Option<SeenCommit>) -> Self {
+        Self { cell, seen }
+    }
+
+    pub(crate) fn respond(self, response: Response) {
+        let seen = self.seen.map(|seen| seen.get()).unwrap_or_default();
+        self.cell.reply(Box::new(ShardReply { response, seen }));
+    }
+}
+
+pub(crate) async fn attempt(
+    node: &Node,
+    shard: &Shard,
     request: ShardRequest,
     options: &CallOptions,
 ) -> Result<Response, CallError> {
     let mut message = Some(Message::Moved(&("", SHARD_METHOD), Box::new(request)));
-    let response = route.transmit(&mut message, options).await.map_err(|error| *error)?;
-    take_with(route.node(), response, decode_own).map_err(malformed)
+    let reply = route(node, shard).transmit(&mut message, options).await.map_err(|error| *error)?;
+    let ShardReply { response, seen } = take_with(node, reply, decode_own).map_err(malformed)?;
+    if seen != CommitId::default() {
+        node.entity_store().seen_commits().raise(shard, seen);
+    }
+    Ok(response)
 }
 
 /// Tells the owner of `shard` that these entities have new messages. A failure only delays them.
 pub(crate) async fn hint(node: &Node, shard: &Shard, keys: Vec<Key>) {
     let options = CallOptions::new(node.runtime().now(), HINT_TIMEOUT);
     let options = CallOptions { is_admitted: true, delays_leave: false, ..options };
-    attempt(&route(node, shard), ShardRequest::Hint(keys), &options).await.ok();
+    attempt(node, shard, ShardRequest::Hint(keys), &options).await.ok();
 }
 
-pub(super) fn route_of(node: &Node, kind: &str, key: &Key) -> Arc<Route> {
+pub(super) fn of(node: &Node, kind: &str, key: &Key) -> Shard {
     let count = node.entity_store().shards();
-    route(node, &Shard::new(kind, key.shard(count), count))
+    Shard::new(kind, key.shard(count), count)
 }
 
 fn route(node: &Node, shard: &Shard) -> Arc<Route> {

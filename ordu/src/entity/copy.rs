@@ -109,7 +109,7 @@ pub async fn copy_store<F: Future<Output = ()>>(
     }
     let mut source = CopyEnd::new(from, old.shards, CopyError::Source, CopyError::SourceInUse);
     // The epoch gives each copy of a source its own id.
-    let epoch = from.open(&[mark_shard(old.shards)]).await.map_err(CopyError::Source)?[0];
+    let epoch = from.open(&[mark_shard(old.shards)], 1).await.map_err(CopyError::Source)?[0];
     let id = hash64(&wire::encode(&(old.id, epoch)));
     let shards = shards.unwrap_or(old.shards);
     let proposed = Manifest { cluster: old.cluster, shards, id };
@@ -203,8 +203,8 @@ struct CopyEnd<'a> {
     shards: u32,
     /// The epoch of each shard of each fenced kind.
     epochs: Map<String, Vec<u64>>,
-    /// The sequence of the last write. All shards share it.
-    sequence: u64,
+    /// The sequence of the last write to each shard.
+    sequences: Map<Shard, u64>,
     /// Wraps an error of this store.
     failed: fn(StoreError) -> CopyError,
     /// The error after another owner has opened a shard of this store.
@@ -218,7 +218,7 @@ impl<'a> CopyEnd<'a> {
         failed: fn(StoreError) -> CopyError,
         in_use: CopyError,
     ) -> Self {
-        Self { store, shards, epochs: Map::new(), sequence: 0, failed, in_use }
+        Self { store, shards, epochs: Map::new(), sequences: Map::new(), failed, in_use }
     }
 
     fn shards_of(&self, kind: &str) -> impl Iterator<Item = Shard> {
@@ -238,7 +238,7 @@ impl<'a> CopyEnd<'a> {
     async fn fence(&mut self, kind: &str) -> Result<(), CopyError> {
         if self.epochs.get(kind).is_none() {
             let shards = Vec::from_iter(self.shards_of(kind));
-            let epochs = self.store.open(&shards).await.map_err(self.failed)?;
+            let epochs = self.store.open(&shards, 1).await.map_err(self.failed)?;
             self.epochs.insert(kind.to_owned(), epochs);
         }
         Ok(())
@@ -274,23 +274,32 @@ impl<'a> CopyEnd<'a> {
     }
 
     async fn write_batch(&mut self, writes: Vec<Write>) -> Result<(), CopyError> {
-        self.sequence += 1;
         let mut commits = Map::new();
         for (id, row) in writes {
             self.fence(&id.kind).await?;
             let shard = Shard::new(&id.kind, id.key.shard(self.shards), self.shards);
             let epochs = self.epochs.get(&*id.kind).expect("the kind is fenced");
             let epoch = epochs[shard.number() as usize];
-            let sequence = self.sequence;
+            let sequence = self.next_sequence(&shard);
             let commit = Commit { shard: shard.clone(), epoch, sequence, writes: Vec::new() };
             commits.get_or_insert_with(shard, || commit).writes.push((id, row));
+        }
+        for (shard, commit) in &commits {
+            self.sequences.insert(shard.clone(), commit.sequence);
         }
         self.commit(&Vec::from_iter(commits.into_iter().map(|(_, commit)| commit))).await
     }
 
+    fn next_sequence(&self, shard: &Shard) -> u64 {
+        self.sequences.get(shard).map_or(1, |last| last + 1)
+    }
+
     async fn check_epochs(&self) -> Result<(), CopyError> {
         for (kind, epochs) in &self.epochs {
-            let check = |(shard, &epoch)| Commit { shard, epoch, sequence: 1, writes: Vec::new() };
+            let check = |(shard, &epoch)| {
+                let sequence = self.next_sequence(&shard);
+                Commit { shard, epoch, sequence, writes: Vec::new() }
+            };
             let checks = Vec::from_iter(self.shards_of(kind).zip(epochs).map(check));
             self.commit(&checks).await?;
         }

@@ -30,6 +30,13 @@ pub(super) fn report(node: &Node, event: &Event) {
         EventKind::RecordDamaged(reason) => {
             node.record_undecodable(format!("entity {key} of kind {kind:?}: {reason}"));
         }
+        EventKind::Halted => tracing::error!(
+            shard = %event.shard,
+            "the store has lost answered writes; the shard halts until an operator accepts that"
+        ),
+        EventKind::LossAccepted => {
+            tracing::warn!(shard = %event.shard, "an operator has accepted the loss of writes");
+        }
         EventKind::Opened { .. }
         | EventKind::TurnBegan { .. }
         | EventKind::TurnEnded { .. }

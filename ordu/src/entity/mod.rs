@@ -2,11 +2,13 @@
 //!
 //! Each kind has its shards, which are children. No journal mentions an entity.
 
+pub(crate) mod clock_rounds;
 pub(crate) mod copy;
 mod driver;
 mod events;
 mod job;
 mod kind;
+pub(crate) mod lost_writes;
 mod peers;
 pub(crate) mod placement;
 mod shard;

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use ordu_core::NodeId;
 use ordu_core::messages::Payload;
 
+use crate::links::STORE_NUMBER;
 use crate::node::Node;
 use crate::store::Peers;
 
@@ -22,7 +23,7 @@ impl Peers for NodePeers {
         let node = &self.0;
         let link = self.0.links().get(to)?;
         let deadline = node.runtime().now() + timeout;
-        let send = || link.call_store(request, timeout);
+        let send = || link.call_node(STORE_NUMBER, request, timeout);
         let mut call = node.links().with_room(deadline, timeout, send).await.ok()?;
         node.scheduler().limit(deadline, &mut call.result).await?.ok()?.ok()
     }

@@ -57,6 +57,21 @@ pub(crate) fn has_kind(node: &Node, kind: &str) -> bool {
     node.view().read().members.values().any(|member| member.kinds.contains(&shards))
 }
 
+/// Returns the shards of the kinds that members have. It needs no store on this node.
+pub(super) fn all_shards(node: &Node) -> Vec<Shard> {
+    let mut counts = Map::<String, u32>::new();
+    for child in Supervisor::new(node, SHARDS).children() {
+        *counts.get_or_default(child.kind) += 1;
+    }
+    let mut shards = Vec::new();
+    for (kind, count) in counts {
+        if let Some(kind) = kind.strip_suffix(KIND_SUFFIX).filter(|kind| has_kind(node, kind)) {
+            shards.extend((0..count).map(|number| Shard::new(kind, number, count)));
+        }
+    }
+    shards
+}
+
 /// Returns whether other members can take all shards of this node.
 pub(crate) fn has_heir(node: &Node) -> bool {
     let members = &node.view().read().members;

@@ -10,8 +10,9 @@ use tokio::select;
 use tokio::sync::Semaphore;
 
 use crate::call::deadlock::VISITS_MAX;
-use crate::call::shard::{KeysQuery, ShardRequest};
+use crate::call::shard::{KeysQuery, ShardCaller, ShardRequest};
 use crate::encoding::decode_own;
+use crate::entity::clock_rounds::wait_until_settled;
 use crate::entity::driver::{Ownership, ShardDriver};
 use crate::entity::kind::EntityKind;
 use crate::entity::store_calls;
@@ -21,6 +22,7 @@ use crate::instance::current::entity_entry;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::node::decoder::take_with;
 use crate::node::local::LocalProcess;
+use crate::node::seen_commits::SeenCommit;
 use crate::process::runner::ProcessFn;
 use crate::store::{Key, Shard};
 
@@ -61,6 +63,7 @@ struct ShardChild {
     /// The store for which the shard was created.
     store_id: u64,
     scans: Arc<Semaphore>,
+    seen: SeenCommit,
 }
 
 impl ShardChild {
@@ -80,6 +83,7 @@ impl ShardChild {
             return Err(store.gauges().meet_other_store());
         };
         let shard = Shard::new(kind.name(), number, *count);
+        let seen = store.seen_commits().entry(&shard);
         Ok(Self {
             local,
             kind: Arc::clone(kind),
@@ -87,6 +91,7 @@ impl ShardChild {
             shard,
             store_id,
             scans: Arc::clone(scans),
+            seen,
         })
     }
 
@@ -131,6 +136,7 @@ impl ShardChild {
         if id != self.store_id {
             return Err(ProcessEvent::Exited { failure: Some(store.gauges().meet_other_store()) });
         }
+        wait_until_settled(self.local.node()).await;
         Ok(())
     }
 
@@ -164,24 +170,37 @@ impl ShardChild {
             }
             Ok(ShardRequest::Hint(keys)) => {
                 self.driver.handle(Input::Hint(ownership.id(), keys));
-                return caller.reply(Box::new(Response::Reply(Blob::default())));
+                return respond(caller, Response::Reply(Blob::default()));
             }
             Ok(ShardRequest::AwaitedReads(key)) => {
                 let reader = entity_entry(self.kind.name(), &key);
                 let awaited = node.entity_store().awaited_reads().of(reader, VISITS_MAX);
                 let reply =
                     encode_reply(&awaited).map_or_else(Response::Discarded, Response::Reply);
-                return caller.reply(Box::new(reply));
+                return respond(caller, reply);
+            }
+            Ok(ShardRequest::Seen { store_id, commit }) => {
+                if store_id == self.store_id {
+                    self.driver.handle(Input::Seen(ownership.id(), commit));
+                }
+                return respond(caller, Response::Reply(Blob::default()));
+            }
+            Ok(ShardRequest::AcceptLoss) => {
+                let deadline = caller.deadline().unwrap_or_default();
+                let caller = ShardCaller::new(caller, None);
+                let id = ownership.id();
+                return self.driver.handle(Input::AcceptLoss { id, caller, deadline });
             }
             Err(error) => return caller.fail(CallFailure::Malformed { reason: error.to_string() }),
         };
         let context = caller.begin().expect("the call has not begun");
+        let seen = (request.store_id == Some(self.store_id)).then(|| self.seen.clone());
         let arrival = Arrival {
             method: self.kind.method_of(&request.action).unwrap_or(u16::MAX),
             request,
             at: since.unwrap_or_else(|| node.runtime().now()),
             deadline: context.until,
-            caller,
+            caller: ShardCaller::new(caller, seen),
             context,
         };
         self.driver.handle(Input::Request(ownership.id(), arrival));
@@ -190,10 +209,10 @@ impl ShardChild {
     /// Reads keys of all shards of the kind. That needs no epoch.
     fn list(&self, store_id: Option<u64>, query: KeysQuery, caller: ReplyCell) {
         if store_id != Some(self.store_id) {
-            return caller.reply(Box::new(Response::WrongStore(self.store_id)));
+            return respond(caller, Response::WrongStore(self.store_id));
         }
         let Ok(permit) = Arc::clone(&self.scans).try_acquire_owned() else {
-            return caller.reply(Box::new(Response::MailboxFull));
+            return respond(caller, Response::MailboxFull);
         };
         let node = self.local.node().clone();
         let store = Arc::clone(self.driver.store());
@@ -211,7 +230,12 @@ impl ShardChild {
                 Err(failure) => Response::StoreUnavailable(failure.to_string()),
             };
             drop(permit);
-            caller.reply(Box::new(response));
+            respond(caller, response);
         }));
     }
+}
+
+/// Sends a response that reveals no commit.
+fn respond(caller: ReplyCell, response: Response) {
+    ShardCaller::new(caller, None).respond(response);
 }

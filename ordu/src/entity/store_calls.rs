@@ -17,7 +17,7 @@ pub(super) async fn run(
 ) -> Result<Answer, Failure> {
     let operation = async {
         match &attempt.operation {
-            Operation::Open(shards) => store.open(shards).await.map(Answer::Open),
+            Operation::Open(shards, step) => store.open(shards, *step).await.map(Answer::Open),
             Operation::Read(reads) => store.read(reads).await.map(Answer::Read),
             Operation::Commit(commits) => store.commit(commits).await.map(Answer::Commit),
             Operation::Due(queries) => store.due(queries).await.map(Answer::Due),
@@ -34,7 +34,8 @@ pub(super) async fn run(
 
 pub(super) fn written_records(attempt: &Attempt) -> usize {
     let Operation::Commit(commits) = &attempt.operation else { return 0 };
-    commits.iter().flat_map(|commit| &commit.writes).filter(|(id, _)| id.is_record()).count()
+    let writes = commits.iter().flat_map(|commit| &commit.writes);
+    writes.filter(|(id, _)| id.is_record() && !id.key.bytes().is_empty()).count()
 }
 
 /// Turns a panic or an endless wait of the store into a failure, and logs each failure.

@@ -46,7 +46,7 @@ pub(crate) async fn discard(
         if !FailedMessage::is_id(&id) || pages.iter().all(|page| page.rows.is_empty()) {
             return Ok(false);
         }
-        let epoch = store.open(std::slice::from_ref(&shard)).await?.pop().unwrap_or_default();
+        let epoch = store.open(std::slice::from_ref(&shard), 1).await?.pop().unwrap_or_default();
         let writes = vec![(shard.row_id(key, id), None)];
         match store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?[..] {
             [true] => Ok(true),
@@ -72,5 +72,5 @@ async fn first_message(
     let read = Read { shard, key: first.key, rows: Selection::One(first.row) };
     let bytes = store.read(&[read]).await?.pop().and_then(|page| page.into_bytes());
     let cause = "no member has this kind; start a node with it".to_owned();
-    Ok(bytes.map(|bytes| FailedMessage::from_row(id, &bytes, node.runtime().wall(), cause)))
+    Ok(bytes.map(|bytes| FailedMessage::from_row(id, &bytes, node.cluster_time(), cause)))
 }

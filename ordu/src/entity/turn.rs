@@ -12,13 +12,13 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, NodeId, WallTime, hash64};
 use serde::{Deserialize, Serialize};
 
+use crate::call::shard::ShardCaller;
 use crate::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
 use crate::collections::value::note_stored_reply;
 use crate::encoding::message::{AnyData, Message};
 use crate::encoding::{EncodingError, encode};
 use crate::entity::sweep::{Sweep, Tally};
 use crate::instance::current::{Caller, Waiting, run_as};
-use crate::instance::delivery::ReplyCell;
 use crate::instance::gate::{Effect, Gate};
 use crate::instance::inspection::{NoState, shown_state};
 use crate::instance::kind::Kind;
@@ -40,7 +40,7 @@ const TEXT_MAX: usize = 2_000;
 pub(super) struct NodeShell;
 
 impl Shell for NodeShell {
-    type Caller = ReplyCell;
+    type Caller = ShardCaller;
     type Context = Waiting;
     /// An [`Awake`].
     type Value = Box<dyn Any + Send>;
@@ -342,7 +342,7 @@ impl<'a> TurnRun<'a> {
     /// Sets a timer with a schedule again. Returns how many of its moments the timer has missed.
     fn continue_schedule(&mut self, timer: &Firing) -> Result<u64, DiscardCause> {
         let Some(rule) = timer.schedule.clone() else { return Ok(timer.missed_periods) };
-        let now = self.shard.node().runtime().wall().max(timer.due);
+        let now = self.shard.node().cluster_time().max(timer.due);
         let (next, missed) = follow_schedule(rule.clone(), timer.due, now).map_err(|reason| {
             DiscardCause::Undecodable { reason: format!("a schedule: {reason}") }
         })?;

@@ -36,6 +36,9 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
 /// Calls to this process, which never exists, go to the [embedded](crate::store::Embedded) store.
 pub(crate) const STORE_NUMBER: u64 = go_away::NUMBER - 1;
 
+/// A call to this one asks the node for its time.
+pub(crate) const CLOCK_NUMBER: u64 = STORE_NUMBER - 1;
+
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
     me: NodeId,
@@ -336,9 +339,10 @@ impl Link {
         Ok(sent?.map(|()| open))
     }
 
-    /// Calls the store on the peer, even if the view shows the peer as down. Needs a session.
-    pub(crate) fn call_store(
+    /// Calls the store or the clock of the peer, even if the view shows it as down. Needs a session.
+    pub(crate) fn call_node(
         self: &Arc<Self>,
+        number: u64,
         request: &[u8],
         remaining: Duration,
     ) -> Sent<Open<Answer>> {
@@ -347,8 +351,7 @@ impl Link {
             member.and_then(|peer| peer.member.incarnation()).ok_or_else(|| self.unreachable())?;
         let member_id = MemberId::new(self.node.clone(), incarnation);
         let info = CallInfo { remaining, ..CallInfo::default() };
-        let store = ProcessId { member_id, number: STORE_NUMBER };
-        self.call(&store, &info, AnswerWhen::Handled, request)
+        self.call(&ProcessId { member_id, number }, &info, AnswerWhen::Handled, request)
     }
 
     pub(crate) fn credit(&self, process: &ProcessId) -> Arc<Credit> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ordu_core::messages::routing::{self, Carriage, Mailboxes};
 use ordu_core::messages::{Arrival, CallInfo, EndReason, Payload, RemoteCall};
-use ordu_core::wire::WireError;
+use ordu_core::wire::{self, WireError};
 use ordu_core::{Blob, CallFailure, Event, Name, NodeId, Scope, Time};
 
 use crate::encoding::message::Message;
@@ -14,7 +14,7 @@ use crate::instance::current::Waiting;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::instance::watchers::Watcher;
 use crate::links::credit::CREDITS;
-use crate::links::{Link, STORE_NUMBER, Waiter};
+use crate::links::{CLOCK_NUMBER, Link, STORE_NUMBER, Waiter};
 use crate::node::Node;
 
 /// Handles a frame of the data plane. Returns whether a mailbox that got a message is more than
@@ -29,6 +29,10 @@ pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<b
     if let Arrival::Message { number: STORE_NUMBER, payload, call: Some((call, info, _)) } = arrival
     {
         answer_for_store(node, link, call, payload, info.remaining);
+        return Ok(false);
+    }
+    if let Arrival::Message { number: CLOCK_NUMBER, call: Some((call, ..)), .. } = arrival {
+        link.reply(call, Ok(&wire::encode(&node.entity_store().clock().answer(&**node.runtime()))));
         return Ok(false);
     }
     // The peer reports that it could not send a publication.

@@ -10,6 +10,8 @@ use ordu_core::{LeaveError, Time, WallTime};
 use tokio::sync::SetOnce;
 
 use crate::node::awaited_reads::AwaitedReads;
+use crate::node::clock::NodeClock;
+use crate::node::seen_commits::SeenCommits;
 use crate::store::{Embedded, Store};
 use crate::telemetry::entity_gauges::{EntityGauges, EntityStats};
 use crate::telemetry::failed_message::FailedMessage;
@@ -49,6 +51,8 @@ pub(crate) struct EntityStore {
     embedded: Option<Arc<dyn Embedded>>,
     gauges: EntityGauges,
     awaited_reads: AwaitedReads,
+    seen_commits: SeenCommits,
+    clock: Arc<NodeClock>,
     local_shards: OnceLock<Weak<dyn LocalShards>>,
 }
 
@@ -66,6 +70,8 @@ impl EntityStore {
             embedded,
             gauges: EntityGauges::default(),
             awaited_reads: AwaitedReads::default(),
+            seen_commits: SeenCommits::default(),
+            clock: Arc::default(),
             local_shards: OnceLock::new(),
         }
     }
@@ -108,6 +114,14 @@ impl EntityStore {
 
     pub(crate) fn gauges(&self) -> &EntityGauges {
         &self.gauges
+    }
+
+    pub(crate) fn clock(&self) -> &Arc<NodeClock> {
+        &self.clock
+    }
+
+    pub(crate) fn seen_commits(&self) -> &SeenCommits {
+        &self.seen_commits
     }
 
     pub(crate) fn awaited_reads(&self) -> &AwaitedReads {
@@ -175,6 +189,9 @@ impl EntityStore {
             report
                 .failing_job_reason
                 .map(|reason| Problem::JobsFail { count: report.failing_jobs, reason }),
+            (!report.halted.is_empty()).then(|| Problem::WritesLost {
+                shards: report.halted.iter().map(ToString::to_string).collect(),
+            }),
             report.largest.map(|entity| Problem::EntityNearLimit {
                 kind: entity.shard.kind().to_owned(),
                 key: entity.key.to_string(),

@@ -2,12 +2,14 @@
 
 pub(crate) mod awaited_reads;
 pub(crate) mod call_ids;
+pub(crate) mod clock;
 pub(crate) mod decoder;
 pub(crate) mod dispatch;
 pub(crate) mod entity_store;
 mod identity;
 pub(crate) mod local;
 pub(crate) mod operation;
+pub(crate) mod seen_commits;
 pub(crate) mod tails;
 
 use std::fmt;
@@ -18,7 +20,7 @@ use std::time::Duration;
 use futures_util::future::select;
 use ordu_core::entity::CallIds;
 use ordu_core::transport::Runtime;
-use ordu_core::{Address, Config, MemberView, NodeId, Time};
+use ordu_core::{Address, Config, MemberView, NodeId, Time, WallTime};
 use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::engine::Engine;
@@ -259,6 +261,11 @@ impl Node {
 
     pub(crate) fn domains(&self) -> &Domains {
         &self.parts.setup.domains
+    }
+
+    /// Returns the date and time for entities, which one wrong wall clock does not change.
+    pub(crate) fn cluster_time(&self) -> WallTime {
+        self.entity_store().clock().now(&**self.runtime()).wall()
     }
 
     pub(crate) fn entity_store(&self) -> &EntityStore {

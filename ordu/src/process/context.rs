@@ -20,6 +20,7 @@ use crate::encoding::unknown::footprint::Footprint;
 use crate::encoding::{Data, EncodingError};
 use crate::instance::current::{current_call, current_trace};
 use crate::node::Node;
+use crate::node::clock::NodeClock;
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::Process;
@@ -173,7 +174,8 @@ impl<P> Context<P> {
         self.clock().now()
     }
 
-    /// Returns the date and time by the clock of this node. It can jump, and differs between nodes.
+    /// Returns the date and time of this node. It can jump, and differs between nodes. A node that
+    /// uses entities returns [the time of the cluster](crate::Turn::wall_time).
     pub fn wall_time(&self) -> WallTime {
         self.clock().wall_time()
     }
@@ -301,13 +303,18 @@ impl<P> fmt::Debug for Context<P> {
 /// The clock of a process: real, or virtual in a simulation.
 #[derive(Clone)]
 pub struct Clock {
+    cluster: Arc<NodeClock>,
     runtime: Arc<dyn Runtime>,
     observer: Option<Arc<dyn Observer>>,
 }
 
 impl Clock {
     pub(super) fn new(node: &Node) -> Self {
-        Self { runtime: Arc::clone(node.runtime()), observer: node.observer().cloned() }
+        Self {
+            cluster: Arc::clone(node.entity_store().clock()),
+            runtime: Arc::clone(node.runtime()),
+            observer: node.observer().cloned(),
+        }
     }
 
     /// Returns the monotonic time of this node. It has no meaning on another node.
@@ -317,11 +324,15 @@ impl Clock {
 
     /// Returns the date and time, like [`Context::wall_time`].
     pub fn wall_time(&self) -> WallTime {
-        self.observed().map_or_else(|| self.runtime.wall(), |(_, wall)| wall)
+        self.observed().map_or_else(|| self.cluster_time(), |(_, wall)| wall)
+    }
+
+    fn cluster_time(&self) -> WallTime {
+        self.cluster.now(&*self.runtime).wall()
     }
 
     fn observed(&self) -> Option<Reading> {
-        Some(self.observer.as_ref()?.read_clock((self.runtime.now(), self.runtime.wall())))
+        Some(self.observer.as_ref()?.read_clock((self.runtime.now(), self.cluster_time())))
     }
 
     /// Waits for `duration`.

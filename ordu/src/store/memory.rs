@@ -11,8 +11,8 @@ use ordu_core::transport::Runtime;
 use ordu_core::{Blob, Map};
 
 use crate::store::{
-    Commit, DueQuery, DueRow, Key, Manifest, Page, Read, Row, RowId, Selection, Shard, Store,
-    StoreError,
+    Commit, DueQuery, DueRow, Fence, Key, Manifest, Page, Read, Row, RowId, Selection, Shard,
+    Store, StoreError,
 };
 use crate::util::locks::lock;
 
@@ -43,11 +43,12 @@ pub enum Fault {
     LoseAnswer(Duration),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct MemoryTables {
     manifest: Option<Manifest>,
-    /// For each shard, the last sequence of each epoch. The length is the current epoch.
-    sequences: Map<Shard, Vec<u64>>,
+    fences: Map<Shard, Fence>,
+    /// The last sequence of each epoch of each shard.
+    sequences: Map<(Shard, u64), u64>,
     rows: BTreeMap<RowId, Row>,
     /// The rows with a due time, by their kind and the number of their shard.
     due: BTreeSet<(Arc<str>, u32, DueRow)>,
@@ -74,13 +75,23 @@ impl MemoryStore {
         }
     }
 
+    /// Returns a separate store with the content of this moment, and without faults.
+    pub fn backup(&self) -> Self {
+        Self { content: Arc::new(Mutex::new(lock(&self.content).clone())), faults: None }
+    }
+
+    /// Gives this store and its clones the content of `backup`. To running nodes, that looks like
+    /// a failover to a standby that lags.
+    pub fn restore(&self, backup: &Self) {
+        let content = lock(&backup.content).clone();
+        *lock(&self.content) = content;
+    }
+
     /// Returns whether the writes of the commit with `epoch` and `sequence` have taken effect.
     #[doc(hidden)]
     pub fn has_committed(&self, shard: &Shard, epoch: u64, sequence: u64) -> bool {
         let content = lock(&self.content);
-        let sequences = content.sequences.get(shard);
-        let last = sequences.and_then(|sequences| sequences.get(epoch.checked_sub(1)? as usize));
-        last.is_some_and(|last| sequence <= *last)
+        content.sequences.get(&(shard.clone(), epoch)).is_some_and(|last| sequence <= *last)
     }
 
     async fn run<T: Send + 'static>(
@@ -112,10 +123,8 @@ impl MemoryStore {
 }
 
 impl MemoryTables {
-    fn open(&mut self, shard: Shard) -> u64 {
-        let sequences = self.sequences.get_or_default(shard);
-        sequences.push(0);
-        sequences.len() as u64
+    fn open(&mut self, shards: Vec<Shard>, step: u64) -> Vec<u64> {
+        shards.into_iter().map(|shard| self.fences.get_or_default(shard).open(step)).collect()
     }
 
     fn read(&self, Read { shard, key, rows: selection }: &Read) -> Page {
@@ -133,21 +142,19 @@ impl MemoryTables {
                 }
             }
         };
-        Page { epoch: self.sequences.get(shard).map_or(0, Vec::len) as u64, rows }
+        let fence = self.fences.get(shard).copied().unwrap_or_default();
+        Page { epoch: fence.epoch(), last: fence.last(), rows }
     }
 
-    fn commit(&mut self, Commit { shard, epoch, sequence, writes }: Commit) -> bool {
-        let Some(sequences) = self.sequences.get_mut(&shard) else { return false };
-        if epoch != sequences.len() as u64 {
-            return false;
+    fn commit(&mut self, commit: Commit) -> bool {
+        let Some(fence) = self.fences.get_mut(&commit.shard) else { return false };
+        if !fence.advance(&commit) {
+            return fence.accepts(&commit);
         }
-        let last = sequences.last_mut().expect("an opened shard has an epoch");
-        if *last < sequence && !writes.is_empty() {
-            *last = sequence;
-            for (id, row) in writes {
-                self.write(id, row, shard.count());
-            }
+        for (id, row) in commit.writes {
+            self.write(id, row, commit.shard.count());
         }
+        self.sequences.insert((commit.shard, commit.epoch), commit.sequence);
         true
     }
 
@@ -207,14 +214,14 @@ impl Store for MemoryStore {
         self.run(|content| content.manifest.get_or_insert(proposed).clone()).await
     }
 
-    async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
+    async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
         assert_eq!(
             BTreeSet::from_iter(shards).len(),
             shards.len(),
             "a batch opens each shard once"
         );
         let shards = shards.to_vec();
-        self.run(|content| shards.into_iter().map(|shard| content.open(shard)).collect()).await
+        self.run(move |content| content.open(shards, step)).await
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 pub use ordu_core::entity::store::{
-    Commit, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row, RowId, RowRange,
-    Selection, Shard,
+    Commit, CommitId, DueQuery, DueRow, Fence, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row,
+    RowId, RowRange, Selection, Shard,
 };
 pub use ordu_core::messages::Payload;
 use serde::{Deserialize, Serialize};
@@ -41,15 +41,19 @@ pub trait Store: Send + Sync + 'static {
     /// keeps. Many nodes can do this at the same moment.
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError>;
 
-    /// Raises the epoch of each shard durably, and returns the new epochs in order. Each shard
-    /// occurs once. The first epoch is 1. Each commit of an older epoch takes effect before this
-    /// operation returns, or never.
-    async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError>;
+    /// Raises the epoch of each shard durably by `step`, and returns the new epochs in order. Each
+    /// shard occurs once, and begins with the epoch 0. Each commit of an older epoch takes effect
+    /// before this operation returns, or never.
+    ///
+    /// The step is at least 1. Nodes draw it at random, so that a store which has lost an open does
+    /// not return that epoch again.
+    async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError>;
 
-    /// Returns a page for each read, in order. The epoch and the rows of a page are of one moment.
+    /// Returns a page for each read, in order. All parts of a page are of one moment.
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError>;
 
-    /// Returns for each commit, in order, whether its epoch is the current one of its shard.
+    /// Returns for each commit, in order, whether its epoch is the current one of its shard, and
+    /// all lower sequences of that epoch have taken effect. [`Fence`] has these rules as code.
     ///
     /// If so, its writes are durable. They take effect all at once, and only if no commit with
     /// writes, the same epoch and the same or a higher sequence has taken effect. So a commit can

@@ -291,6 +291,7 @@ fn reason_of(error: &CallError) -> &'static str {
         | CallError::IdempotencyKeyReused
         | CallError::WriteInTurn { .. }
         | CallError::WriteWithoutKey { .. }
+        | CallError::WritesLost { .. }
         | CallError::JobSuperseded => "other",
         _ => "other",
     }

@@ -282,6 +282,17 @@ pub enum Problem {
         /// What is missing, and what to do.
         reason: String,
     },
+    /// The store has lost writes that it had confirmed. These shards serve nothing until
+    /// [`Admin::accept_lost_writes`](crate::admin::Admin::accept_lost_writes).
+    #[error(
+        "the store has lost answered writes, so shards have halted ({} in all): {}; bring the \
+         writes back, or accept the loss with `ordu accept-lost-writes`",
+        .shards.len(), .shards[..shards.len().min(8)].join(", ")
+    )]
+    WritesLost {
+        /// The names of the halted shards on this node. The text has the first 8.
+        shards: Vec<String>,
+    },
     /// Timers of entities on this node keep failing, or are more than 10 s late.
     #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
     TimersOverdue {
@@ -346,6 +357,19 @@ pub enum Problem {
         /// How far the clock of the peer is at least ahead. Negative if that clock is behind.
         ahead_ms: i64,
     },
+    /// A wall clock differs from the time of the cluster by more than
+    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). A node that uses entities
+    /// checks its own clock and those of up to four peers.
+    #[error(
+        "the clock of node {node} is wrong by {ahead_ms:+} ms, so entities ignore it; set that \
+         clock before a second one goes wrong"
+    )]
+    WrongClock {
+        /// The node with that clock, which can be this one.
+        node: NodeId,
+        /// How far the clock is at least ahead. Negative if it is behind.
+        ahead_ms: i64,
+    },
     /// The journal of this node is full, so the node refuses new children, names and metadata.
     #[error("the journal of this node is full, with {max} bytes; raise journal_bytes_max")]
     JournalFull {
@@ -395,12 +419,14 @@ impl Problem {
             Self::StoreUnavailable { .. } => "store-unavailable",
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
+            Self::WritesLost { .. } => "writes-lost",
             Self::TimersOverdue { .. } => "timers-overdue",
             Self::MessagesFail { .. } => "messages-fail",
             Self::JobsFail { .. } => "jobs-fail",
             Self::EntityNearLimit { .. } => "entity-near-limit",
             Self::SlowQueues { .. } => "slow-queues",
             Self::ClocksApart { .. } => "clocks-apart",
+            Self::WrongClock { .. } => "wrong-clock",
             Self::JournalFull { .. } => "journal-full",
             Self::MembersDown { .. } => "members-down",
         }

@@ -74,6 +74,10 @@ impl Symptoms {
         symptoms
     }
 
+    pub(crate) fn clock_tolerance(&self) -> Duration {
+        self.clock_tolerance
+    }
+
     pub(crate) fn set_seeds(&self, addresses: &[Address]) {
         let seeds = &mut lock(&self.observed).seeds;
         seeds.insert(self.address.clone(), SeedFailure::OwnAddress);

@@ -210,7 +210,7 @@ async fn metrics_count_entities_and_their_errors() {
     check(&node, &[("commit_duration_seconds_count", 2), ("committed_records_total", 3)]).await;
     world.outside().is_broken = true;
     tally.alarm().await.unwrap_err();
-    world.store.open(&[Shard::new("tally", 0, 1)]).await.unwrap();
+    world.store.open(&[Shard::new("tally", 0, 1)], 1).await.unwrap();
     pass(10).await;
     check(&node, &[("entities_overdue", 2), ("shard_fences_total", 1)]).await;
     world.set_fault(Fault::Refuse);
@@ -383,7 +383,7 @@ async fn undecodable_record_fails_its_own_calls_and_stays() {
     renamed[field] = b'g';
     for bytes in [Blob::from(renamed), Blob::from("noise")] {
         let shard = Shard::new("tally", 0, 1);
-        let epoch = world.store.open(std::slice::from_ref(&shard)).await.unwrap()[0];
+        let epoch = world.store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
         let record = Row { bytes: bytes.clone(), due: None, is_listed: true };
         let writes = vec![(shard.record_id(Key::new("7")), Some(record))];
         world.store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();

@@ -328,6 +328,12 @@ impl Cluster {
         self.lab.thaw(host);
     }
 
+    /// Lets the wall clock of `host` be ahead by `offset_ms`, or behind if that is negative.
+    pub fn set_wall_offset_ms(&self, host: Host, offset_ms: i64) {
+        let offsets = &mut locked(&self.site.machines).wall_offsets_ms;
+        offsets.entry(host).or_default().store(offset_ms, Ordering::Relaxed);
+    }
+
     /// Cuts every link between the two sides, in both directions.
     pub fn partition(&mut self, left: &[Host], right: &[Host]) {
         self.note(format_args!("{left:?} and {right:?} are partitioned"));
@@ -369,10 +375,7 @@ impl Cluster {
                 self.pause(*host);
                 self.up.remove(host);
             }
-            Fault::WallOffset(host, ms) => {
-                let offsets = &mut locked(&self.site.machines).wall_offsets_ms;
-                offsets.entry(*host).or_default().store(*ms, Ordering::Relaxed);
-            }
+            Fault::WallOffset(host, ms) => self.set_wall_offset_ms(*host, *ms),
             Fault::Cut(shape) => {
                 for (from, to) in shape.cuts(hosts) {
                     self.links.cut(from, to);

@@ -189,8 +189,8 @@ impl Store for Counted {
         self.count().prepare(proposed).await
     }
 
-    async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
-        let epochs = self.count().open(shards).await;
+    async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
+        let epochs = self.count().open(shards, step).await;
         self.counts.opens.fetch_add(1, Ordering::Relaxed);
         epochs
     }

@@ -255,7 +255,7 @@ async fn fill(store: &Raft, count: u32) {
     keys.sort_unstable();
     for keys in keys.chunk_by(|a, b| a.shard(64) == b.shard(64)) {
         let shard = Shard::new("ballast", keys[0].shard(64), 64);
-        let epoch = store.open(std::slice::from_ref(&shard)).await.unwrap()[0];
+        let epoch = store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
         for (sequence, keys) in (1..).zip(keys.chunks(400)) {
             let writes =
                 keys.iter().map(|key| (shard.record_id(key.clone()), record.clone())).collect();

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use openraft::EntryPayload;
-use ordu::store::{Commit, Shard};
+use ordu::store::Commit;
 
 use crate::engine::View;
-use crate::protocol::{Answer, Command, Entry, Fence, Head, Membership, weight};
+use crate::protocol::{Answer, Command, Entry, Head, Membership, weight};
 use crate::rows::{Changes, Layers, is_deletion};
 
 pub(super) struct State {
@@ -101,8 +101,9 @@ impl State {
             Command::Prepare(proposed) => {
                 return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
             }
-            Command::Open(shards) => {
-                return Answer::Epochs(shards.into_iter().map(|shard| self.open(shard)).collect());
+            Command::Open(shards, step) => {
+                let open = |shard| head.shards.entry(shard).or_default().open(step);
+                return Answer::Epochs(shards.into_iter().map(open).collect());
             }
             Command::Commit(commits) => {
                 let accepted = commits.iter().map(|commit| self.commit(commit));
@@ -112,25 +113,14 @@ impl State {
         Answer::Done
     }
 
-    fn open(&mut self, shard: Shard) -> u64 {
-        let fence = self.head.shards.entry(shard).or_default();
-        *fence = Fence { epoch: fence.epoch + 1, sequence: 0 };
-        fence.epoch
-    }
-
     fn commit(&mut self, commit: &Commit) -> bool {
-        let Commit { ref shard, epoch, sequence, ref writes } = *commit;
-        let Some(fence) = self.head.shards.get_mut(shard) else { return false };
-        assert!(0 < fence.epoch, "an opened shard has an epoch");
-        if fence.epoch != epoch {
-            return false;
+        let Some(fence) = self.head.shards.get_mut(&commit.shard) else { return false };
+        if !fence.advance(commit) {
+            return fence.accepts(commit);
         }
-        if fence.sequence < sequence && !writes.is_empty() {
-            fence.sequence = sequence;
-            for (id, row) in writes {
-                self.has_deleted |= is_deletion(id, row.as_ref());
-                self.rows.recent.write(id, row.clone(), self.head.shard_count());
-            }
+        for (id, row) in &commit.writes {
+            self.has_deleted |= is_deletion(id, row.as_ref());
+            self.rows.recent.write(id, row.clone(), self.head.shard_count());
         }
         true
     }

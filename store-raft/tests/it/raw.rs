@@ -39,7 +39,7 @@ impl<'a> Writer<'a> {
     pub(crate) async fn open(store: &'a dyn Store) -> Self {
         let manifest = Manifest { cluster: "ordu".into(), shards: 4, id: 7 };
         persist(async || store.prepare(&manifest).await).await;
-        let epoch = persist(async || store.open(&[shard()]).await).await[0];
+        let epoch = persist(async || store.open(&[shard()], 1).await).await[0];
         Self { store, epoch, sequence: 0 }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
 use ordu::admin::copy_store;
-use ordu::store::{Commit, Manifest, MemoryStore, Read, Row, RowId, Shard, Store};
+use ordu::store::{MemoryStore, Row, RowId, Store};
 use ordu_sim::seeds;
 use ordu_sim::shell::{Lab, Log, simulate};
 
@@ -107,7 +107,7 @@ async fn interrupt(world: &Arc<World>, lab: &Lab, interlude: Interlude) {
     }
     world.log.note(format_args!("{interlude:?}"));
     if interlude == Interlude::Restore {
-        let backup = back_up(&old).await;
+        let backup = old.backup();
         let recorded = world.entries().len();
         sleep(up_to(2_000)).await;
         world.hosts().for_each(|index| world.kill(lab, index));
@@ -141,28 +141,6 @@ async fn all_rows(store: &MemoryStore) -> Vec<(RowId, Row)> {
 async fn stored_calls(store: &MemoryStore) -> Vec<RowId> {
     let rows = all_rows(store).await.into_iter();
     rows.filter(|(id, row)| row.due.is_some() && !id.is_record()).map(|(id, _)| id).collect()
-}
-
-/// Copies the rows and the epochs of one moment, as the backup of a database does.
-async fn back_up(store: &MemoryStore) -> MemoryStore {
-    let unused = Manifest { cluster: String::new(), shards: 1, id: 0 };
-    let manifest = store.prepare(&unused).await.expect("it has no faults");
-    let backup = MemoryStore::new();
-    backup.prepare(&manifest).await.expect("it has no faults");
-    for kind in ["account", "archive"] {
-        for number in 0..manifest.shards {
-            let shard = Shard::new(kind, number, manifest.shards);
-            let read = Read::record(shard.clone(), shard.own_key());
-            for _ in 0..store.read(&[read]).await.expect("it has no faults")[0].epoch {
-                backup.open(std::slice::from_ref(&shard)).await.expect("it has no faults");
-            }
-        }
-    }
-    let shard = Shard::new("backup", 0, manifest.shards);
-    let epoch = backup.open(std::slice::from_ref(&shard)).await.expect("it has no faults")[0];
-    let writes = all_rows(store).await.into_iter().map(|(id, row)| (id, Some(row))).collect();
-    backup.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.expect("it has no faults");
-    backup
 }
 
 /// Two lives of Ann have sent three payments to the shop, and an outsider has sent one.

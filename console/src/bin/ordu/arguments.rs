@@ -70,7 +70,7 @@ fn queries() -> [Command; 8] {
     ]
 }
 
-fn actions() -> [Command; 8] {
+fn actions() -> [Command; 9] {
     let node = || Arg::new("node").required(true).help("The id of a member");
     let supervisor = || option("supervisor", "NAME", "The supervisor").default_value("default");
     let timeout = option("timeout", "SECONDS", "How long to wait; the drain continues after that");
@@ -84,6 +84,8 @@ fn actions() -> [Command; 8] {
         Command::new("uncordon").about("Remove a cordon, and cancel a drain").arg(node()),
         Command::new("pause-moves").about("Pause rebalancing").arg(supervisor()),
         Command::new("resume-moves").about("Resume rebalancing").arg(supervisor()),
+        Command::new("accept-lost-writes")
+            .about("Let halted shards serve without the writes that the store has lost"),
         Command::new("dump").about("Write a flight dump on the machine of the node"),
     ]
 }

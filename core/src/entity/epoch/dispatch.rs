@@ -56,6 +56,10 @@ impl<S: Shell> ShardEpoch<S> {
         key: &Key,
         arrival: Arrival<S>,
     ) {
+        self.handle_seen(arrival.request.seen);
+        if let Some(refusal) = self.refusal() {
+            return cx.outputs.respond(arrival.caller, refusal);
+        }
         if let Action::Repair { message: row, discards } = arrival.request.action {
             let ticket = cx.tickets.next();
             let waiter = Waiter { caller: arrival.caller, deadline: arrival.deadline, ticket };
@@ -292,7 +296,7 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Returns whether an entity may handle mail now that runs `method`.
     fn admits(&self, cx: &mut Context<'_, S>, method: Option<Routine>, is_awake: bool) -> bool {
-        if self.commits.is_congested(cx.now) {
+        if self.commits.is_congested(cx.now) || self.is_halted() {
             return false;
         }
         let Some(release) = &self.release else { return true };

@@ -8,7 +8,7 @@ mod staging;
 
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
@@ -21,6 +21,7 @@ use crate::entity::due_index::{Band, is_entity_of};
 use crate::entity::event::{EventKind, LargeEntity, Loss, MailboxView, Report, Routine};
 use crate::entity::followers::Followers;
 use crate::entity::gate::{Abandoned, Held, Waiter};
+use crate::entity::history::{Evidence, Finding, History};
 use crate::entity::idempotency::IdempotencyKey;
 use crate::entity::inboxes::Inboxes;
 use crate::entity::interface::{EntityId, Output, Shell, TurnId};
@@ -31,7 +32,7 @@ use crate::entity::record::{ENTITY_BYTES_MAX, EntityRecord};
 use crate::entity::release::Release;
 use crate::entity::rows::{Rows, WAITING_JOBS};
 use crate::entity::shard_record::{LiveShardRecord, ShardRecord};
-use crate::entity::store::{Commit, DueRow, Key, Page, Read, Selection, Shard};
+use crate::entity::store::{Commit, CommitId, DueRow, Key, Page, Read, Selection, Shard};
 use crate::entity::store_client::{Completion, EpochId, Query, Reader};
 use crate::entity::timer_queue::TimerQueue;
 use crate::types::{Blob, Map, Set, Time, WallTime};
@@ -54,6 +55,9 @@ pub(super) struct ShardEpoch<S: Shell> {
     shard: Shard,
     phase: Phase,
     own: OwnRecord,
+    /// The last commit of the shard that the store has confirmed to this epoch.
+    last: CommitId,
+    evidence: Evidence,
     activations: Map<Key, Box<Activation<S::Value>>>,
     mailboxes: Mailboxes<S>,
     /// The oldest turn is first.
@@ -149,12 +153,14 @@ impl<S: Shell> Purpose<S> {
 }
 
 impl<S: Shell> ShardEpoch<S> {
-    pub(super) fn new(id: EpochId, shard: Shard, opens_at: Time) -> Self {
+    pub(super) fn new(id: EpochId, shard: Shard, opens_at: Time, evidence: Evidence) -> Self {
         Self {
             id,
             shard,
             phase: Phase::Waiting { until: opens_at },
             own: OwnRecord::Unread,
+            last: CommitId::default(),
+            evidence,
             activations: Map::new(),
             mailboxes: Mailboxes::new(),
             running: Map::new(),
@@ -184,7 +190,7 @@ impl<S: Shell> ShardEpoch<S> {
     pub(super) fn poll_store(&mut self, cx: &mut Context<'_, S>) {
         if matches!(self.phase, Phase::Waiting { until } if until <= cx.now) {
             self.phase = Phase::Opening { since: cx.now };
-            cx.store.open(self.id, self.shard.clone());
+            cx.store.open(self.id, self.shard.clone(), self.evidence.leaps());
         }
         if !self.is_open() {
             return;
@@ -193,6 +199,16 @@ impl<S: Shell> ShardEpoch<S> {
             self.own = OwnRecord::Reading;
             self.read(cx, &self.shard.own_key(), Selection::One(Blob::default()), Reader::Shard);
         }
+        // No work may precede the check of the history (rule 12).
+        if !matches!(self.own, OwnRecord::Reading) && !self.is_halted() {
+            self.find_work(cx);
+        }
+        if self.commits.announce(cx.now) {
+            cx.store.announce_commit(self.id);
+        }
+    }
+
+    fn find_work(&mut self, cx: &mut Context<'_, S>) {
         let knows_members = cx.outputs.attempts().knows_members();
         let crashes = knows_members.then(|| self.crashes.poll_query(cx.now, &self.shard)).flatten();
         let queries = [
@@ -208,9 +224,6 @@ impl<S: Shell> ShardEpoch<S> {
         }
         while let Some((key, rows)) = self.inboxes.poll_read() {
             self.read(cx, &key, rows, Reader::Inbox);
-        }
-        if self.commits.announce(cx.now) {
-            cx.store.announce_commit(self.id);
         }
     }
 
@@ -232,7 +245,7 @@ impl<S: Shell> ShardEpoch<S> {
         };
         let is_known = matches!(rows, Selection::One(_)) && !unconfirmed.is_empty();
         let read = Read { shard: self.shard.clone(), key: key.clone(), rows };
-        let query = Query { read, reader, unconfirmed };
+        let query = Query { read, reader, unconfirmed, after: self.last };
         if is_known {
             let ticket = cx.tickets.next();
             self.handle_rows(cx, query, ticket, Vec::new());
@@ -268,7 +281,14 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Seals the batch that was announced.
     pub(super) fn take_commit(&mut self) -> Commit {
-        let (sequence, writes) = self.commits.send(&self.shard);
+        let (sequence, mut writes) = self.commits.send(&self.shard);
+        // The first write takes the history along (rule 12).
+        if let (1, [_, ..], OwnRecord::Known(own)) = (sequence, &writes[..], &self.own) {
+            let own_id = self.shard.record_id(self.shard.own_key());
+            if writes.iter().all(|(id, _)| *id != own_id) {
+                writes.push((own_id, Some(own.encode())));
+            }
+        }
         Commit { shard: self.shard.clone(), epoch: self.epoch(), sequence, writes }
     }
 
@@ -283,7 +303,15 @@ impl<S: Shell> ShardEpoch<S> {
             Completion::Read { page, .. } if page.epoch != self.epoch() => {
                 self.phase = Phase::Fenced
             }
-            Completion::Read { query, ticket, page: Page { rows, .. } } => {
+            // The rows can be older than answered turns (rule 11).
+            Completion::Read { query, page, .. } if page.last < query.after => {
+                self.phase = Phase::Fenced
+            }
+            Completion::Read { query, ticket, page: Page { last, rows, .. } } => {
+                if last.epoch < self.epoch() && self.last < last {
+                    self.last = last;
+                    cx.outputs.push(Output::Confirmed(self.shard.clone(), last));
+                }
                 self.handle_rows(cx, query, ticket, rows);
             }
             Completion::Accepted(commit) => self.handle_accepted(cx, commit),
@@ -331,7 +359,7 @@ impl<S: Shell> ShardEpoch<S> {
         if !self.waits_for(&query) {
             return;
         }
-        let Query { read: Read { key, rows: selection, .. }, reader, unconfirmed } = query;
+        let Query { read: Read { key, rows: selection, .. }, reader, unconfirmed, .. } = query;
         let rows = Rows::from_page(&selection, found).after(&selection, unconfirmed);
         let only = |mut rows: Rows| rows.found.pop().map(|(_, bytes)| bytes);
         match reader {
@@ -362,9 +390,91 @@ impl<S: Shell> ShardEpoch<S> {
             Ok(record) => OwnRecord::Known(LiveShardRecord::new(cx.now, record)),
             Err(reason) => OwnRecord::Damaged(format!("the record of its shard: {reason}")),
         };
+        self.check_history();
+        if !self.is_open() {
+            return;
+        }
+        if self.is_halted() {
+            self.report(cx, None, EventKind::Halted);
+            self.refuse_waiting(cx);
+        }
         for key in Vec::from_iter(self.activations.keys().cloned()) {
             self.load(cx, &key);
         }
+    }
+
+    /// Compares the history in the store with the commits that nodes have seen (rules 12 and 13).
+    fn check_history(&mut self) {
+        let end = self.end_of_history();
+        let OwnRecord::Known(own) = &mut self.own else { return };
+        own.history_mut().begin(self.last, end.epoch);
+        match self.evidence.judge(own.history(), end) {
+            Finding::Complete => (),
+            Finding::Doubtful => self.phase = Phase::Fenced,
+            Finding::Lost => {
+                own.history_mut().halt();
+                self.commits.write([(self.shard.own_key(), Blob::default(), Some(own.encode()))]);
+            }
+        }
+    }
+
+    fn refuse_waiting(&mut self, cx: &mut Context<'_, S>) {
+        let refusal = self.refusal().expect("the shard is halted");
+        while let Some((key, queued)) = self.mailboxes.pop_request(cx.budget) {
+            cx.outputs.respond(queued.arrival.caller, refusal.clone());
+            self.advance(cx, &key);
+        }
+        for waiter in self.inboxes.take_repairs() {
+            cx.outputs.respond(waiter.caller, refusal.clone());
+        }
+    }
+
+    /// Ends the epoch if it lacks `commit`. The next one finds out whether the store does too.
+    pub(super) fn handle_seen(&mut self, commit: CommitId) {
+        let OwnRecord::Known(own) = &self.own else { return self.evidence.add(commit) };
+        if !self.is_halted() && own.history().lacks(commit, self.end_of_history()) {
+            self.evidence.add(commit);
+            self.phase = Phase::Fenced;
+        }
+    }
+
+    /// The response passes the gate, so a loss that the shard has not noticed yet interrupts it.
+    pub(super) fn accept_loss(&mut self, cx: &mut Context<'_, S>, waiter: Waiter<S>) {
+        if matches!(self.own, OwnRecord::Unread | OwnRecord::Reading) {
+            let trouble = cx.store.trouble(cx.now);
+            let response = trouble.map_or(Response::NotOwner, Response::StoreUnavailable);
+            return cx.outputs.respond(waiter.caller, response);
+        }
+        let was_halted = self.is_halted();
+        if was_halted {
+            *self.own_record().history_mut() = History::default();
+            let row = self.own_record().encode();
+            self.commits.write([(self.shard.own_key(), Blob::default(), Some(row))]);
+            self.report(cx, None, EventKind::LossAccepted);
+        }
+        self.commits.hold(Held::Response(waiter, Response::Exists(was_halted)));
+    }
+
+    /// Returns the commits that the next epoch must find.
+    pub(super) fn take_evidence(&mut self) -> Evidence {
+        self.evidence.add(self.last);
+        mem::take(&mut self.evidence)
+    }
+
+    /// Returns the response to each request, if the epoch serves none.
+    fn refusal(&self) -> Option<Response> {
+        if matches!(self.phase, Phase::Fenced) {
+            return Some(Response::NotOwner);
+        }
+        self.is_halted().then(|| Response::WritesLost(self.shard.to_string()))
+    }
+
+    fn is_halted(&self) -> bool {
+        matches!(&self.own, OwnRecord::Known(own) if own.history().is_halted())
+    }
+
+    fn end_of_history(&self) -> CommitId {
+        self.last.max(CommitId { epoch: self.epoch(), sequence: 0 })
     }
 
     fn handle_record(
@@ -409,6 +519,7 @@ impl<S: Shell> ShardEpoch<S> {
         let Commit { epoch, sequence, writes, .. } = commit;
         assert_eq!(epoch, self.epoch(), "rule 3: only a commit of this epoch opens its gate");
         if !writes.is_empty() {
+            self.last = CommitId { epoch, sequence };
             self.report_step(cx, None, EventKind::Committed { epoch, sequence });
         }
         for held in self.commits.confirm(cx.now, sequence) {
@@ -606,6 +717,7 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     pub(super) fn add_to(&self, report: &mut Report, wall: WallTime) {
+        report.halted.extend(self.is_halted().then(|| self.shard.clone()));
         report.awake += self.activations.len();
         if let Some((count, reason)) = self.timers.overdue(wall, self.shard.kind()) {
             report.overdue_timers += count;

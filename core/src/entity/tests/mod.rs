@@ -3,8 +3,10 @@
 mod backlogs;
 mod callers;
 mod cleanup;
+mod clocks;
 mod faults;
 mod jobs;
+mod lost_commits;
 mod messages;
 mod model;
 mod moves;

@@ -12,8 +12,8 @@ use crate::api::DiscardCause;
 use crate::codec::{decode_state, encode};
 use crate::entity::message::inbox_rows;
 use crate::entity::store::{
-    Answer, Commit, DueQuery, DueRow, Key, Operation, Page, Read, Row, RowId, RowRange, Selection,
-    Shard,
+    Answer, Commit, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId, RowRange,
+    Selection, Shard,
 };
 use crate::entity::tests::stored_calls::{StoredCalls, Traffic, entity_of};
 use crate::entity::{
@@ -286,10 +286,9 @@ pub(super) struct Transition {
     pub(super) traffic: Traffic,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ModelStore {
-    /// The epoch of each shard, and the last sequence in it.
-    shards: BTreeMap<Shard, (u64, u64)>,
+    shards: BTreeMap<Shard, Fence>,
     pub(super) records: BTreeMap<EntityId, Row>,
     /// All other rows.
     pub(super) rows: BTreeMap<(EntityId, Blob), Blob>,
@@ -304,8 +303,10 @@ pub(super) struct ModelStore {
 impl ModelStore {
     pub(super) fn apply(&mut self, operation: &Operation) -> Answer {
         match operation {
-            Operation::Open(shards) => {
-                Answer::Open(shards.iter().map(|shard| self.open(shard)).collect())
+            Operation::Open(shards, step) => {
+                let open =
+                    |shard: &Shard| self.shards.entry(shard.clone()).or_default().open(*step);
+                Answer::Open(shards.iter().map(open).collect())
             }
             Operation::Read(reads) => {
                 Answer::Read(reads.iter().map(|read| self.read(read)).collect())
@@ -320,10 +321,7 @@ impl ModelStore {
     }
 
     pub(super) fn open(&mut self, shard: &Shard) -> u64 {
-        let (epoch, sequence) = self.shards.entry(shard.clone()).or_default();
-        *epoch += 1;
-        *sequence = 0;
-        *epoch
+        self.shards.entry(shard.clone()).or_default().open(1)
     }
 
     fn read(&self, Read { shard, key, rows: selection }: &Read) -> Page {
@@ -340,7 +338,8 @@ impl ModelStore {
                 selection.take_page(self.rows_in(&entity, range))
             }
         };
-        Page { epoch: self.shards[shard].0, rows }
+        let fence = self.shards[shard];
+        Page { epoch: fence.epoch(), last: fence.last(), rows }
     }
 
     fn rows_in(&self, entity: &EntityId, range: &RowRange) -> impl Iterator<Item = (Blob, Blob)> {
@@ -349,12 +348,12 @@ impl ModelStore {
     }
 
     /// Also checks that each turn continues from the one before, and that the records follow.
-    fn commit(&mut self, Commit { shard, epoch, sequence, writes }: &Commit) -> bool {
-        let (current, last) = self.shards.get_mut(shard).unwrap();
-        if current != epoch || *sequence <= *last || writes.is_empty() {
-            return current == epoch;
+    fn commit(&mut self, commit: &Commit) -> bool {
+        let Commit { shard, epoch, sequence, writes } = commit;
+        let fence = self.shards.get_mut(shard).unwrap();
+        if !fence.advance(commit) {
+            return fence.accepts(commit);
         }
-        *last = *sequence;
         for turn in self.staged.remove(&(shard.clone(), *epoch, *sequence)).unwrap_or_default() {
             let tokens = self.tokens(&turn.entity);
             assert!(turn.before.as_ref().is_none_or(|before| *before == tokens), "{turn:?} forks");

@@ -148,7 +148,7 @@ fn fenced_owner_waits_ever_longer_while_it_has_a_rival() {
 
 #[test]
 fn released_shard_is_never_opened_again() {
-    let is_open = |(_, operation): &&(u64, Operation)| matches!(operation, Operation::Open(_));
+    let is_open = |(_, operation): &&(u64, Operation)| matches!(operation, Operation::Open(..));
     let mut world = World::simple();
     world.begin(0, &read().taking(50_000));
     release(&mut world, 60_000);

@@ -70,7 +70,7 @@ fn outage_piles_up_no_reads_of_ended_turns() {
         Operation::Read(reads) if matches!(reads[0].rows, Selection::Range { .. }) => {
             Fate::Refuse(0)
         }
-        Operation::Open(_) | Operation::Read(_) | Operation::Commit(_) | Operation::Due(_) => {
+        Operation::Open(..) | Operation::Read(_) | Operation::Commit(_) | Operation::Due(_) => {
             Fate::Answer(0, 0)
         }
     });

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::codec::{decode_state, encode};
+use crate::entity::store::CommitId;
 use crate::entity::tests::model::{Caller, JobCode};
 use crate::entity::tests::world::{STORE_ID, Step, World, ms};
 use crate::entity::{
@@ -139,7 +140,14 @@ impl World {
         let key = Name::new(Blob::clone(entity.key.bytes())).unwrap();
         let action = Action::Report(attempt, report);
         let arrival = Arrival {
-            request: Request { store_id: Some(STORE_ID), key, id, action, attempt: None },
+            request: Request {
+                store_id: Some(STORE_ID),
+                key,
+                id,
+                action,
+                attempt: None,
+                seen: CommitId::default(),
+            },
             method: u16::MAX,
             at: self.now,
             deadline: self.now + ms(3_000),

@@ -35,7 +35,7 @@ pub(super) enum Ending {
     InDoubt(JobEnd),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Letter {
     number: u64,
     /// The number of its reply, and the life that has asked.
@@ -44,7 +44,7 @@ struct Letter {
     answer: Option<(Blob, u64)>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Job {
     entity: EntityId,
     life: u64,
@@ -54,7 +54,7 @@ struct Job {
     ending: Option<Ending>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct StoredCalls {
     lanes: BTreeMap<Lane, VecDeque<Letter>>,
     lane_of: BTreeMap<u64, Lane>,

@@ -16,7 +16,7 @@ use crate::types::{Blob, Time};
 /// Returns the time and the number of requests of each operation.
 fn batches(world: &World) -> Vec<(u64, usize)> {
     let length = |operation: &Operation| match operation {
-        Operation::Open(shards) => shards.len(),
+        Operation::Open(shards, _) => shards.len(),
         Operation::Read(reads) => reads.len(),
         Operation::Commit(commits) => commits.len(),
         Operation::Due(queries) => queries.len(),
@@ -161,7 +161,9 @@ fn outage_piles_up_no_loads_and_loses_none_that_is_awaited() {
         if !has_own_record {
             world.fate = Box::new(|operation| match operation {
                 Operation::Read(_) => Fate::Refuse(0),
-                Operation::Open(_) | Operation::Commit(_) | Operation::Due(_) => Fate::Answer(0, 0),
+                Operation::Open(..) | Operation::Commit(_) | Operation::Due(_) => {
+                    Fate::Answer(0, 0)
+                }
             });
             world.own(0, &world.shard());
             world.pass(0);

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use crate::api::CallError;
 use crate::codec::{decode_state, encode};
-use crate::entity::store::{Attempt, Failure, Key, Operation, Shard};
+use crate::entity::store::{Attempt, CommitId, Failure, Key, Operation, Shard};
 use crate::entity::tests::model::{
     Caller, Code, Model, ModelStore, Tokens, Transition, all_of, failure, mirror, pack, stored,
     tokens_in, unpack,
@@ -103,6 +103,10 @@ pub(super) struct World {
     ended: BTreeMap<(usize, u64), Transition>,
     pub(super) call_ids: CallIds,
     pub(super) store: ModelStore,
+    /// The highest commit that any node has seen. Each request names it.
+    pub(super) seen: BTreeMap<Shard, CommitId>,
+    /// Whether a test has let the store go back. Otherwise no shard may halt.
+    pub(super) has_lost_commits: bool,
     pub(super) fate: Box<dyn FnMut(&Operation) -> Fate>,
     /// Returns the delay of each copy of a hint to another node.
     pub(super) hint_delays: Box<dyn FnMut() -> Vec<u64>>,
@@ -169,6 +173,8 @@ impl World {
             ended: BTreeMap::new(),
             call_ids: CallIds::default(),
             store: ModelStore::default(),
+            seen: BTreeMap::new(),
+            has_lost_commits: false,
             fate: Box::new(|_| Fate::Answer(0, 0)),
             hint_delays: Box::new(|| vec![0]),
             is_broken: false,
@@ -348,7 +354,14 @@ impl World {
             self.store.calls.allow_loss(&entity.shard.row_id(entity.key.clone(), message.clone()));
         }
         self.calls.push(Call {
-            request: Request { store_id: Some(STORE_ID), key, id, action, attempt: None },
+            request: Request {
+                store_id: Some(STORE_ID),
+                key,
+                id,
+                action,
+                attempt: None,
+                seen: CommitId::default(),
+            },
             method,
             deadline: self.now + ms(self.timeout),
             turns_before: self.store.history(&entity).len(),
@@ -409,7 +422,8 @@ impl World {
         call.waits_on = Some(node);
         let id = self.owned.get(&(node, call.entity.shard.clone())).copied().unwrap_or(ShardId(0));
         let Call { method, deadline, .. } = *call;
-        let request = call.request.clone();
+        let seen = self.seen.get(&call.entity.shard).copied().unwrap_or_default();
+        let request = Request { seen, ..call.request.clone() };
         let caller = Caller::Call(caller);
         let arrival = Arrival { request, method, at: self.now, deadline, caller, context: () };
         self.input(node, Input::Request(id, arrival));
@@ -538,6 +552,7 @@ impl World {
                     self.schedule(delay, Step::Hint(shard.clone(), keys.clone()));
                 }
             }
+            Output::Confirmed(shard, commit) => self.note_commit(shard, commit),
             Output::Job(id, step) => self.carry_out_job(node, id, step),
             Output::Send(entity, tokens) => {
                 assert!(self.store.has_had(&entity, 0, &tokens), "a send reveals {tokens:?}");
@@ -549,10 +564,16 @@ impl World {
             Output::DropValue(_) | Output::DropEffect(_) => self.alive -= 1,
             Output::Released(id) => self.owned.retain(|_, owned| *owned != id),
             Output::Event(event) => {
+                assert!(event.kind != EventKind::Halted || self.has_lost_commits, "a false alarm");
                 self.note_staging(node, &event);
                 self.events.push(*event);
             }
         }
+    }
+
+    fn note_commit(&mut self, shard: Shard, commit: CommitId) {
+        let seen = self.seen.entry(shard).or_default();
+        *seen = commit.max(*seen);
     }
 
     fn code_of(&self, work: &Work) -> Code {

@@ -17,8 +17,8 @@ use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own};
 use crate::entity::EntityView;
 use crate::entity::placement::has_kind;
-use crate::entity::stranded;
 use crate::entity::sweep::Sweep;
+use crate::entity::{lost_writes, stranded};
 use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
 use crate::node::decoder::take_with;
 use crate::node::operation::{Operation, TIMEOUT};
@@ -117,7 +117,7 @@ impl Admin {
     /// each shard. It also has the first message to each kind that no member runs, if an entity of
     /// this node has sent to that kind.
     pub fn failed_messages(&self) -> Vec<FailedMessage> {
-        self.node.entity_store().failed_messages(self.node.runtime().wall())
+        self.node.entity_store().failed_messages(self.node.cluster_time())
     }
 
     /// Ends the pause of the [failed message](FailedMessage) `id` to the entity `key` of `kind`,
@@ -169,6 +169,24 @@ impl Admin {
     ) -> Operation<Result<bool, CallError>> {
         let action = Action::CancelJob(name.to_owned());
         entity::operation(&self.node, kind, Name::new(key), Query::Entity(action))
+    }
+
+    /// Lets all shards of the cluster serve again that have halted because the store has
+    /// [lost writes](crate::inspect::Problem::WritesLost). Returns their names.
+    /// Default timeout: 5 s.
+    ///
+    /// **Their entities continue from what the store has, and answered calls stay undone.** Timers,
+    /// messages and jobs whose ends were lost run again.
+    ///
+    /// The operation makes one call to each shard, and fails if one of them does. Some shards may
+    /// serve again by then, so repeat it. After a failover, the result can lack names.
+    pub fn accept_lost_writes(&self) -> Operation<Result<Vec<String>, CallError>> {
+        let node = self.node.clone();
+        Operation::new((), TIMEOUT, |(), timeout| async move {
+            let own = node.clone();
+            let accept = async move { lost_writes::accept(&own, timeout).await };
+            node.scheduler().on_machine(accept).await
+        })
     }
 
     /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.

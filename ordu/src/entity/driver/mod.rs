@@ -152,6 +152,7 @@ impl ShardDriver {
         // The shard may come from a member that has just gone down.
         self.tell_members();
         self.handle(Input::Own { id, shard, store_id });
+        self.handle(Input::Seen(id, self.node.entity_store().seen_commits().get(&process.shard)));
         Ownership { driver: Arc::clone(self), id, process }
     }
 
@@ -263,7 +264,7 @@ impl ShardDriver {
                 if matches!(response, Response::MailboxFull | Response::TooLate) {
                     self.node.reporter().counters().count_overloaded_call();
                 }
-                caller.reply(Box::new(response));
+                caller.respond(response);
             }
             Output::Send(entity, effect) => self.send(entity, effect),
             Output::Hint(shard, keys) => self.hint(shard, keys),
@@ -280,6 +281,7 @@ impl ShardDriver {
             | Output::AwaitReply(_)
             | Output::Cancel(_)
             | Output::Job(..)
+            | Output::Confirmed(..)
             | Output::Released(_) => unreachable!("`prepare` has handled this output"),
         }
     }
@@ -381,6 +383,9 @@ impl DriverState {
             }
             Output::Job(id, JobStep::Stop) => self.jobs.get(&id)?.stop(),
             Output::Job(id, JobStep::Check) => self.jobs.get(&id)?.check(),
+            Output::Confirmed(shard, commit) => {
+                driver.node.entity_store().seen_commits().raise(&shard, commit);
+            }
             Output::Released(id) => {
                 self.releasing.remove(&id);
                 return self.shards.remove(&id).map(Duty::Released);
@@ -485,6 +490,5 @@ impl Drop for Ownership {
 }
 
 fn read_clocks(node: &Node) -> Now {
-    let runtime = node.runtime();
-    Now::new(runtime.now().since(Time::ZERO), Duration::from_millis(runtime.wall().as_millis()))
+    node.entity_store().clock().now(&**node.runtime())
 }

@@ -115,7 +115,9 @@ impl<E: Entity> Turn<E> {
         self.clock().now()
     }
 
-    /// Returns the date and time by the clock of this node. It can jump, and differs between nodes.
+    /// Returns the date and time of the cluster, which timers follow. That is the wall clock of
+    /// this node, unless the other nodes show it to be wrong. It jumps if most clocks do. Nodes can
+    /// differ from it by [`clock_tolerance`](crate::Config::clock_tolerance).
     pub fn wall_time(&self) -> WallTime {
         self.clock().wall_time()
     }

@@ -8,7 +8,7 @@ use futures_util::future::{try_join, try_join_all};
 use ordu_core::{Blob, WallTime};
 
 use crate::store::{
-    Commit, DueQuery, DueRow, Key, Manifest, Read, Row, RowId, Shard, Store, StoreError,
+    Commit, CommitId, DueQuery, DueRow, Key, Manifest, Read, Row, RowId, Shard, Store, StoreError,
 };
 
 const SHARDS: u32 = 8;
@@ -33,6 +33,7 @@ pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
     each_open_gets_its_own_epoch(a, b).await?;
     only_the_current_epoch_commits(a, b).await?;
     repeated_and_late_commits_change_nothing(a, b).await?;
+    commit_behind_a_gap_is_refused(a, b).await?;
     records_keep_their_bytes(a, b).await?;
     pages_follow_the_order_of_bytes(a, b).await?;
     large_pages_of_timers_are_whole(a, b).await?;
@@ -141,11 +142,12 @@ async fn repeated_and_late_commits_change_nothing(a: &dyn Store, b: &dyn Store) 
         let remove = |sequence| Commit { writes: vec![(own_id(&shard), None)], ..write(sequence) };
         for (commit, stored) in [
             (write(1), Some(1)),
+            (write(2), Some(2)),
             (write(3), Some(3)),
             (write(1), Some(3)),
             (write(2), Some(3)),
             (remove(3), Some(3)),
-            (Commit { writes: Vec::new(), ..write(9) }, Some(3)),
+            (Commit { writes: Vec::new(), ..write(4) }, Some(3)),
             (remove(4), None),
             (write(3), None),
             (remove(5), None),
@@ -153,6 +155,31 @@ async fn repeated_and_late_commits_change_nothing(a: &dyn Store, b: &dyn Store) 
             assert_eq!(a.commit(std::slice::from_ref(&commit)).await?, [true], "{commit:?}");
             let expected = stored.map(|sequence| mark(epoch, sequence));
             assert_eq!(read(b, &shard).await?, (epoch, expected), "after {commit:?}");
+        }
+    }
+    Ok(())
+}
+
+/// The owner of such a commit has seen one that the store has lost.
+async fn commit_behind_a_gap_is_refused(a: &dyn Store, b: &dyn Store) -> Checked {
+    const STEP: u64 = 1 << 33;
+    let shard = shard("gap", 0);
+    let reads = [Read::record(shard.clone(), shard.own_key())];
+    let mut last = CommitId::default();
+    for epoch in [STEP, 2 * STEP] {
+        assert_eq!(a.open(std::slice::from_ref(&shard), STEP).await?, [epoch]);
+        let check = |sequence| Commit { writes: Vec::new(), ..put(&shard, epoch, sequence) };
+        for next in 1..=3 {
+            assert_eq!(a.commit(&[check(next), check(next + 1)]).await?, [true, false]);
+            let mixed = [check(next), check(next + 1), put(&shard, epoch, next + 1)];
+            assert_eq!(a.commit(&mixed).await?, [true, false, false]);
+            let page = b.read(&reads).await?.remove(0);
+            assert_eq!(page.last, last, "only a write that takes effect is the last commit");
+            let stored = (0 < last.epoch).then(|| mark(last.epoch, last.sequence));
+            assert_eq!(page.into_bytes(), stored);
+
+            assert_eq!(a.commit(&[put(&shard, epoch, next)]).await?, [true]);
+            last = CommitId { epoch, sequence: next };
         }
     }
     Ok(())
@@ -174,7 +201,7 @@ async fn records_keep_their_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
     let absent = [(other, key(1)), (shard, Key::from_parts(u32::MAX - 1, bytes(1)))];
     assert_eq!(load(b, &absent).await?, [(0, None), (epoch, None)]);
     assert!(load(b, &[]).await?.is_empty() && b.commit(&[]).await?.is_empty());
-    assert!(b.open(&[]).await?.is_empty() && b.due(&[]).await?.is_empty());
+    assert!(b.open(&[], 1).await?.is_empty() && b.due(&[]).await?.is_empty());
     Ok(())
 }
 
@@ -298,16 +325,17 @@ async fn racing_commit_precedes_the_open_or_fails(a: &dyn Store, b: &dyn Store) 
 /// An abandoned attempt can run beside the next commit, with its shards in another order.
 async fn racing_batches_end_with_the_higher_sequence(a: &dyn Store, b: &dyn Store) -> Checked {
     let shards: Vec<_> = (0..SHARDS).map(|number| shard("batch", number)).collect();
-    a.open(&shards).await?;
+    a.open(&shards, 1).await?;
     for race in 1..RACES {
-        let late: Vec<_> = shards.iter().map(|shard| put(shard, 1, 2 * race)).collect();
-        let mut next: Vec<_> =
-            shards.iter().rev().map(|shard| put(shard, 1, 2 * race + 1)).collect();
+        let late: Vec<_> = shards.iter().map(|shard| put(shard, 1, 2 * race - 1)).collect();
+        let mut next: Vec<_> = shards.iter().rev().map(|shard| put(shard, 1, 2 * race)).collect();
         next[0].writes = vec![(own_id(&next[0].shard), None)];
+        let first = try_join_all([a.commit(&late), b.commit(&late)]).await?;
+        assert_eq!(first, [[true; SHARDS as usize]; 2]);
         let results = try_join_all([a.commit(&late), b.commit(&next), b.commit(&late)]).await?;
         assert_eq!(results, [[true; SHARDS as usize]; 3]);
         assert_eq!(read(a, &next[0].shard).await?, (1, None));
-        assert_eq!(read(a, &shards[0]).await?, (1, Some(mark(1, 2 * race + 1))));
+        assert_eq!(read(a, &shards[0]).await?, (1, Some(mark(1, 2 * race))));
     }
     Ok(())
 }
@@ -318,7 +346,7 @@ async fn racing_opens_do_not_deadlock(a: &dyn Store, b: &dyn Store) -> Checked {
     let falling = Vec::from_iter(rising.iter().rev().cloned());
     let mut commits = Vec::new();
     for _ in 0..8 {
-        let opens = try_join(a.open(&rising), b.open(&falling));
+        let opens = try_join(a.open(&rising, 1), b.open(&falling, 1));
         let ((first, second), _) = try_join(opens, a.commit(&commits)).await?;
         commits.clear();
         for ((shard, first), second) in falling.iter().zip(first.into_iter().rev()).zip(second) {
@@ -332,9 +360,9 @@ async fn racing_opens_do_not_deadlock(a: &dyn Store, b: &dyn Store) -> Checked {
 /// Each third shard has a second epoch, and each hundredth tries to write a timer in the first.
 async fn largest_batches_keep_their_order(a: &dyn Store, b: &dyn Store) -> Checked {
     let shards = many_shards("large", BATCH_MAX);
-    a.open(&Vec::from_iter(shards.iter().step_by(3).cloned())).await?;
+    a.open(&Vec::from_iter(shards.iter().step_by(3).cloned()), 1).await?;
     let epochs = Vec::from_iter([2, 1, 1].into_iter().cycle().take(shards.len()));
-    assert!(b.open(&shards).await? == epochs, "the epochs must have the order of the shards");
+    assert!(b.open(&shards, 1).await? == epochs, "the epochs must have the order of the shards");
 
     let accepted = Vec::from_iter(epochs.iter().map(|epoch| *epoch == 1));
     let check = |shard| Commit { shard, epoch: 1, sequence: 1, writes: Vec::new() };
@@ -366,7 +394,7 @@ fn many_shards(prefix: &str, count: u32) -> Vec<Shard> {
 }
 
 async fn open(store: &dyn Store, shard: &Shard) -> Checked<u64> {
-    Ok(store.open(std::slice::from_ref(shard)).await?[0])
+    Ok(store.open(std::slice::from_ref(shard), 1).await?[0])
 }
 
 fn shard(kind: &str, number: u32) -> Shard {

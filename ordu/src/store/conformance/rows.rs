@@ -8,8 +8,8 @@ use ordu_core::{Blob, WallTime};
 
 use super::{BATCH_MAX, Checked, RACES, SHARDS, mark, open, pages, record, shard};
 use crate::store::{
-    Commit, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row, RowId, RowRange,
-    Selection, Shard, Store,
+    Commit, CommitId, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row, RowId,
+    RowRange, Selection, Shard, Store,
 };
 
 const ROW_BYTES_MAX: usize = 8 << 20;
@@ -203,7 +203,10 @@ async fn page_has_the_epoch_and_the_rows_of_one_moment(a: &dyn Store, b: &dyn St
             writes.push((entity.id(row), Some(Row::plain(bytes))));
         }
         let moments = [(epoch - 1, epoch - 1), (epoch, epoch - 1), (epoch, epoch)];
-        let moments = moments.map(|(epoch, written)| Page { epoch, rows: rows_of(written) });
+        let moments = moments.map(|(epoch, written)| {
+            let last = CommitId { epoch: written, sequence: written.min(1) };
+            Page { epoch, last, rows: rows_of(written) }
+        });
         let reader = async {
             let mut rest = &moments[..];
             for _ in 0..4 {
@@ -230,7 +233,7 @@ async fn only_the_epoch_of_the_writer_fences_foreign_rows(a: &dyn Store, b: &dyn
     }
 
     let writes = vec![receiver.put("mail", "new"), unopened.put("mail", "new")];
-    let send = Commit { shard: sender, epoch, sequence: 5, writes };
+    let send = Commit { shard: sender, epoch, sequence: 1, writes };
     let writes = vec![(receiver.id("mail"), None), (unopened.id("old"), record("old".into()))];
     let refused = Commit { epoch: old, writes, ..send.clone() };
     let refused_too = Commit { epoch: epoch + 1, ..refused.clone() };

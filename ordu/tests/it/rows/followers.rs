@@ -192,7 +192,7 @@ async fn entry_that_the_store_has_lost_is_an_error() {
     let (world, node, room) = World::with_room().await;
     room.fill(3, 0).await.unwrap();
     let shard = Shard::new("room", 0, 1);
-    let epoch = world.store.open(std::slice::from_ref(&shard)).await.unwrap()[0];
+    let epoch = world.store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
     let writes = vec![(world.rows().await.remove(2).0, None)];
     world.store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
 

@@ -12,7 +12,7 @@ use crate::protocol::{Command, Identity};
 /// Has about `bytes` bytes. The term tells entries with one index apart.
 fn entry(term: u64, index: u64, bytes: usize) -> Entry {
     let log_id = LogId::new(Vote::new(term, 1).leader_id, index);
-    let command = Command::Open(vec![Shard::new(&"k".repeat(bytes), 0, 1)]);
+    let command = Command::Open(vec![Shard::new(&"k".repeat(bytes), 0, 1)], 1);
     Entry { log_id, payload: EntryPayload::Normal(command) }
 }
 

@@ -4,11 +4,16 @@
 
 #[path = "../../../shell/entities/accounts.rs"]
 mod accounts;
+mod alarm_node;
+#[path = "../../../shell/entities/alarms.rs"]
+mod alarms;
 mod bank;
 #[path = "../../../shell/entities/books.rs"]
 mod books;
+mod clocks;
 #[path = "../../../shell/entities/history.rs"]
 mod history;
+mod lagging_standby;
 #[path = "../../../shell/entities/load.rs"]
 mod load;
 mod node;

@@ -47,7 +47,7 @@ pub(super) struct Condition {
 }
 
 impl Condition {
-    fn new(health: &Health) -> Self {
+    pub(super) fn new(health: &Health) -> Self {
         let describe = |problem: &Problem| (problem.code().to_owned(), problem.to_string());
         Self { is_ready: health.is_ready, problems: health.problems.iter().map(describe).collect() }
     }
@@ -77,6 +77,12 @@ fn run_lists() {
 #[test]
 fn run_bank() {
     run::<books::Event>();
+}
+
+/// Like [`run_lists`].
+#[test]
+fn run_alarms() {
+    super::alarm_node::run();
 }
 
 fn run<E: Serialize + 'static>()

@@ -1,0 +1,67 @@
+//! The [`ClusterClock`] of a node. Until the node uses entities, it shows its own wall clock.
+
+use std::mem;
+use std::sync::RwLock;
+use std::time::Duration;
+
+use ordu_core::entity::{ClockReading, ClusterClock, Now};
+use ordu_core::transport::Runtime;
+use ordu_core::{NodeId, Time, WallTime};
+use tokio::sync::watch;
+
+use crate::util::locks::{read, write};
+
+#[derive(Default)]
+pub(crate) struct NodeClock {
+    machine: RwLock<Option<ClusterClock>>,
+    is_settled: watch::Sender<bool>,
+}
+
+impl NodeClock {
+    pub(crate) fn start(&self, runtime: &dyn Runtime, own: NodeId, tolerance: Duration) {
+        *write(&self.machine) = Some(ClusterClock::new(own, tolerance, local_time(runtime)));
+    }
+
+    /// Returns the monotonic time, and the time of the cluster.
+    pub(crate) fn now(&self, runtime: &dyn Runtime) -> Now {
+        let local = local_time(runtime);
+        let machine = read(&self.machine);
+        machine.as_ref().map_or(local, |machine| combine(local.time(), machine.read(local)))
+    }
+
+    /// Returns `None` before the start.
+    pub(crate) fn update<T>(
+        &self,
+        runtime: &dyn Runtime,
+        act: impl FnOnce(&mut ClusterClock, Now) -> T,
+    ) -> Option<T> {
+        let mut machine = write(&self.machine);
+        let machine = machine.as_mut()?;
+        let result = act(machine, local_time(runtime));
+        let is_settled = machine.is_settled();
+        self.is_settled.send_if_modified(|known| mem::replace(known, is_settled) != is_settled);
+        Some(result)
+    }
+
+    pub(crate) fn answer(&self, runtime: &dyn Runtime) -> ClockReading {
+        let answer = self.update(runtime, ClusterClock::answer);
+        answer.unwrap_or_else(|| ClockReading::new(runtime.wall()))
+    }
+
+    pub(crate) fn wrong_clocks(&self, runtime: &dyn Runtime) -> Vec<(NodeId, i64)> {
+        let machine = read(&self.machine);
+        machine.iter().flat_map(|machine| machine.wrong_clocks(local_time(runtime))).collect()
+    }
+
+    pub(crate) fn watch_settled(&self) -> watch::Receiver<bool> {
+        self.is_settled.subscribe()
+    }
+}
+
+fn local_time(runtime: &dyn Runtime) -> Now {
+    combine(runtime.now(), runtime.wall())
+}
+
+fn combine(time: Time, wall: WallTime) -> Now {
+    Now::new(time.since(Time::ZERO), Duration::from_millis(wall.as_millis()))
+}
