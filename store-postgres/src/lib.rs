@@ -109,8 +109,8 @@ impl Store for Postgres {
         Ok(kept)
     }
 
-    async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
-        self.procedures().await?.open(shards).await
+    async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
+        self.procedures().await?.open(shards, step).await
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {

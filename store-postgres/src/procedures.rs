@@ -1,8 +1,8 @@
 //! The arguments and the results of the procedures in `routines.sql`.
 
 use ordu::store::{
-    Commit, DueQuery, DueRow, Key, Manifest, PAGE_BYTES, Page, Read, Row, RowId, Selection, Shard,
-    StoreError,
+    Commit, CommitId, DueQuery, DueRow, Key, Manifest, PAGE_BYTES, Page, Read, Row, RowId,
+    Selection, Shard, StoreError,
 };
 use ordu::{Blob, WallTime};
 
@@ -63,13 +63,14 @@ impl<'a> Procedures<'a> {
         })
     }
 
-    pub(crate) async fn open(&self, shards: &[Shard]) -> Result<Vec<u64>, StoreError> {
+    pub(crate) async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
         let order = lock_order(shards, |shard| shard);
         let call = self
             .call("ordu_open")
             .array(&order, |index| shards[*index].kind())
-            .array(&order, |index| signed(shards[*index].number()));
-        Ok(in_given_order(&order, epochs(&call.run(1).await?)))
+            .array(&order, |index| signed(shards[*index].number()))
+            .value(signed(step));
+        Ok(in_given_order(&order, unsigned(&call.run(1).await?, "epochs")))
     }
 
     /// Answers for commits without writes.
@@ -77,11 +78,10 @@ impl<'a> Procedures<'a> {
         let call = self
             .call("ordu_check")
             .array(commits, |commit| commit.shard.kind())
-            .array(commits, |commit| signed(commit.shard.number()));
-        let epochs = epochs(&call.run(1).await?);
-        assert_eq!(epochs.len(), commits.len(), "each commit has an epoch");
-        let is_current = |(commit, epoch): (&Commit, u64)| 0 < epoch && commit.epoch == epoch;
-        Ok(commits.iter().zip(epochs).map(is_current).collect())
+            .array(commits, |commit| signed(commit.shard.number()))
+            .array(commits, |commit| signed(commit.epoch))
+            .array(commits, |commit| signed(commit.sequence));
+        Ok(call.run(1).await?.array("accepted"))
     }
 
     pub(crate) async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
@@ -94,7 +94,8 @@ impl<'a> Procedures<'a> {
             .array(&sorted, |commit| commit.shard.kind())
             .array(&sorted, |commit| signed(commit.shard.number()))
             .array(&sorted, |commit| signed(commit.epoch))
-            .array(&sorted, |commit| (!commit.writes.is_empty()).then(|| signed(commit.sequence)))
+            .array(&sorted, |commit| signed(commit.sequence))
+            .array(&sorted, |commit| commit.writes.is_empty())
             .array(&writes, |write| write.place)
             .array(&writes, |write| &*write.id.kind)
             .array(&writes, |write| signed(write.shard))
@@ -137,8 +138,12 @@ impl<'a> Procedures<'a> {
             .array(&bounds, |bounds| signed(bounds.limit));
         let outputs = call.run(4).await?;
 
-        let empty_page = |epoch| Page { epoch, rows: Vec::new() };
-        let mut pages = Vec::from_iter(epochs(&outputs).into_iter().map(empty_page));
+        let empty_page = |fence: &[u64]| Page {
+            epoch: fence[0],
+            last: CommitId { epoch: fence[1], sequence: fence[2] },
+            rows: Vec::new(),
+        };
+        let mut pages = Vec::from_iter(unsigned(&outputs, "fences").chunks(3).map(empty_page));
         assert!((1..=reads.len()).contains(&pages.len()), "the first reads have an epoch each");
         let rows = blobs(&outputs, "row_keys").zip(blobs(&outputs, "contents"));
         for (index, row) in indexes(&outputs).zip(rows) {
@@ -277,10 +282,8 @@ fn bytes_after(bytes: Option<&Blob>) -> &[u8] {
     bytes.map_or(&[], Blob::as_bytes)
 }
 
-/// A shard that was never opened has the epoch 0.
-fn epochs(outputs: &Outputs) -> Vec<u64> {
-    let epochs = outputs.array::<Option<i64>>("epochs");
-    epochs.into_iter().map(|epoch| epoch.unwrap_or(0).cast_unsigned()).collect()
+fn unsigned(outputs: &Outputs, name: &str) -> Vec<u64> {
+    outputs.array(name).into_iter().map(i64::cast_unsigned).collect()
 }
 
 /// Returns for each row the index of the item that has asked for it.

@@ -75,33 +75,34 @@ END $$;
 
 -- Locks the shards in the given order.
 CREATE OR REPLACE PROCEDURE @schema@.ordu_open(
-    store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
+    store bigint, kinds text[], shards bigint[], step bigint, OUT epochs bigint[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_begin(store);
 BEGIN
     WITH opened AS (
         INSERT INTO @schema@.ordu_shards AS old (kind, shard, epoch, sequence)
-        SELECT kind, shard, 1, 0 FROM unnest(kinds, shards) AS given(kind, shard)
-        ON CONFLICT (shard, kind) DO UPDATE SET epoch = old.epoch + 1, sequence = 0
+        SELECT kind, shard, step, 0 FROM unnest(kinds, shards) AS given(kind, shard)
+        ON CONFLICT (shard, kind) DO UPDATE SET epoch = old.epoch + step, sequence = 0
         RETURNING epoch
     )
     SELECT ARRAY(SELECT epoch FROM opened) INTO epochs;
     COMMIT;
 END $$;
 
--- Locks no shard. The epoch of a shard that was never opened is null.
+-- Locks no shard.
 CREATE OR REPLACE PROCEDURE @schema@.ordu_check(
-    store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
+    store bigint, kinds text[], shards bigint[], epochs bigint[], sequences bigint[],
+    OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_begin(store);
-    stored bigint;
 BEGIN
     FOR item IN 1..cardinality(kinds) LOOP
-        SELECT epoch INTO stored FROM @schema@.ordu_shards
-        WHERE shard = shards[item] AND kind = kinds[item];
-        epochs[item] := stored;
+        PERFORM FROM @schema@.ordu_shards
+        WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+            AND sequences[item] - 1 <= sequence;
+        accepted[item] := FOUND;
     END LOOP;
     COMMIT;
 END $$;
@@ -109,8 +110,8 @@ END $$;
 -- Locks the shards in the given order, and then the rows in the given order.
 CREATE OR REPLACE PROCEDURE @schema@.ordu_commit(
     store bigint,
-    -- The commits. One without writes has no sequence.
-    kinds text[], shards bigint[], epochs bigint[], sequences bigint[],
+    -- The commits.
+    kinds text[], shards bigint[], epochs bigint[], sequences bigint[], is_check boolean[],
     -- The writes. Each has the place of its commit, and a removal has no contents.
     places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], dues bigint[], listed boolean[],
@@ -126,18 +127,21 @@ DECLARE
     locked tid[];
 BEGIN
     FOR item IN 1..cardinality(kinds) LOOP
-        IF sequences[item] IS NULL THEN
+        IF is_check[item] THEN
             PERFORM FROM @schema@.ordu_shards
-            WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
-        ELSE
-            UPDATE @schema@.ordu_shards SET sequence = sequences[item]
             WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
-                AND sequence < sequences[item];
+                AND sequences[item] - 1 <= sequence;
+        ELSE
+            UPDATE @schema@.ordu_shards
+            SET sequence = sequences[item], last_epoch = epoch, last_sequence = sequences[item]
+            WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+                AND sequence = sequences[item] - 1;
             is_new[item] := FOUND;
             IF NOT FOUND THEN
                 -- A repetition also writes, so that it waits for the synchronous replicas.
                 UPDATE @schema@.ordu_shards SET sequence = sequence
-                WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
+                WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+                    AND sequences[item] <= sequence;
             END IF;
         END IF;
         accepted[item] := FOUND;
@@ -167,15 +171,17 @@ BEGIN
     COMMIT;
 END $$;
 
--- Answers the first reads, until the rows have 16 MiB. Each gets an epoch, and each row has the
--- place of its read. One statement finds the epoch and the rows, so they are of one moment.
+-- Answers the first reads, until the rows have 16 MiB. Each gets a fence, and each row has the
+-- place of its read. One statement finds the fence and the rows, so they are of one moment.
 CREATE OR REPLACE PROCEDURE @schema@.ordu_read(
     store bigint, page_bytes bigint,
     -- So many reads come first. Each is of one row, and has only a start.
     singles integer,
     kinds text[], shards bigint[], hashes bigint[], keys bytea[],
     starts bytea[], ends bytea[], reversed boolean[], limits bigint[],
-    OUT epochs bigint[], OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
+    -- Three numbers for each read: the epoch, and the epoch and the sequence of the last commit.
+    OUT fences bigint[],
+    OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_begin(store);
@@ -188,14 +194,14 @@ BEGIN
     -- The start of a statement costs more than a row, so these reads share one.
     FOR entry IN
         SELECT item,
-            (SELECT epoch FROM @schema@.ordu_shards
+            (SELECT ARRAY[epoch, last_epoch, last_sequence] AS fence FROM @schema@.ordu_shards
             WHERE shard = shards[item] AND kind = kinds[item]),
             (SELECT bytes FROM @schema@.ordu_rows
             WHERE hash = hashes[item] AND kind = kinds[item] AND key = keys[item]
                 AND row_key = starts[item])
         FROM generate_series(1, singles) AS item
     LOOP
-        epochs[entry.item] := entry.epoch;
+        fences := fences || coalesce(entry.fence, '{0, 0, 0}');
         CONTINUE WHEN entry.bytes IS NULL;
         places := places || entry.item;
         row_keys := row_keys || starts[entry.item];
@@ -209,7 +215,7 @@ BEGIN
         page_end := size + page_bytes;
         FOR paged IN
             SELECT row_key, bytes,
-                (SELECT epoch FROM @schema@.ordu_shards
+                (SELECT ARRAY[epoch, last_epoch, last_sequence] AS fence FROM @schema@.ordu_shards
                 WHERE shard = shards[item] AND kind = kinds[item])
             FROM (SELECT) AS even_without_rows LEFT JOIN (
                 (SELECT row_key, bytes FROM @schema@.ordu_rows
@@ -223,7 +229,6 @@ BEGIN
                 ORDER BY row_key DESC LIMIT limits[item])
             ) AS page ON true
         LOOP
-            epochs[item] := paged.epoch;
             EXIT WHEN paged.row_key IS NULL;
             places := places || item;
             row_keys := row_keys || paged.row_key;
@@ -231,6 +236,7 @@ BEGIN
             size := size + length(paged.row_key) + length(paged.bytes);
             EXIT WHEN page_end <= size;
         END LOOP;
+        fences := fences || coalesce(paged.fence, '{0, 0, 0}');
     END LOOP;
     COMMIT;
 END $$;

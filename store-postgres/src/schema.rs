@@ -127,7 +127,7 @@ mod tests {
         let old = Postgres::new(server.url());
         let shards = [Shard::new("tally", 0, 1)];
         old.prepare(&manifest).await.unwrap();
-        old.open(&shards).await.unwrap();
+        old.open(&shards, 1).await.unwrap();
         let start = async |later: &[&str]| {
             let new = Postgres::new(server.url());
             let steps = [STEPS, later].concat();
@@ -141,12 +141,12 @@ mod tests {
         ];
         let work = async {
             for epoch in 2..50 {
-                assert_eq!(old.open(&shards).await, Ok(vec![epoch]));
+                assert_eq!(old.open(&shards, 1).await, Ok(vec![epoch]));
             }
         };
         tokio::join!(try_join_all((0..8).map(|_| start(&later[..1]))), work).0.unwrap();
         assert!(start(&later).await.unwrap_err().to_string().contains("missing"));
-        assert_eq!(old.open(&shards).await, Ok(vec![50]));
+        assert_eq!(old.open(&shards, 1).await, Ok(vec![50]));
         let found = server.sql("SELECT version || ' ' || runs FROM ordu_manifest, ordu_shards");
         assert_eq!(found, format!("{} 1", STEPS.len() + 1));
     }

@@ -18,7 +18,10 @@ CREATE TABLE @schema@.ordu_shards (
     shard bigint,
     kind text COLLATE "C",
     epoch bigint NOT NULL,
+    -- The number of commits with writes in that epoch, and the last such commit of any epoch.
     sequence bigint NOT NULL,
+    last_epoch bigint NOT NULL DEFAULT 0,
+    last_sequence bigint NOT NULL DEFAULT 0,
     PRIMARY KEY (shard, kind)
 ) WITH (fillfactor = 20);
 

@@ -19,7 +19,10 @@ CREATE TABLE "public".ordu_shards (
     shard bigint,
     kind text COLLATE "C",
     epoch bigint NOT NULL,
+    -- The number of commits with writes in that epoch, and the last such commit of any epoch.
     sequence bigint NOT NULL,
+    last_epoch bigint NOT NULL DEFAULT 0,
+    last_sequence bigint NOT NULL DEFAULT 0,
     PRIMARY KEY (shard, kind)
 ) WITH (fillfactor = 20);
 
@@ -125,33 +128,34 @@ END $$;
 
 -- Locks the shards in the given order.
 CREATE OR REPLACE PROCEDURE "public".ordu_open(
-    store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
+    store bigint, kinds text[], shards bigint[], step bigint, OUT epochs bigint[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := "public".ordu_begin(store);
 BEGIN
     WITH opened AS (
         INSERT INTO "public".ordu_shards AS old (kind, shard, epoch, sequence)
-        SELECT kind, shard, 1, 0 FROM unnest(kinds, shards) AS given(kind, shard)
-        ON CONFLICT (shard, kind) DO UPDATE SET epoch = old.epoch + 1, sequence = 0
+        SELECT kind, shard, step, 0 FROM unnest(kinds, shards) AS given(kind, shard)
+        ON CONFLICT (shard, kind) DO UPDATE SET epoch = old.epoch + step, sequence = 0
         RETURNING epoch
     )
     SELECT ARRAY(SELECT epoch FROM opened) INTO epochs;
     COMMIT;
 END $$;
 
--- Locks no shard. The epoch of a shard that was never opened is null.
+-- Locks no shard.
 CREATE OR REPLACE PROCEDURE "public".ordu_check(
-    store bigint, kinds text[], shards bigint[], OUT epochs bigint[]
+    store bigint, kinds text[], shards bigint[], epochs bigint[], sequences bigint[],
+    OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := "public".ordu_begin(store);
-    stored bigint;
 BEGIN
     FOR item IN 1..cardinality(kinds) LOOP
-        SELECT epoch INTO stored FROM "public".ordu_shards
-        WHERE shard = shards[item] AND kind = kinds[item];
-        epochs[item] := stored;
+        PERFORM FROM "public".ordu_shards
+        WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+            AND sequences[item] - 1 <= sequence;
+        accepted[item] := FOUND;
     END LOOP;
     COMMIT;
 END $$;
@@ -159,8 +163,8 @@ END $$;
 -- Locks the shards in the given order, and then the rows in the given order.
 CREATE OR REPLACE PROCEDURE "public".ordu_commit(
     store bigint,
-    -- The commits. One without writes has no sequence.
-    kinds text[], shards bigint[], epochs bigint[], sequences bigint[],
+    -- The commits.
+    kinds text[], shards bigint[], epochs bigint[], sequences bigint[], is_check boolean[],
     -- The writes. Each has the place of its commit, and a removal has no contents.
     places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
     row_keys bytea[], contents bytea[], dues bigint[], listed boolean[],
@@ -176,18 +180,21 @@ DECLARE
     locked tid[];
 BEGIN
     FOR item IN 1..cardinality(kinds) LOOP
-        IF sequences[item] IS NULL THEN
+        IF is_check[item] THEN
             PERFORM FROM "public".ordu_shards
-            WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
-        ELSE
-            UPDATE "public".ordu_shards SET sequence = sequences[item]
             WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
-                AND sequence < sequences[item];
+                AND sequences[item] - 1 <= sequence;
+        ELSE
+            UPDATE "public".ordu_shards
+            SET sequence = sequences[item], last_epoch = epoch, last_sequence = sequences[item]
+            WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+                AND sequence = sequences[item] - 1;
             is_new[item] := FOUND;
             IF NOT FOUND THEN
                 -- A repetition also writes, so that it waits for the synchronous replicas.
                 UPDATE "public".ordu_shards SET sequence = sequence
-                WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item];
+                WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
+                    AND sequences[item] <= sequence;
             END IF;
         END IF;
         accepted[item] := FOUND;
@@ -217,15 +224,17 @@ BEGIN
     COMMIT;
 END $$;
 
--- Answers the first reads, until the rows have 16 MiB. Each gets an epoch, and each row has the
--- place of its read. One statement finds the epoch and the rows, so they are of one moment.
+-- Answers the first reads, until the rows have 16 MiB. Each gets a fence, and each row has the
+-- place of its read. One statement finds the fence and the rows, so they are of one moment.
 CREATE OR REPLACE PROCEDURE "public".ordu_read(
     store bigint, page_bytes bigint,
     -- So many reads come first. Each is of one row, and has only a start.
     singles integer,
     kinds text[], shards bigint[], hashes bigint[], keys bytea[],
     starts bytea[], ends bytea[], reversed boolean[], limits bigint[],
-    OUT epochs bigint[], OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
+    -- Three numbers for each read: the epoch, and the epoch and the sequence of the last commit.
+    OUT fences bigint[],
+    OUT places integer[], OUT row_keys bytea[], OUT contents bytea[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := "public".ordu_begin(store);
@@ -238,14 +247,14 @@ BEGIN
     -- The start of a statement costs more than a row, so these reads share one.
     FOR entry IN
         SELECT item,
-            (SELECT epoch FROM "public".ordu_shards
+            (SELECT ARRAY[epoch, last_epoch, last_sequence] AS fence FROM "public".ordu_shards
             WHERE shard = shards[item] AND kind = kinds[item]),
             (SELECT bytes FROM "public".ordu_rows
             WHERE hash = hashes[item] AND kind = kinds[item] AND key = keys[item]
                 AND row_key = starts[item])
         FROM generate_series(1, singles) AS item
     LOOP
-        epochs[entry.item] := entry.epoch;
+        fences := fences || coalesce(entry.fence, '{0, 0, 0}');
         CONTINUE WHEN entry.bytes IS NULL;
         places := places || entry.item;
         row_keys := row_keys || starts[entry.item];
@@ -259,7 +268,7 @@ BEGIN
         page_end := size + page_bytes;
         FOR paged IN
             SELECT row_key, bytes,
-                (SELECT epoch FROM "public".ordu_shards
+                (SELECT ARRAY[epoch, last_epoch, last_sequence] AS fence FROM "public".ordu_shards
                 WHERE shard = shards[item] AND kind = kinds[item])
             FROM (SELECT) AS even_without_rows LEFT JOIN (
                 (SELECT row_key, bytes FROM "public".ordu_rows
@@ -273,7 +282,6 @@ BEGIN
                 ORDER BY row_key DESC LIMIT limits[item])
             ) AS page ON true
         LOOP
-            epochs[item] := paged.epoch;
             EXIT WHEN paged.row_key IS NULL;
             places := places || item;
             row_keys := row_keys || paged.row_key;
@@ -281,6 +289,7 @@ BEGIN
             size := size + length(paged.row_key) + length(paged.bytes);
             EXIT WHEN page_end <= size;
         END LOOP;
+        fences := fences || coalesce(paged.fence, '{0, 0, 0}');
     END LOOP;
     COMMIT;
 END $$;
@@ -348,5 +357,5 @@ BEGIN
 END $$;
 
 UPDATE ordu_manifest SET id = 7 # ordu_database(), cluster = 'ordu', shards = 1;
-INSERT INTO ordu_shards VALUES (0, 'tally', 1, 3);
+INSERT INTO ordu_shards VALUES (0, 'tally', 1, 1, 1, 1);
 INSERT INTO ordu_rows VALUES (1374969789, 0, 5, false, 'tally', 'ordu', 'row', 'xyz');

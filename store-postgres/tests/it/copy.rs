@@ -84,7 +84,7 @@ async fn each_new_shard_gets_the_floor_of_removed_records() {
     assert_eq!(replace(&mut bytes[1], 77), 0);
     let shard = Shard::new("tally", id.key.shard(4), 4);
     let writes = vec![(id, Some(Row::plain(bytes.into())))];
-    let epoch = from.open(std::slice::from_ref(&shard)).await.unwrap()[0];
+    let epoch = from.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
     from.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
 
     copy_now(&from, &to, 3).await.unwrap();
@@ -99,7 +99,9 @@ async fn idle_service_and_interruption_leave_a_target_that_no_node_serves() {
     let to = MemoryStore::new();
     // The node has opened the shard, then the copy, and then the node again.
     let reads = [Read::record(Shard::new("tally", Key::new("7").shard(4), 4), Key::new("7"))];
-    let taken_back = |_| eventually(async || 3 <= from.read(&reads).await.unwrap()[0].epoch);
+    let of_the_copy = from.read(&reads).await.unwrap()[0].epoch + 1;
+    let taken_back =
+        |_| eventually(async || of_the_copy < from.read(&reads).await.unwrap()[0].epoch);
     assert_eq!(copy_store(&from, &to, None, taken_back).await, Err(CopyError::SourceInUse));
     assert_refused(node(to.clone()).shards(4), "repeat that copy").await;
     running.leave().await.unwrap();

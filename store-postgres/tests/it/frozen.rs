@@ -112,7 +112,7 @@ async fn server_holds_nothing_after_any_byte_of_any_operation() {
         store.prepare(&manifest(7)).await.unwrap();
         assert_eq!(commit(&store, &["7"]).await, Ok(vec![true]));
         assert_eq!(commit(&store, &[]).await, Ok(vec![true]));
-        assert_eq!(store.open(&[shard()]).await, Ok(vec![2]));
+        assert_eq!(store.open(&[shard()], 1).await, Ok(vec![2]));
         store.read(&[Read { rows, ..record.clone() }, record]).await.unwrap();
         store.due(&[query]).await.unwrap();
         assert_eq!(store.scan("tally", None, 9).await, Ok(vec![Key::new("7")]));
@@ -135,7 +135,7 @@ async fn commit_without_its_last_message_blocks_no_owner_and_its_connection_is_n
         link.backend.write_all(call.strip_suffix(SYNC).unwrap()).await.unwrap();
         eventually(async || direct.scan("tally", None, 1).await.unwrap().len() == 1).await;
         proxy.assert_holds_nothing("ClientRead").await;
-        assert_eq!(direct.open(&[shard()]).await, Ok(vec![2]));
+        assert_eq!(direct.open(&[shard()], 1).await, Ok(vec![2]));
     };
     tokio::select! {
         answer = commit(&store, &["7"]) => panic!("{answer:?}"),
@@ -171,7 +171,7 @@ async fn server_holds_nothing_while_a_client_does_not_take_its_answer() {
 async fn largest_batches_fill_no_buffer_while_they_hold_locks() {
     let Some((proxy, store)) = Proxy::start().await else { return };
     let shards = Vec::from_iter((0..4_096).map(|kind| Shard::new(&kind.to_string(), 0, 1)));
-    Postgres::new(proxy.server.url()).open(&shards).await.unwrap();
+    Postgres::new(proxy.server.url()).open(&shards, 1).await.unwrap();
     proxy.server.sql(
         "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'the end'; END$$;
          CREATE CONSTRAINT TRIGGER fail AFTER UPDATE ON ordu_shards INITIALLY DEFERRED
@@ -183,7 +183,7 @@ async fn largest_batches_fill_no_buffer_while_they_hold_locks() {
     };
 
     let link = proxy.link(&store).await;
-    let (result, received) = tokio::join!(store.open(&shards), count_bytes(link));
+    let (result, received) = tokio::join!(store.open(&shards, 1), count_bytes(link));
     assert!(result.unwrap_err().to_string().contains("the end"));
     assert!(received < 8_192, "{received}");
 

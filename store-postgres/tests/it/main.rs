@@ -70,7 +70,7 @@ fn manifest(id: u64) -> Manifest {
 async fn opened(url: String) -> Postgres {
     let store = Postgres::new(url);
     store.prepare(&manifest(7)).await.unwrap();
-    store.open(&[shard()]).await.unwrap();
+    store.open(&[shard()], 1).await.unwrap();
     store
 }
 
@@ -84,7 +84,7 @@ async fn commit(store: &Postgres, keys: &[&str]) -> Result<Vec<bool>, StoreError
 async fn errors_of_all_operations(store: &Postgres) -> [String; 7] {
     let query = DueQuery { shard: shard(), after: None, until: WallTime::default(), limit: 1 };
     let errors = [
-        store.open(&[shard()]).await.unwrap_err(),
+        store.open(&[shard()], 1).await.unwrap_err(),
         store.read(&[Read::record(shard(), Key::new("7"))]).await.unwrap_err(),
         commit(store, &[]).await.unwrap_err(),
         commit(store, &["7"]).await.unwrap_err(),
@@ -118,7 +118,7 @@ async fn golden_database_is_opened_and_written_again() {
     let id = shard().row_id(Key::new("ordu"), "row".into());
     let row = Row { bytes: "xyz".into(), due, is_listed: false };
     let writes = vec![(id.clone(), Some(row.clone()))];
-    let commit = Commit { shard: shard(), epoch: 1, sequence: 3, writes };
+    let commit = Commit { shard: shard(), epoch: 1, sequence: 1, writes };
     opened(server.url()).await.commit(&[commit]).await.unwrap();
     let written = dump();
 
@@ -272,7 +272,7 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
     assert_eq!(transaction(), before + 1, "a check needs no id, and so no flush");
 
     let other = Shard::new("other", 0, 1);
-    store.open(std::slice::from_ref(&other)).await.unwrap();
+    store.open(std::slice::from_ref(&other), 1).await.unwrap();
     let check = Commit { shard: shard(), epoch: 1, sequence: 1, writes: Vec::new() };
     let writes = vec![(other.record_id(Key::new("7")), None)];
     let write = Commit { shard: other, epoch: 1, sequence: 1, writes };
@@ -285,7 +285,7 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
 
 #[tokio::test]
 async fn failed_connection_is_the_source_of_the_error() {
-    let error = Postgres::new("postgres://guest@127.0.0.1:1/shop").open(&[]).await.unwrap_err();
+    let error = Postgres::new("postgres://guest@127.0.0.1:1/shop").open(&[], 1).await.unwrap_err();
     assert!(std::error::Error::source(&error).unwrap().is::<tokio_postgres::Error>());
 }
 

@@ -25,7 +25,7 @@ fn id(row: u32) -> RowId {
 }
 
 async fn run_all_operations(store: &Postgres, sequence: u64) {
-    store.open(&[Shard::new("other", 0, 1)]).await.unwrap();
+    store.open(&[Shard::new("other", 0, 1)], 1).await.unwrap();
     let check = Commit { shard: shard(), epoch: 1, sequence, writes: Vec::new() };
     let writes = vec![(id(40_000), None), (id(41_000), Some(Row::plain("x".into())))];
     let write = Commit { writes, ..check.clone() };
@@ -69,7 +69,7 @@ async fn operations_read_few_blocks_among_100_000_rows() {
     server.sql(FILL);
 
     // The second round has plans for the full tables, and makes them before it is measured.
-    for sequence in [10, 20] {
+    for sequence in [8, 10] {
         run_all_operations(&store, sequence).await;
         server.sql("SELECT pg_stat_statements_reset()");
         run_all_operations(&store, sequence + 1).await;

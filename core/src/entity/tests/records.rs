@@ -7,6 +7,7 @@ use crate::api::DiscardCause;
 use crate::entity::dedup::{DedupTable, Recall};
 use crate::entity::idempotency::IdempotencyKey;
 use crate::entity::shard_record::LiveShardRecord;
+use crate::entity::store::CommitId;
 use crate::entity::{
     CallId, Change, ENTITY_BYTES_MAX, EntityRecord, FeedReply, Generation, ShardRecord, Timers,
 };
@@ -87,7 +88,10 @@ fn rows_beside_a_record_keep_their_golden_bytes() {
     let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default());
     shard.add_key(Time::ZERO, at(5), Duration::from_millis(19));
     shard.stamp(Time::ZERO, &"k".into());
-    assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k']);
+    shard.history_mut().begin(CommitId { epoch: 2, sequence: 3 }, 6);
+    shard.history_mut().halt();
+    let golden = [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k', 1, 2, 3, 6, 1];
+    assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, golden);
 
     let reply = FeedReply { head: "h".into(), rows: vec![("k".into(), "v".into())] };
     assert_eq!(*reply.encode(), [1, b'h', 1, 1, b'k', 1, b'v']);

@@ -31,14 +31,14 @@ fn events_tell_the_way_of_a_call() {
     world.call(7, &read().taking(1));
     let lines = Vec::from_iter(world.events.iter().map(ToString::to_string));
     let expected = [
-        "k0/shard/0: opened in epoch 1",
-        "k0/shard/0, entity 7: turn 10 runs the start hook",
-        "k0/shard/0, entity 7: turn 10 ends without a write",
-        "k0/shard/0, entity 7: turn 11 runs push",
-        "k0/shard/0, entity 7: turn 11 ends, and waits for commit 1.1",
-        "k0/shard/0: commit 1.1 is durable",
-        "k0/shard/0, entity 7: turn 16 runs method 1",
-        "k0/shard/0, entity 7: turn 16 ends without a write",
+        "k0/shard/0: opened in epoch 14120116",
+        "k0/shard/0, entity 7: turn 11 runs the start hook",
+        "k0/shard/0, entity 7: turn 11 ends without a write",
+        "k0/shard/0, entity 7: turn 12 runs push",
+        "k0/shard/0, entity 7: turn 12 ends, and waits for commit 14120116.1",
+        "k0/shard/0: commit 14120116.1 is durable",
+        "k0/shard/0, entity 7: turn 17 runs method 1",
+        "k0/shard/0, entity 7: turn 17 ends without a write",
     ];
     assert_eq!(lines, expected);
 }

@@ -103,7 +103,7 @@ pub(super) struct World {
     ended: BTreeMap<(usize, u64), Transition>,
     pub(super) call_ids: CallIds,
     pub(super) store: ModelStore,
-    /// The highest commit that any node has seen. Each request names it.
+    /// The highest commit that any node has seen. After a loss, each request names it.
     pub(super) seen: BTreeMap<Shard, CommitId>,
     /// Whether a test has let the store go back. Otherwise no shard may halt.
     pub(super) has_lost_commits: bool,
@@ -422,7 +422,10 @@ impl World {
         call.waits_on = Some(node);
         let id = self.owned.get(&(node, call.entity.shard.clone())).copied().unwrap_or(ShardId(0));
         let Call { method, deadline, .. } = *call;
-        let seen = self.seen.get(&call.entity.shard).copied().unwrap_or_default();
+        // A commit of a later epoch would spare a fenced owner its other checks.
+        let names_commit = self.has_lost_commits || call.retries.is_some() && caller % 4 == 1;
+        let seen = self.seen.get(&call.entity.shard).filter(|_| names_commit);
+        let seen = seen.copied().unwrap_or_default();
         let request = Request { seen, ..call.request.clone() };
         let caller = Caller::Call(caller);
         let arrival = Arrival { request, method, at: self.now, deadline, caller, context: () };
