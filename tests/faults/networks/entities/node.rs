@@ -85,6 +85,12 @@ fn run_bank() {
     run::<books::Event>();
 }
 
+/// Like [`run_lists`].
+#[test]
+fn run_alarms() {
+    super::alarm_node::run();
+}
+
 fn run<E: Serialize + 'static>()
 where
     Load<E>: Workload,
