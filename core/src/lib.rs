@@ -48,6 +48,8 @@ mod node;
 pub mod placement;
 mod processes;
 pub mod quorum;
+#[doc(hidden)]
+pub mod relay;
 #[allow(unreachable_pub, reason = "internal state machine, used only by `Node`")]
 mod replication;
 pub mod resolution;

@@ -15,7 +15,7 @@ use crate::counter::{
 use crate::harness::{CONVERGENCE_TIMEOUT, on_seeds, on_transports};
 
 /// Adds 1 to a counter until `is_done` is set. Returns the number of calls.
-async fn keep_calling(node: Node, number: usize, is_done: Arc<AtomicBool>) -> u64 {
+pub(crate) async fn keep_calling(node: Node, number: usize, is_done: Arc<AtomicBool>) -> u64 {
     let mut calls = 0;
     while !is_done.load(Ordering::Relaxed) {
         calls += 1;

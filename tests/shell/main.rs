@@ -13,6 +13,7 @@ mod harness;
 #[path = "../../sim/tests/scenarios/kept_seeds.rs"]
 mod kept_seeds;
 mod kit;
+mod links;
 mod mail;
 mod moves;
 mod own_shell;

@@ -277,7 +277,12 @@ impl Source for Live {
             ];
             let is_early =
                 matches!(problem, ordu::inspect::Problem::CertificateExpires { hours_left: 1.. });
-            let is_warning = is_stranger || is_early || tolerated.contains(&problem.code());
+            let is_relayed = matches!(
+                problem,
+                ordu::inspect::Problem::BrokenLink { via, .. } if !via.is_empty()
+            );
+            let is_warning =
+                is_stranger || is_early || is_relayed || tolerated.contains(&problem.code());
             Problem {
                 code: problem.code().to_owned(),
                 severity: if is_warning { Severity::Warning } else { Severity::Error },

@@ -95,6 +95,15 @@ pub enum Input {
     /// Each `true` also restarts the timeout of a leave. Repeat it when a stopping process has made
     /// progress.
     HoldLeave(bool),
+    /// The current session runs through other members, or has returned to the direct link. Each
+    /// session begins as a direct one. [`Node::links`](crate::Node::links) shows the link of a
+    /// relayed session as broken.
+    Rerouted {
+        /// The node at the other end.
+        peer: NodeId,
+        /// Whether the session now runs through other members.
+        is_relayed: bool,
+    },
 }
 
 /// A request of a user. The reply reflects only what this node knows.

@@ -83,6 +83,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Input::Tick
             | Input::Persisted { .. }
             | Input::HoldLeave(_)
+            | Input::Rerouted { .. }
             | Input::Address(_)
             | Input::Seeds(_) => RouterInput::Tick,
         };

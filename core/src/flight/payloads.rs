@@ -63,6 +63,7 @@ impl Input {
             | Self::Tick
             | Self::Persisted { .. }
             | Self::HoldLeave(_)
+            | Self::Rerouted { .. }
             | Self::Address(_)
             | Self::Seeds(_) => None,
         }

@@ -52,7 +52,17 @@ impl Membership {
     }
 
     pub(crate) fn handle_disconnected(&mut self, peer: &NodeId) {
+        // No refusal may cross the broken link, but the others need this report if the peer died.
+        if self.peers.session_mut(peer).is_some_and(|session| session.is_relayed()) {
+            self.hasten_heartbeat();
+        }
         self.peers.handle_disconnected(self.now, peer, &self.settings);
+    }
+
+    pub(crate) fn reroute(&mut self, peer: &NodeId, is_relayed: bool) {
+        if let Some(session) = self.peers.session_mut(peer) {
+            session.set_relayed(is_relayed);
+        }
     }
 
     /// Handles a refused connection to `address`. If a live member has this address, the next

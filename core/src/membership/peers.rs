@@ -73,6 +73,8 @@ pub(super) struct PeerSession {
     /// The time at which this node last told the peer why the peer's messages are refused.
     denied: Option<Time>,
     next_greeting: Time,
+    /// Whether the frames pass through other members.
+    is_relayed: bool,
 }
 
 impl Peers {
@@ -128,7 +130,9 @@ impl Peers {
         let known = self.nodes.get_mut(peer)?;
         let session = known.session.as_mut()?;
         session.heard = now;
-        known.heard = Some(now);
+        if !session.is_relayed {
+            known.heard = Some(now);
+        }
         Some(session)
     }
 
@@ -337,6 +341,14 @@ impl PeerSession {
 
     pub(super) fn is_verified(&self) -> bool {
         self.verified
+    }
+
+    pub(super) fn is_relayed(&self) -> bool {
+        self.is_relayed
+    }
+
+    pub(super) fn set_relayed(&mut self, is_relayed: bool) {
+        self.is_relayed = is_relayed;
     }
 
     pub(super) fn is_ending(&self) -> bool {

@@ -75,6 +75,7 @@ impl Node {
                     self.supervisor.runs_mut().leave_timer_mut().record_progress(now);
                 }
             }
+            Input::Rerouted { peer, is_relayed } => self.membership.reroute(&peer, is_relayed),
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
             Input::Address(address) => {
                 self.membership.handle_address(address.clone());

@@ -49,7 +49,12 @@ impl Health {
         let mut problems = Vec::from_iter(join_problem(node, &phase));
         problems.extend(node.lifecycle().abstains(now).then_some(Problem::Abstaining));
         let wall = node.runtime().wall();
-        problems.extend(node.reporter().symptoms().problems(now, wall, &connected_members(node)));
+        let broken = node.links().sessions().broken_links();
+        let mut connected = connected_members(node);
+        // A failed handshake can be the cause of a broken link, so a tunnel must not hide it.
+        connected.retain(|member| broken.iter().all(|(peer, _)| *peer != member.node));
+        problems.extend(node.reporter().symptoms().problems(now, wall, &connected));
+        problems.extend(broken.into_iter().map(|(peer, via)| Problem::BrokenLink { peer, via }));
         problems.extend(node.callback_panics().problems(now));
         for (peer, reason) in node.tcp().map(|tcp| tcp.shared_connections()).unwrap_or_default() {
             problems.push(Problem::SharedConnection { peer, reason });

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::placement::{PlacementStrategy, Rebalance};
+use ordu_core::relay::Relay;
 use ordu_core::resolution::Rule;
 use ordu_core::ring::Weight;
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
@@ -36,6 +37,7 @@ use crate::entity::EntitySetup;
 use crate::entity::placement::start_retirement;
 use crate::instance::kind::Kind;
 use crate::links::Links;
+use crate::links::sessions::Sessions;
 use crate::node::{Node, NodeSetup};
 use crate::process::context::Context;
 use crate::process::entity::Entity;
@@ -480,8 +482,8 @@ impl NodeBuilder {
         let seeds = config.seeds.clone();
 
         let is_tcp = self.parts.messages.is_some();
-        let links =
-            Links::new(config.id.clone(), Arc::clone(&runtime), Arc::clone(&transport), is_tcp);
+        let sessions = Sessions::new(transport, own_runtime.clone(), Relay::new(&config, !seed));
+        let links = Links::new(config.id.clone(), Arc::clone(&runtime), sessions, is_tcp);
         self.domains.modes.clone_from(&config.modes);
         let setup = NodeSetup {
             cluster: self.tcp.cluster,
@@ -500,8 +502,7 @@ impl NodeBuilder {
         self.entities.start(&node, flight.as_ref().map(Flight::entity_trace));
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
         let kinds = self.kinds;
-        let sessions = Arc::clone(&transport);
-        let effects = Effects::new(node.clone(), sessions, kinds, record_saver, watchdog);
+        let effects = Effects::new(node.clone(), kinds, record_saver, watchdog);
         let machine = Machine::new(node.clone(), core, flight, effects);
         node.engine().start(Box::new(machine));
         self.parts.start(&node);
@@ -509,7 +510,7 @@ impl NodeBuilder {
         DiscoveryTask::start_all(&node, seeds, self.discoveries);
         let own = node.clone();
         own_runtime.spawn(Box::pin(async move { own.until_stopped(own.scheduler().run()).await }));
-        own_runtime.spawn(Box::pin(forward_events(transport, node.clone())));
+        own_runtime.spawn(Box::pin(forward_events(node.clone())));
         Ok(node)
     }
 

@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::{Either, select};
-use ordu_core::transport::{Lane, RejectionKind, Transport, TransportEvent};
+use ordu_core::relay::RelayEvent;
+use ordu_core::transport::{Lane, RejectionKind, TransportEvent};
 use ordu_core::wire::message::{Envelope, Message};
 use ordu_core::wire::{Plane, WireError, decode_frame, plane_of};
 use ordu_core::{Blob, Input, Map, MemberId, NodeId, Set};
@@ -14,20 +15,38 @@ use crate::engine::mail::Mail;
 use crate::node::{Node, dispatch};
 use crate::telemetry::repeats::counted;
 
-/// Forwards the events of `transport` until it is closed or `node` has stopped. The processes of a
-/// stopping node receive replies until they have ended.
+/// Forwards the events of the transport until it is closed or `node` has stopped. The processes of
+/// a stopping node receive replies until they have ended.
 ///
 /// If the [`Inbox`] is full, this task waits, which slows down the transport and the peers.
-pub(crate) async fn forward_events(transport: Arc<dyn Transport>, node: Node) {
+pub(crate) async fn forward_events(node: Node) {
     let mut distrusted = Set::new();
     let mut inbox = Inbox::new();
     let mut stopped = pin!(node.lifecycle().stopped());
-    while let Either::Right((event, _)) = select(&mut stopped, transport.next()).await {
-        let Some(event) = event else { return tracing::debug!("the transport is closed") };
+    let mut events = node.links().sessions().events();
+    while let Either::Right((event, _)) = select(&mut stopped, pin!(events.next())).await {
+        let event = match event {
+            Some(RelayEvent::Transport(event)) => event,
+            Some(RelayEvent::Rerouted { peer, is_relayed }) => {
+                log_route(&node, &peer, is_relayed);
+                inbox.post(&node, Input::Rerouted { peer, is_relayed }, 0).await;
+                continue;
+            }
+            None => return tracing::debug!("the transport is closed"),
+        };
         let bytes = if let TransportEvent::Frame { frame, .. } = &event { frame.len() } else { 0 };
-        if let Some(input) = input_of(&*transport, &node, &mut distrusted, event) {
+        if let Some(input) = input_of(&node, &mut distrusted, event) {
             inbox.post(&node, input, bytes).await;
         }
+    }
+}
+
+fn log_route(node: &Node, peer: &NodeId, is_relayed: bool) {
+    let repeats = node.reporter().repeats();
+    if is_relayed {
+        counted!(repeats, warn, "a link is broken; other members carry its session", %peer);
+    } else {
+        counted!(repeats, info, "a session has returned to its link", %peer);
     }
 }
 
@@ -64,7 +83,9 @@ impl Inbox {
             Input::Message { from, envelope } => {
                 (envelope.message.lane() == Lane::Control && is_free(from), None)
             }
-            Input::Connected { peer } => (is_free(peer), Some(peer.clone())),
+            Input::Connected { peer } | Input::Rerouted { peer, .. } => {
+                (is_free(peer), Some(peer.clone()))
+            }
             Input::Disconnected { peer } => (false, Some(peer.clone())),
             _ => (false, None),
         };
@@ -85,10 +106,14 @@ impl Inbox {
 /// Handles a frame of a connection that carries only messages. Returns whether a mailbox that got a
 /// message is more than half full.
 pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool {
+    let sessions = node.links().sessions();
+    if !sessions.admits(peer) {
+        return false;
+    }
     dispatch::handle_frame(node, peer, frame).unwrap_or_else(|error| {
         let repeats = node.reporter().repeats();
         counted!(repeats, warn, "received an invalid frame; closing the session", %peer, %error);
-        node.tcp().inspect(|transport| transport.disconnect(peer));
+        sessions.disconnect(peer);
         false
     })
 }
@@ -98,12 +123,7 @@ pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool 
 ///
 /// After an invalid frame, the peer is added to `distrusted`, and its frames are ignored until the
 /// session ends.
-fn input_of(
-    transport: &dyn Transport,
-    node: &Node,
-    distrusted: &mut Set<NodeId>,
-    event: TransportEvent,
-) -> Option<Input> {
+fn input_of(node: &Node, distrusted: &mut Set<NodeId>, event: TransportEvent) -> Option<Input> {
     let links = node.links();
     node.reporter().symptoms().handle_transport(&**node.runtime(), &event);
     match event {
@@ -142,7 +162,7 @@ fn input_of(
                     repeats, warn, "received an invalid frame; closing the session",
                     %peer, %error
                 );
-                transport.disconnect(&peer);
+                links.sessions().disconnect(&peer);
                 distrusted.insert(peer);
                 None
             }
@@ -185,7 +205,7 @@ mod tests {
     async fn invalid_frame_blocks_peer_until_next_session() {
         let (node, transport) = test_node();
         let mut distrusted = Set::new();
-        let mut input = |event| input_of(&*transport, &node, &mut distrusted, event);
+        let mut input = |event| input_of(&node, &mut distrusted, event);
         let peer = || NodeId::new("b").unwrap();
         let frame = |bytes: &[u8]| TransportEvent::Frame { peer: peer(), frame: bytes.into() };
         let join = encode_frame(&envelope(3, Message::Join));
@@ -228,12 +248,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn handshake_that_times_out_is_no_refusal() {
-        let (node, transport) = test_node();
+        let (node, _) = test_node();
         for (kind, is_refusal) in [(RejectionKind::TimedOut, false), (RejectionKind::Other, true)] {
             let address = ordu_core::Address::new("b:1").ok();
             let reason = "why".into();
             let event = TransportEvent::Rejected { address, from: None, kind, reason };
-            let input = input_of(&*transport, &node, &mut Set::new(), event);
+            let input = input_of(&node, &mut Set::new(), event);
             assert_eq!(input.is_some(), is_refusal, "{kind:?}");
         }
     }

@@ -4,6 +4,7 @@ pub(crate) mod credit;
 mod go_away;
 pub(crate) mod open_calls;
 pub(crate) mod publications;
+pub(crate) mod sessions;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -15,7 +16,7 @@ use ordu_core::messages::routing::PeerStanding;
 use ordu_core::messages::{
     AnswerWhen, Arrival, Bundle, CallInfo, CallKey, EndReason, Peer, RemoteCall,
 };
-use ordu_core::transport::{Lane, Runtime, SendError, Transport};
+use ordu_core::transport::{Lane, Runtime, SendError};
 use ordu_core::wire::WireError;
 use ordu_core::{
     Blob, CallError, CallFailure, Map, MemberId, MemberKey, MemberStatus, MemberView, Name, NodeId,
@@ -25,6 +26,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::encoding::message::Answer;
 use crate::links::credit::{Credit, Credits};
+use crate::links::sessions::Sessions;
 use crate::telemetry::counters::{FrameCounter, Traffic};
 use crate::util::locks::{lock, read, write};
 
@@ -40,7 +42,7 @@ pub(crate) const STORE_NUMBER: u64 = go_away::NUMBER - 1;
 pub(crate) struct Links {
     me: NodeId,
     runtime: Arc<dyn Runtime>,
-    transport: Arc<dyn Transport>,
+    sessions: Arc<Sessions>,
     /// Whether a message to a member that is up waits for a session. If not, it fails at once.
     awaits_sessions: bool,
     links: RwLock<Map<NodeId, Arc<Link>>>,
@@ -53,18 +55,22 @@ impl Links {
     pub(crate) fn new(
         me: NodeId,
         runtime: Arc<dyn Runtime>,
-        transport: Arc<dyn Transport>,
+        sessions: Sessions,
         awaits_sessions: bool,
     ) -> Self {
         Self {
             me,
             runtime,
-            transport,
+            sessions: Arc::new(sessions),
             awaits_sessions,
             links: RwLock::default(),
             interruptions: watch::Sender::default(),
             dropped: AtomicU64::default(),
         }
+    }
+
+    pub(crate) fn sessions(&self) -> &Sessions {
+        &self.sessions
     }
 
     pub(crate) fn interruptions(&self) -> watch::Receiver<()> {
@@ -100,10 +106,10 @@ impl Links {
         }
         let new = || {
             let node = node.clone();
-            let transport = Arc::clone(&self.transport);
+            let sessions = Arc::clone(&self.sessions);
             Arc::new(Link {
                 node,
-                transport,
+                sessions,
                 state: Mutex::default(),
                 credits: Credits::default(),
                 sent: FrameCounter::default(),
@@ -154,6 +160,7 @@ impl Links {
 
     /// Handles a change of a member in the view. `view` is `None` if the member was removed.
     pub(crate) fn handle_member(&self, node: &NodeId, view: Option<&MemberView>) {
+        self.sessions.handle_member(node, view);
         let link = self.get_or_add(node);
         let is_interrupted = view.is_some_and(|view| lock(&link.state).is_interrupted_by(view));
         let is_peer = *node != self.me && view.is_some_and(|view| view.address.is_some());
@@ -222,7 +229,7 @@ impl Links {
 
 pub(crate) struct Link {
     pub(crate) node: NodeId,
-    transport: Arc<dyn Transport>,
+    sessions: Arc<Sessions>,
     /// Frames are sent while the state is locked, because they must keep their order.
     state: Mutex<LinkState>,
     credits: Credits,
@@ -484,7 +491,7 @@ impl Link {
         drop(self.send_bundle(&mut state));
         let frame = state.peer.ended(monitor, reason);
         if let Some(Ok(None)) = frame.map(|frame| self.send_or_hold(&mut state, frame)) {
-            self.transport.disconnect(&self.node);
+            self.sessions.disconnect(&self.node);
         }
     }
 
@@ -583,7 +590,7 @@ impl Link {
     /// no older frame may be held.
     fn send(&self, frame: Blob) -> Sent<()> {
         let bytes = frame.len();
-        match self.transport.send(&self.node, Lane::Bulk, frame) {
+        match self.sessions.send(&self.node, Lane::Bulk, frame) {
             Ok(()) => {
                 self.sent.add(bytes);
                 Ok(Some(()))

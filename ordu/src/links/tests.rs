@@ -1,6 +1,7 @@
 use futures_util::FutureExt as _;
 use ordu_core::MemberStatus::{Alive, Down, Suspect};
-use ordu_core::{Address, ProcessEvent};
+use ordu_core::relay::Relay;
+use ordu_core::{Address, Config, ProcessEvent};
 
 use super::*;
 use crate::node::local::LocalProcess;
@@ -149,7 +150,11 @@ async fn session_ends_if_the_end_of_a_process_cannot_be_reported() {
 
 #[test]
 fn message_waits_for_a_session_unless_the_peer_is_down() {
-    let links_of = |me| Links::new(me, test_runtime(), Arc::new(TestTransport::default()), true);
+    let links_of = |me: NodeId| {
+        let relay = Relay::new(&Config::new(me.clone(), Address::new("me:1").unwrap()), 0);
+        let sessions = Sessions::new(Arc::new(TestTransport::default()), test_runtime(), relay);
+        Links::new(me, test_runtime(), sessions, true)
+    };
     let own = links_of(peer());
     show(&own, Alive);
     let to_itself = own.to(&process(1)).and_then(|link| link.cast(&process(1), b"m"));

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ordu_core::relay::Relay;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
 use ordu_core::{
     Address, Blob, ChildId, Config, Envelope, FencingToken, Holder, Incarnation, Lease, MemberId,
@@ -18,6 +19,7 @@ use crate::engine::scopes::Domains;
 use crate::instance::Instance;
 use crate::instance::kind::Kind;
 use crate::links::Links;
+use crate::links::sessions::Sessions;
 use crate::node::entity_store::EntityStore;
 use crate::node::{Node, NodeSetup};
 use crate::telemetry::callbacks::CallbackPanics;
@@ -170,7 +172,8 @@ pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
         callback_panics: CallbackPanics::default(),
         repeats: Repeats::default(),
     };
-    let links = Links::new(config.id.clone(), Arc::clone(&runtime), transport.clone(), false);
+    let sessions = Sessions::new(transport.clone(), Arc::clone(&runtime), Relay::new(&config, 0));
+    let links = Links::new(config.id.clone(), Arc::clone(&runtime), sessions, false);
     (Node::new(&config, [&runtime, &runtime], links, setup), transport)
 }
 

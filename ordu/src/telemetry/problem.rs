@@ -122,6 +122,19 @@ pub enum Problem {
         /// Why the session was refused, as text for people.
         reason: String,
     },
+    /// A member is up, but the direct link to it does not work. The nodes keep dialling.
+    #[error(
+        "the link to node {peer} is broken, and {}; check the network and the firewall between \
+         the two nodes",
+        detour(.via)
+    )]
+    BrokenLink {
+        /// The node at the other end.
+        peer: NodeId,
+        /// The members that carry the session meanwhile, the nearest first. If there are none,
+        /// calls to `peer` fail.
+        via: Vec<NodeId>,
+    },
     /// The connection for messages to a peer does not open. Messages still arrive, but share the
     /// connection and the thread of the heartbeats. The nodes keep trying.
     #[error(
@@ -363,6 +376,14 @@ pub enum Problem {
     },
 }
 
+fn detour(via: &[NodeId]) -> String {
+    if via.is_empty() {
+        return "no other member carries its messages".into();
+    }
+    let names = Vec::from_iter(via.iter().map(ToString::to_string));
+    format!("its messages pass through node {}", names.join(" and node "))
+}
+
 impl Problem {
     /// Returns the name of the variant in kebab case, such as `wrong-secret`. Codes do not change
     /// between versions.
@@ -382,6 +403,7 @@ impl Problem {
             Self::DuplicateName { .. } => "duplicate-name",
             Self::Incompatible { .. } => "incompatible",
             Self::HandshakeFailed { .. } => "handshake-failed",
+            Self::BrokenLink { .. } => "broken-link",
             Self::SharedConnection { .. } => "shared-connection",
             Self::NoQuorum { .. } => "no-quorum",
             Self::Stranded { .. } => "stranded",

@@ -338,6 +338,13 @@ impl Cluster {
         self.apply_links();
     }
 
+    /// Cuts one link in one direction.
+    pub fn cut_one_way(&mut self, from: Host, to: Host) {
+        self.note(format_args!("the link from {from} to {to} is cut"));
+        self.links.cut(from, to);
+        self.apply_links();
+    }
+
     /// Repairs every link. On [`Medium::Tcp`] connections resume within ten seconds.
     pub fn heal(&mut self) {
         self.note("all links are repaired");

@@ -79,6 +79,12 @@ impl Network {
         self.nft(to, &format!("add rule ip faults input ip saddr {} counter drop", self.ips[from]));
     }
 
+    /// Answers all packets from one host to another with a reset, except for the resets.
+    pub(super) fn reset(&self, from: usize, to: usize) {
+        let rule = "tcp flags & rst == 0 counter reject with tcp reset";
+        self.nft(to, &format!("add rule ip faults input ip saddr {} {rule}", self.ips[from]));
+    }
+
     /// Resets each connection of `host` once it has carried `bytes`.
     pub(super) fn break_after(&self, host: usize, bytes: usize) {
         let rule = format!("meta l4proto tcp ct bytes > {bytes} counter reject with tcp reset");

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::transport::{SendError, Transport};
+use ordu_core::transport::SendError;
 use ordu_core::wire::encode_frame;
 use ordu_core::{
     Blob, ChildId, Envelope, Event, ExitReason, Input, Map, MemberId, NodeId, Output, ProcessEvent,
@@ -33,7 +33,6 @@ use crate::telemetry::spans;
 /// [`ProcessId`].
 pub(crate) struct Effects {
     node: Node,
-    transport: Arc<dyn Transport>,
     kinds: Kinds,
     leased: Set<u64>,
     /// The processes that stop for a move, each with its child and the span of the move.
@@ -60,14 +59,12 @@ impl Effects {
 
     pub(crate) fn new(
         node: Node,
-        transport: Arc<dyn Transport>,
         kinds: Kinds,
         record_saver: Option<RecordSaver>,
         watchdog: Watchdog,
     ) -> Self {
         Self {
             node,
-            transport,
             kinds,
             leased: Set::new(),
             moves: Map::new(),
@@ -125,9 +122,9 @@ impl Effects {
     pub(crate) fn carry_out(&mut self, now: Time, output: Output) {
         match output {
             Output::Send { to, envelope } => self.send(&to, envelope),
-            Output::Dial { address } => self.transport.dial(&address),
-            Output::HangUp { address } => self.transport.hang_up(&address),
-            Output::Disconnect { peer } => self.transport.disconnect(&peer),
+            Output::Dial { address } => self.node.links().sessions().dial(&address),
+            Output::HangUp { address } => self.node.links().sessions().hang_up(&address),
+            Output::Disconnect { peer } => self.node.links().sessions().disconnect(&peer),
             Output::Start(start) => self.start(start),
             Output::Stop { number, reason, grace } => {
                 if let Some(instance) = self.node.processes().get(number) {
@@ -180,7 +177,7 @@ impl Effects {
             Some((before, frame)) if *before == envelope => frame.clone(),
             _ => Blob::from(encode_frame(&envelope)),
         };
-        match self.transport.send(to, lane, frame.clone()) {
+        match self.node.links().sessions().send(to, lane, frame.clone()) {
             Ok(()) => self.node.links().count_sent(to, frame.len()),
             Err(error @ SendError::TooLong { .. }) => {
                 counted!(self.node.reporter().repeats(), error, "a frame was dropped", %error)
@@ -302,7 +299,7 @@ impl Effects {
 
     pub(crate) async fn finish(&mut self) {
         self.stop_now();
-        self.transport.close().await;
+        self.node.links().sessions().close().await;
         if let Some(record_saver) = self.record_saver.take() {
             record_saver.finish(&self.node).await;
         }

@@ -9,6 +9,7 @@ mod bank;
 mod books;
 #[path = "../../../shell/entities/history.rs"]
 mod history;
+mod links;
 #[path = "../../../shell/entities/load.rs"]
 mod load;
 mod node;

@@ -29,6 +29,8 @@ pub(super) enum Request {
     Ready,
     /// The answer is a [`Condition`].
     Health,
+    /// The answer is the host that leads the replicas.
+    Leader,
     AddReplica(String),
     RemoveReplica(String),
     /// Gives the shop of the bank a backlog of 10 s.
@@ -125,6 +127,11 @@ where
             Request::Ready => (),
             Request::Health => {
                 caller.answer(Condition::new(&runtime.block_on(async { node.health().await })));
+                continue;
+            }
+            Request::Leader => {
+                let leader = runtime.block_on(raft.status()).unwrap().leader;
+                caller.answer(leader.as_str().parse::<usize>().unwrap());
                 continue;
             }
             Request::AddReplica(host) => runtime.block_on(raft.add_replica(&host)).unwrap(),

@@ -154,7 +154,7 @@ impl Harness {
         let code = (kind_of::<Puppet>(Arc::clone(&stops)), process_code::<Puppet>());
         let kinds = Kinds::from_iter([("puppet".into(), code)]);
         let watchdog = Watchdog::start(Set::new(), Arc::clone(node.runtime())).unwrap();
-        let mut effects = Effects::new(node.clone(), transport.clone(), kinds, None, watchdog);
+        let mut effects = Effects::new(node.clone(), kinds, None, watchdog);
         effects.publish_event(at(0), Event::Joined { member_id: process(1).member_id });
         Self { effects, node, transport, stops }
     }

@@ -1,0 +1,386 @@
+use alloc::collections::BTreeMap;
+use alloc::vec;
+
+use super::*;
+use crate::codec::{decode_prefix, encode};
+use crate::relay::packet::ROUTE_MAX;
+use crate::relay::queues::{BACKLOG_MAX, FRAME_COST};
+use crate::relay::tunnel::window;
+use crate::testing::network::{Action, Machine, Network, Signal, address, id, member};
+use crate::types::limits::FRAME_BYTES_MAX;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const LANES: [Lane; 2] = [Lane::Control, Lane::Bulk];
+
+/// A node that numbers its frames, and checks that each session brings them without a gap.
+struct Host {
+    relay: Relay,
+    sessions: BTreeMap<NodeId, Session>,
+    started: u64,
+    period: Duration,
+    next_frames: Time,
+    now: Time,
+    /// Whether the bulk lanes of the transport are full.
+    is_full: bool,
+    actions: Vec<Action<Self>>,
+}
+
+#[derive(Default)]
+struct Session {
+    number: u64,
+    peer_number: Option<u64>,
+    sent: [u64; 2],
+    received: [u64; 2],
+    heard: Time,
+}
+
+fn transmitter(
+    actions: &mut Vec<Action<Host>>,
+    is_full: bool,
+) -> impl FnMut(&NodeId, Lane, Blob) -> Result<(), SendError> {
+    move |to, lane, frame| {
+        assert!(frame.len() <= FRAME_BYTES_MAX);
+        if is_full && lane == Lane::Bulk {
+            return Err(SendError::QueueFull { peer: to.clone() });
+        }
+        actions.push(Action::Send(to.clone(), (lane, frame)));
+        Ok(())
+    }
+}
+
+impl Host {
+    fn send(&mut self, to: &NodeId, lane: Lane, bytes: usize) -> Result<(), SendError> {
+        let session = self.sessions.get_mut(to).unwrap();
+        let header = encode(&(lane, session.number, session.sent[lane as usize], bytes));
+        let mut frame = vec![7; bytes];
+        frame[..header.len()].copy_from_slice(&header);
+        let mut transmit = transmitter(&mut self.actions, self.is_full);
+        self.relay.send(to, lane, frame.into(), &mut transmit)?;
+        session.sent[lane as usize] += 1;
+        Ok(())
+    }
+
+    fn handle_events(&mut self) {
+        loop {
+            while let Some(command) = self.relay.poll_command() {
+                self.actions.push(match command {
+                    RelayCommand::Dial(address) => Action::Dial(address),
+                    RelayCommand::HangUp(address) => Action::HangUp(address),
+                    RelayCommand::Disconnect(peer) => Action::Disconnect(peer),
+                });
+            }
+            match self.relay.poll_event() {
+                Some(RelayEvent::Transport(event)) => self.handle_event(event),
+                Some(RelayEvent::Rerouted { .. }) => (),
+                None => return,
+            }
+        }
+    }
+
+    fn handle_event(&mut self, event: TransportEvent) {
+        if let TransportEvent::Connected { peer } = event {
+            self.started += 1;
+            let session = Session { number: self.started, heard: self.now, ..Session::default() };
+            assert!(self.sessions.insert(peer, session).is_none());
+        } else if let TransportEvent::Disconnected { peer } = event {
+            self.sessions.remove(&peer).unwrap();
+            self.actions.push(Action::Dial(Address::new(peer.as_str()).unwrap()));
+            self.actions.push(Action::Report(peer));
+        } else if let TransportEvent::Frame { peer, frame } = event {
+            let (lane, number, index, bytes): (Lane, _, _, _) = decode_prefix(&frame).unwrap();
+            let session = self.sessions.get_mut(&peer).unwrap();
+            assert_eq!(*session.peer_number.get_or_insert(number), number);
+            assert_eq!((session.received[lane as usize], frame.len()), (index, bytes));
+            session.received[lane as usize] += 1;
+            session.heard = self.now;
+        }
+    }
+}
+
+impl Machine for Host {
+    type Frame = (Lane, Blob);
+    /// The peer of a session that has ended.
+    type Report = NodeId;
+
+    fn handle(&mut self, now: Time, signal: Signal<Self::Frame>) {
+        let event = match signal {
+            Signal::Connected(peer) => TransportEvent::Connected { peer },
+            Signal::Disconnected(peer) => TransportEvent::Disconnected { peer },
+            Signal::Frame(peer, (_, frame)) => TransportEvent::Frame { peer, frame },
+            Signal::Refused(_) | Signal::Tick => return,
+        };
+        self.relay.handle_event(now, event);
+    }
+
+    fn drain(&mut self, now: Time, actions: &mut Vec<Action<Self>>) {
+        self.now = now;
+        self.handle_events();
+        self.relay.handle_tick(now);
+        if self.next_frames <= now {
+            self.next_frames = now + self.period;
+            for peer in Vec::from_iter(self.sessions.keys().cloned()) {
+                LANES.into_iter().for_each(|lane| drop(self.send(&peer, lane, 20)));
+                if 3 * SECOND <= now.since(self.sessions[&peer].heard) {
+                    self.relay.disconnect(now, &peer);
+                }
+            }
+        }
+        self.handle_events();
+        self.relay.flush(&mut transmitter(&mut self.actions, self.is_full));
+        actions.append(&mut self.actions);
+    }
+
+    fn poll_timeout(&self) -> Option<Time> {
+        self.relay.poll_timeout(self.now).into_iter().chain([self.next_frames]).min()
+    }
+}
+
+fn pairs(size: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..size).flat_map(|high| (0..high).map(move |low| (low, high)))
+}
+
+/// Each host sends a frame in each lane once in `period`.
+fn cluster(seed: u64, size: usize, period: Duration) -> Network<Host> {
+    let mut net = Network::new(seed);
+    net.delay = [MS, 20 * MS];
+    for number in 0..size {
+        let mut relay = Relay::new(&Config::new(id(number), address(number)), net.random.draw());
+        for other in 0..size {
+            let incarnation = member(other, 1).incarnation();
+            let mut view = MemberView::new(id(other), incarnation, MemberStatus::Alive);
+            view.address = Some(address(other));
+            relay.handle_member(Time::ZERO, &id(other), Some(&view));
+        }
+        let host = Host {
+            relay,
+            sessions: BTreeMap::new(),
+            started: 0,
+            period,
+            next_frames: Time::from_millis(net.random.below(100)),
+            now: Time::ZERO,
+            is_full: false,
+            actions: Vec::new(),
+        };
+        net.add(number, id(number), host);
+    }
+    pairs(size).for_each(|(low, high)| net.connect(low, high));
+    net.run_for(SECOND);
+    net
+}
+
+/// Returns three hosts, of which 2 carries the session of the others.
+fn relayed(seed: u64, period: Duration) -> Network<Host> {
+    let mut net = cluster(seed, 3, period);
+    net.cut_link(0, 1);
+    net.run_for(2_500 * MS);
+    assert_eq!(net[0].relay.broken_links(net.now), [(id(1), vec![id(2)])]);
+    assert_eq!(net[1].relay.broken_links(net.now), [(id(0), vec![id(2)])]);
+    net.log.clear();
+    net
+}
+
+/// Also asserts that no session ends meanwhile.
+fn assert_all_arrives(net: &mut Network<Host>, from: usize, to: usize) {
+    let ends = net.log.len();
+    let sent = net[from].sessions[&id(to)].sent;
+    net.run_for(200 * MS);
+    let received = net[to].sessions[&id(from)].received;
+    assert!(sent[0] <= received[0] && sent[1] <= received[1], "{received:?} of {sent:?}");
+    assert_eq!(net.log.len(), ends);
+}
+
+fn assert_idle(net: &mut Network<Host>) {
+    let end = net.now + SECOND;
+    while net.step(end) {
+        assert!(net.machines().all(|(_, host)| host.relay.poll_timeout(net.now).is_none()));
+        assert!(!net.in_flight.iter().any(|(.., (_, frame))| Packet::is_in(frame)));
+    }
+}
+
+fn forge(net: &mut Network<Host>, from: usize, to: usize, route: &[usize], packet: &Packet) {
+    let frame = packet.encode(&Vec::from_iter(route.iter().copied().map(id)));
+    net.signal(to, Signal::Frame(id(from), (packet.lane(), frame)));
+}
+
+#[test]
+fn session_returns_to_a_repaired_link_without_a_gap() {
+    for seed in 0..8 {
+        let mut net = relayed(seed, 5 * MS);
+        net.heal();
+        net.run_for(2 * SECOND);
+        assert_all_arrives(&mut net, 0, 1);
+        assert_all_arrives(&mut net, 1, 0);
+        assert_idle(&mut net);
+        assert_eq!(net.log, []);
+    }
+}
+
+#[test]
+fn paused_member_keeps_its_sessions() {
+    for seed in 0..16 {
+        let mut net = cluster(seed, 3, SECOND / 2);
+        assert_idle(&mut net);
+        net.freeze(1);
+        net.run_for(2_400 * MS);
+        net.resume(1);
+        net.run_for(SECOND);
+        assert_idle(&mut net);
+        assert_eq!(net.log, []);
+    }
+}
+
+#[test]
+fn death_of_the_peer_or_of_the_carrier_ends_a_tunnel_at_once() {
+    for dead in [1, 2] {
+        let mut net = relayed(0, SECOND / 2);
+        net.kill(dead);
+        net.deliver_all();
+        assert!(!net[0].sessions.contains_key(&id(1)));
+    }
+}
+
+#[test]
+fn loss_of_the_last_frame_ends_the_session() {
+    let mut net = relayed(0, SECOND / 2);
+    net.deliver_all();
+    net[0].next_frames = net.now + 2 * SECOND;
+    net.with(0, |host, _| host.send(&id(1), Lane::Bulk, 20)).unwrap();
+    net.in_flight.clear();
+    net.run_for(400 * MS);
+    assert_eq!(net.log.len(), 2);
+}
+
+#[test]
+fn full_session_of_the_carrier_slows_the_sender_and_loses_nothing() {
+    let mut net = relayed(0, SECOND / 2);
+    let send = |net: &mut Network<Host>, bytes| {
+        net.with(0, |host, _| host.send(&id(1), Lane::Bulk, bytes))
+    };
+    assert!(matches!(send(&mut net, FRAME_BYTES_MAX + 1), Err(SendError::TooLong { .. })));
+    net[2].is_full = true;
+    for _ in 0..window(Lane::Bulk) / (FRAME_BYTES_MAX as u64 + FRAME_COST) {
+        send(&mut net, FRAME_BYTES_MAX).unwrap();
+    }
+    net.run_for(4 * SECOND);
+    assert_eq!(send(&mut net, FRAME_BYTES_MAX), Err(SendError::QueueFull { peer: id(1) }));
+
+    net[2].is_full = false;
+    assert_all_arrives(&mut net, 0, 1);
+    assert_eq!(send(&mut net, FRAME_BYTES_MAX), Ok(()));
+    assert_eq!(net.log, []);
+}
+
+#[test]
+fn backlog_has_a_bound() {
+    let frame = Blob::from(vec![0; (BACKLOG_MAX / 32 - FRAME_COST) as usize]);
+    let mut queues = PacketQueues::default();
+    (0..33).for_each(|_| queues.push(&id(0), Lane::Bulk, frame.clone()));
+    let mut actions = Vec::new();
+    queues.flush(&mut transmitter(&mut actions, false));
+    assert_eq!(actions.len(), 32);
+}
+
+#[test]
+fn route_grows_up_to_its_limit() {
+    let mut net = cluster(0, ROUTE_MAX + 1, SECOND / 2);
+    for (low, high) in pairs(ROUTE_MAX + 1).filter(|(low, high)| low + 1 < *high) {
+        net.cut_link(low, high);
+    }
+    net.run_for(5 * SECOND);
+    let via = |peer| Vec::from_iter((1..peer).filter(|_| peer < ROUTE_MAX).map(id));
+    let expected = Vec::from_iter((2..=ROUTE_MAX).map(|peer| (id(peer), via(peer))));
+    assert_eq!(net[0].relay.broken_links(net.now), expected);
+    assert_all_arrives(&mut net, 0, ROUTE_MAX - 1);
+}
+
+#[test]
+fn forger_displaces_no_working_session_and_admits_no_stranger() {
+    let mut net = cluster(0, 3, SECOND / 2);
+    for packet in [Packet::Tunnel(1, Segment::Open), Packet::Echo(net.now)] {
+        forge(&mut net, 2, 0, &[1, 2, 0], &packet);
+        forge(&mut net, 2, 0, &[9, 2, 0], &packet);
+    }
+    assert_idle(&mut net);
+    assert_eq!(net.log, []);
+}
+
+#[test]
+fn forged_tunnel_ends_when_the_link_works() {
+    let mut net = cluster(0, 3, SECOND / 2);
+    net.freeze(2);
+    net.disconnect(0, 1);
+    for tunnel in 0..1_500 {
+        forge(&mut net, 2, 0, &[1, 2, 0], &Packet::Tunnel(tunnel, Segment::Open));
+        assert!(0 < tunnel || net[0].relay.has_tunnels());
+        net.run_for(MS);
+    }
+    assert!(net[0].relay.is_neighbour(&id(1)));
+}
+
+#[test]
+fn invalid_route_ends_the_session_of_its_sender() {
+    for route in [&[][..], &[0], &[1, 0], &[2, 1, 0], &[2, 0, 2], &[2, 0, 1, 3, 4, 5]] {
+        let mut net = cluster(0, 3, SECOND / 2);
+        forge(&mut net, 2, 0, route, &Packet::Probe(Time::ZERO));
+        assert!(!net.has_session(0, 2) && net.has_session(0, 1), "{route:?}");
+    }
+}
+
+#[test]
+fn parts_make_no_frame_beyond_the_limit() {
+    let mut tunnel = Tunnel::new(Time::ZERO, 1, vec![id(0), id(1), id(2)]);
+    let mut handle = |offset: usize, bytes| {
+        tunnel.handle_part(Time::ZERO, Lane::Bulk, offset as u64, false, vec![0; bytes].into())
+    };
+    assert!(handle(0, FRAME_BYTES_MAX).is_ok());
+    assert!(handle(FRAME_BYTES_MAX, 1).is_err());
+}
+
+/// Lets a frame overtake those of other lanes and sessions, or loses it if it is a packet.
+fn disturb(net: &mut Network<Host>) {
+    let index = net.random.below(net.in_flight.len() as u64 + 1) as usize;
+    let queues =
+        Vec::from_iter(net.in_flight.iter().map(|(_, from, to, (lane, _))| (*from, *to, *lane)));
+    let Some(queue) = queues.get(index) else { return };
+    let (.., (_, frame)) = &net.in_flight[index];
+    if Packet::is_in(frame) && net.random.below(20) == 0 {
+        net.in_flight.remove(index);
+    } else {
+        net.deliver(queues.iter().position(|other| other == queue).unwrap());
+    }
+}
+
+#[test]
+fn sessions_keep_their_contract_under_random_faults() {
+    for seed in 0..12 {
+        let mut net = cluster(seed, 4, 70 * MS);
+        let mut cuts = Vec::new();
+        for step in (0..3_000).rev() {
+            let (low, high) = pairs(4).nth(net.random.below(6) as usize).unwrap();
+            match if step == 0 { 0 } else { net.random.below(300) } {
+                0 => {
+                    // A direct session that has lost frames does not continue.
+                    cuts.drain(..).for_each(|(low, high)| net.disconnect(low, high));
+                    net.heal();
+                }
+                1..=3 => {
+                    cuts.push((low, high));
+                    net.cut_link(low, high);
+                }
+                4..=9 => net.disconnect(low, high),
+                10 => net.with(low, |host, now| host.relay.disconnect(now, &id(high))),
+                11..=20 => net[low].is_full = net.random.below(4) == 0,
+                _ => disturb(&mut net),
+            }
+            net.run_for(10 * MS);
+        }
+        (0..4).for_each(|number| net[number].is_full = false);
+        net.run_for(5 * SECOND);
+        assert_idle(&mut net);
+        for (low, high) in pairs(4) {
+            assert_all_arrives(&mut net, low, high);
+            assert_all_arrives(&mut net, high, low);
+        }
+    }
+}
