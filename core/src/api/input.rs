@@ -97,6 +97,15 @@ pub enum Input {
     HoldLeave(bool),
     /// The kinds for which this node is not fit. They replace all earlier ones.
     Fitness(Vec<(String, Fitness)>),
+    /// The current session runs through other members, or has returned to the direct link. Each
+    /// session begins as a direct one. [`Node::links`](crate::Node::links) shows the link of a
+    /// relayed session as broken.
+    Rerouted {
+        /// The node at the other end.
+        peer: NodeId,
+        /// Whether the session now runs through other members.
+        is_relayed: bool,
+    },
 }
 
 /// A request of a user. The reply reflects only what this node knows.

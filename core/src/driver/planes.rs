@@ -84,6 +84,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Input::Persisted { .. }
             | Input::HoldLeave(_)
             | Input::Fitness(_)
+            | Input::Rerouted { .. }
             | Input::Address(_)
             | Input::Seeds(_) => RouterInput::Tick,
         };

@@ -64,6 +64,7 @@ impl Input {
             | Self::Persisted { .. }
             | Self::HoldLeave(_)
             | Self::Fitness(_)
+            | Self::Rerouted { .. }
             | Self::Address(_)
             | Self::Seeds(_) => None,
         }

@@ -108,7 +108,7 @@ pub(super) fn run() {
                 Order::SetClock(offset_ms) => clock.offset_ms.store(offset_ms, Ordering::Relaxed),
                 Order::Arm => arm_all(&node).await,
                 Order::Read => return caller.answer(read_all(&node).await),
-                Order::Health => return caller.answer(Condition::new(&node.health().await)),
+                Order::Health => return caller.answer(Condition::read(&node).await),
                 Order::AcceptLoss => {
                     return caller.answer(node.admin().accept_lost_writes().await.unwrap());
                 }

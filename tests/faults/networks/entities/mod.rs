@@ -14,6 +14,7 @@ mod clocks;
 #[path = "../../../shell/entities/history.rs"]
 mod history;
 mod lagging_standby;
+mod links;
 #[path = "../../../shell/entities/load.rs"]
 mod load;
 mod node;
