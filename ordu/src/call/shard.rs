@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Request, Response};
-use ordu_core::{CallError, Name};
+use ordu_core::entity::{Next, Request, Response, Retries};
+use ordu_core::{CallError, Name, RequestError};
 use serde::{Deserialize, Serialize};
 
 use crate::call::options::CallOptions;
@@ -78,7 +78,7 @@ impl ShardCaller {
     }
 }
 
-pub(crate) async fn attempt(
+pub(super) async fn attempt(
     node: &Node,
     shard: &Shard,
     request: ShardRequest,
@@ -95,9 +95,43 @@ pub(crate) async fn attempt(
 
 /// Tells the owner of `shard` that these entities have new messages. A failure only delays them.
 pub(crate) async fn hint(node: &Node, shard: &Shard, keys: Vec<Key>) {
+    notify(node, shard, ShardRequest::Hint(keys)).await;
+}
+
+/// Tells the owner of `shard` the highest commit that this node has seen. Returns whether that has
+/// arrived.
+pub(crate) async fn tell_seen(node: &Node, shard: &Shard, store_id: u64) -> bool {
+    let commit = node.entity_store().seen_commits().get(shard);
+    notify(node, shard, ShardRequest::Seen { store_id, commit }).await
+}
+
+async fn notify(node: &Node, shard: &Shard, request: ShardRequest) -> bool {
     let options = CallOptions::new(node.runtime().now(), HINT_TIMEOUT);
     let options = CallOptions { is_admitted: true, delays_leave: false, ..options };
-    attempt(node, shard, ShardRequest::Hint(keys), &options).await.ok();
+    attempt(node, shard, request, &options).await.is_ok()
+}
+
+/// Lets `shard` serve again, and returns whether it was halted.
+pub(crate) async fn accept_loss(
+    node: &Node,
+    shard: &Shard,
+    options: &CallOptions,
+) -> Result<bool, CallError> {
+    let runtime = node.runtime();
+    let name = Name::new(shard.to_string()).map_err(RequestError::from)?;
+    let kind = shard.kind().to_owned().into();
+    let mut retries = Retries::new(kind, name, options.began, options.deadline, 0);
+    loop {
+        let response = attempt(node, shard, ShardRequest::AcceptLoss, options).await;
+        match retries.handle(runtime.now(), response) {
+            Next::Exists(was_halted) => return Ok(was_halted),
+            Next::Reply(_) => {
+                return Err(CallError::MalformedReply { reason: "a reply of a shard".into() });
+            }
+            Next::Fail(error) => return Err(error),
+            Next::Repeat { at, .. } => runtime.sleep_until(at).await,
+        }
+    }
 }
 
 pub(super) fn of(node: &Node, kind: &str, key: &Key) -> Shard {

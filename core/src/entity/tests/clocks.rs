@@ -22,7 +22,7 @@ struct Clocks {
 }
 
 fn name(node: usize) -> NodeId {
-    NodeId::new(&format!("n{node}")).unwrap()
+    NodeId::new(format!("n{node}")).unwrap()
 }
 
 impl Clocks {

@@ -122,7 +122,7 @@ pub(super) fn run() {
 
 async fn join(Setup { host, ips, url, shards, .. }: &Setup, clock: Arc<OffsetClock>) -> Node {
     let seeds = Vec::from_iter(ips.iter().map(|ip| format!("{ip}:{PORT}")));
-    let name = NodeId::new(&host.to_string()).unwrap();
+    let name = NodeId::new(host.to_string()).unwrap();
     let mut config = Config::new("ordu", name, seeds[*host].parse().unwrap());
     config.secret = Some(Secret::from_bytes(Vec::from_iter(1..=32)).unwrap());
     let tcp = Tcp::bind(Arc::clone(&clock.inner), config).await.unwrap();
