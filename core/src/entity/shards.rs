@@ -93,7 +93,7 @@ impl<S: Shell> Shards<S> {
     /// # Panics
     ///
     /// Panics if the shell breaks the contract of an [`Input`]: it owns a shard of an unknown kind,
-    /// uses an id twice, ends a start without a value, or writes rows outside its collections.
+    /// owns an id twice, ends a start without a value, or writes rows outside its collections.
     pub fn handle(&mut self, now: Now, input: Input<S>) {
         self.now = now;
         match input {
@@ -204,7 +204,7 @@ impl<S: Shell> Shards<S> {
     }
 
     fn own(&mut self, id: ShardId, shard: Shard, store_id: u64) {
-        assert!(!self.owned.contains_key(&id), "the shell uses the id of a shard once");
+        assert!(!self.owned.contains_key(&id), "the shell gives each owned shard an id of its own");
         if self.is_stopped {
             return self.outputs.push(Output::Released(id));
         }

@@ -2,8 +2,8 @@
 //!
 //! Each node keeps a **note** in the store, which changes with each of its heartbeats. The writers
 //! that this node sees up are its **side**, and the others that still write are its **rivals**. The
-//! side with the most notes wins, and then the one with the oldest note. A wrong verdict only costs
-//! time, because the epochs still fence.
+//! side with the most notes wins, and then the one that has arrived first. A wrong verdict only
+//! costs time, because the epochs still fence.
 //!
 //! Orleans arbitrates through a table in the same way (Bernstein et al., "Orleans: Distributed
 //! Virtual Actors for Programmability and Scalability", 2014). Here, no wall clock takes part.
@@ -18,7 +18,7 @@ use crate::entity::store::Heartbeat;
 use crate::types::{Blob, Map, NodeId, Set};
 
 /// A note is stale after so many readings without a change. An outage of the store has no readings,
-/// and so ages no note.
+/// and so ages no note. A writer that is unable for as long does not count either.
 const STALE_READINGS: u32 = 4;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,7 +26,9 @@ struct Note {
     node: NodeId,
     /// The number of the heartbeat.
     beat: u64,
-    /// Above those of all notes that were there before. The first heartbeat has none.
+    /// Whether the node could run shards if it won.
+    is_able: bool,
+    /// Above those of all notes that were there before its cluster. The first heartbeat has none.
     arrival: Option<u64>,
     /// The lowest member on its side.
     side: u64,
@@ -39,6 +41,7 @@ struct Note {
 struct Writer {
     note: Note,
     unchanged_readings: u32,
+    unable_readings: u32,
     relation: Relation,
 }
 
@@ -52,11 +55,11 @@ enum Relation {
 }
 
 /// The higher one wins.
-#[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Default, Eq, Ord, PartialEq, PartialOrd)]
 struct Strength {
     writers: usize,
-    /// The arrival and the member of the oldest note.
-    oldest: Option<Reverse<(u64, u64)>>,
+    /// The first of the arrivals, the names and the members.
+    oldest: Option<Reverse<(u64, NodeId, u64)>>,
 }
 
 #[derive(Debug)]
@@ -83,10 +86,11 @@ impl Sides {
     }
 
     /// Returns the heartbeat with the number `beat`, for the member `own`.
-    pub(super) fn heartbeat(&self, beat: u64, own: u64, up: &Set<u64>) -> Heartbeat {
+    pub(super) fn heartbeat(&self, beat: u64, own: u64, up: &Set<u64>, is_able: bool) -> Heartbeat {
         let mut note = Note {
             node: self.node.clone(),
             beat,
+            is_able,
             arrival: self.arrival,
             side: own,
             missed: Vec::new(),
@@ -113,10 +117,21 @@ impl Sides {
             let is_up = member == own || up.contains(&member);
             writers.insert(member, Writer::new(note, is_up, self.writers.get(&member)));
         }
+        // A store can lose its notes, so those of rivals go only when they are stale.
+        for (member, before) in &self.writers {
+            if before.relation == Relation::Apart && !before.is_stale() {
+                let unchanged = || Writer::new(before.note.clone(), false, Some(before));
+                writers.get_or_insert_with(*member, unchanged);
+            }
+        }
         self.writers = writers;
         // The count puts this node behind each one that has not written its arrival yet.
         let last = self.writers.values().filter_map(|writer| writer.note.arrival).max();
-        self.arrival.get_or_insert(last.unwrap_or(0).saturating_add(self.writers.len() as u64));
+        let new = last.unwrap_or(0).saturating_add(self.writers.len() as u64);
+        // A cluster keeps its arrival through a deploy.
+        let side = self.writers.values().filter(|writer| writer.relation == Relation::Up);
+        let arrivals = side.filter_map(|writer| writer.note.arrival);
+        self.arrival = arrivals.chain([self.arrival.unwrap_or(new)]).min();
         self.judge(own);
     }
 
@@ -128,13 +143,16 @@ impl Sides {
             let is_rival = writer.relation == Relation::Apart || writer.note.missed.contains(&own);
             // A failover must not wait for a note to go stale, but a start can.
             let may_be_rival = writer.relation == Relation::Missed && !self.has_ever_won;
+            if is_rival {
+                self.rivals.push(writer.note.node.clone());
+            }
+            if STALE_READINGS <= writer.unable_readings {
+                continue;
+            }
             if is_rival || may_be_rival {
                 other_sides.get_or_default(writer.note.side).add(member, &writer.note);
             } else if writer.relation == Relation::Up {
                 own_side.add(member, &writer.note);
-            }
-            if is_rival {
-                self.rivals.push(writer.note.node.clone());
             }
         }
         self.rivals.sort();
@@ -164,7 +182,9 @@ impl Writer {
         };
         let unchanged_readings =
             unchanged.map_or(0, |before| before.unchanged_readings.saturating_add(1));
-        Self { note, unchanged_readings, relation }
+        let unable = before.filter(|_| !note.is_able);
+        let unable_readings = unable.map_or(0, |before| before.unable_readings.saturating_add(1));
+        Self { note, unchanged_readings, unable_readings, relation }
     }
 
     fn is_stale(&self) -> bool {
@@ -175,6 +195,7 @@ impl Writer {
 impl Strength {
     fn add(&mut self, member: u64, note: &Note) {
         self.writers += 1;
-        self.oldest = self.oldest.max(note.arrival.map(|arrival| Reverse((arrival, member))));
+        let own = note.arrival.map(|arrival| Reverse((arrival, note.node.clone(), member)));
+        self.oldest = self.oldest.take().max(own);
     }
 }

@@ -23,7 +23,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 const DOUBTFUL_TICKS: u32 = 3;
 const UNFIT_TICKS: u32 = 5;
 
-/// For so many ticks, a node that was unfit stays doubtful.
+/// For so many ticks, a node stays doubtful after an answer.
 const RECOVERY_TICKS: u32 = 5;
 
 /// One probe waits for a slow store. After some ticks, short ones pass a connection that hangs.
@@ -103,17 +103,16 @@ impl StoreWatch {
         if now.since(last) < Self::PERIOD.saturating_mul(2) {
             self.silent_ticks = self.silent_ticks.saturating_add(1);
         }
-        self.recovery_ticks = match self.obstacle() {
-            Some(Obstacle::OutOfReach) => RECOVERY_TICKS,
-            Some(Obstacle::Unchecked | Obstacle::Outvoted) | None => {
-                self.recovery_ticks.saturating_sub(1)
-            }
-        };
+        self.recovery_ticks = self.recovery_ticks.saturating_sub(1);
+        if DOUBTFUL_TICKS <= self.silent_ticks {
+            self.recovery_ticks = RECOVERY_TICKS;
+        }
     }
 
     /// Begins a probe, unless earlier ones hold it back. `own` and `up` identify the members
-    /// as in [`Input::Members`](super::Input::Members).
-    pub fn poll_probe(&mut self, own: u64, up: &[u64]) -> Option<Probe> {
+    /// as in [`Input::Members`](super::Input::Members). Without `is_able`, the node adds nothing to
+    /// its side, for example because it runs no children.
+    pub fn poll_probe(&mut self, own: u64, up: &[u64], is_able: bool) -> Option<Probe> {
         let (place, timeout) = match (self.long_probe, self.short_probe) {
             (None, _) => (&mut self.long_probe, LONG_TIMEOUT),
             (Some(long), None) if long.saturating_add(SHORT_AFTER_TICKS) <= self.ticks => {
@@ -123,7 +122,8 @@ impl StoreWatch {
         };
         let number = *place.insert(self.ticks);
         let up = up.iter().copied().collect();
-        let heartbeat = self.sides.heartbeat(number, own, &up);
+        let is_able = is_able && self.silent_ticks < UNFIT_TICKS;
+        let heartbeat = self.sides.heartbeat(number, own, &up, is_able);
         Some(Probe { number, own, up, heartbeat, timeout })
     }
 
@@ -166,7 +166,7 @@ impl StoreWatch {
     pub fn fitness(&self) -> Fitness {
         if matches!(self.obstacle(), Some(Obstacle::OutOfReach | Obstacle::Outvoted)) {
             Fitness::Unfit
-        } else if DOUBTFUL_TICKS <= self.silent_ticks || 0 < self.recovery_ticks {
+        } else if 0 < self.recovery_ticks {
             Fitness::Doubtful
         } else {
             Fitness::Fit

@@ -1,7 +1,6 @@
 //! The members that children may be placed on, and what each of them can run.
 
 use alloc::vec::Vec;
-use core::mem;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -65,8 +64,8 @@ pub(crate) struct ClusterHealth {
 /// What an update of a [`CandidateSet`] has changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum CandidateChange {
-    /// Some members have run out of room for more children, or have room again. Nothing else has
-    /// changed.
+    /// Some members have run out of room for more children, have room again, or have another
+    /// fitness. Nothing else has changed.
     Capacity,
     /// Something other than capacity has changed: the set of members, a field of a `MemberEntry`,
     /// or the cluster health.
@@ -84,11 +83,13 @@ impl CandidateSet {
         members: &Map<&NodeId, &MemberEntry>,
         cluster_health: ClusterHealth,
     ) -> Option<CandidateChange> {
-        // Update the `is_full` flags first, so that the comparison of whole entries below finds
-        // only changes in other fields.
+        // Update room and fitness first, so that the comparison of whole entries below finds only
+        // changes in other fields.
         let mut change = None;
         for ((node, known), entry) in self.members.iter_mut().zip(members.values()) {
-            if mem::replace(&mut known.is_full, entry.is_full) != entry.is_full {
+            if known.is_full != entry.is_full || known.fitness != entry.fitness {
+                known.is_full = entry.is_full;
+                known.fitness.clone_from(&entry.fitness);
                 self.capacity_changed.insert(node.clone(), now);
                 change = Some(CandidateChange::Capacity);
             }
@@ -164,10 +165,15 @@ impl CandidateSet {
 
     /// Returns whether children may have to leave `node`: for a drain, a rollout or its fitness.
     pub(crate) fn may_end_runs_on(&self, node: &NodeId) -> bool {
-        let mut kinds = self.members.get(node).into_iter().flat_map(|member| &member.fitness);
         !self.restrictions.rollouts.is_empty()
             || self.restrictions.cordons.get(node) == Some(&Cordon::Drained)
-            || kinds.any(|(_, fitness)| *fitness == Fitness::Unfit)
+            || self.is_unfit(node)
+    }
+
+    /// Returns whether `node` is unfit for any kind.
+    pub(crate) fn is_unfit(&self, node: &NodeId) -> bool {
+        let mut kinds = self.members.get(node).into_iter().flat_map(|member| &member.fitness);
+        kinds.any(|(_, fitness)| *fitness == Fitness::Unfit)
     }
 
     /// Returns how `node` must give way to a member that is fit for `kind`. `is_able` tells whether

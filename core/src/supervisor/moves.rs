@@ -24,7 +24,7 @@ use crate::supervisor::instances::{Instance, RunPhase};
 use crate::supervisor::planner::MovePlanner;
 use crate::supervisor::runs::Runs;
 use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::{ChildKey, Map, Set, Time};
+use crate::types::{ChildKey, Map, NodeId, Set, Time};
 use crate::wire::message::ClaimKey;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -150,6 +150,7 @@ impl Moves {
         (is_ordered || self.rebalancing(context).is_some_and(has_room))
             && candidate_set.cluster_health().is_informed
             && context.membership.is_open(&to)
+            && (!candidate_set.is_unfit(&context.config.id) || has_proven_fitness(context, &to))
     }
 
     /// Stops the process `number`, so that its child starts on another node. Only a child that runs
@@ -225,6 +226,16 @@ impl Moves {
             self.due.insert(number);
         }
     }
+}
+
+/// A member that has just joined, or has just died, seems fit only because it has said nothing.
+fn has_proven_fitness(context: &Context<'_>, node: &NodeId) -> bool {
+    let members = context.membership.table();
+    let interval = context.config.heartbeat_interval;
+    let age = members.up_since(node).map(|since| context.now.since(since));
+    let silence = members.current(node).and_then(|member| members.silence(member, context.now));
+    age.is_some_and(|age| interval.saturating_mul(3) <= age)
+        && silence.is_some_and(|silence| silence < interval.saturating_mul(2))
 }
 
 /// Returns whether the process of the child `key` was told to stop, and has not stopped yet.

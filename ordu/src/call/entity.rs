@@ -197,7 +197,7 @@ fn explain(node: &Node, error: CallError) -> CallError {
     let trouble = if matches!(error, CallError::TimedOut { .. }) {
         store.store_trouble(now)
     } else if matches!(error, CallError::NoShard { .. }) {
-        store.delay(now)
+        store.delay(now).or_else(|| store.standing().store_mismatch())
     } else {
         None
     };

@@ -73,7 +73,9 @@ impl ShardCaller {
     }
 
     pub(crate) fn respond(self, response: Response) {
-        let seen = self.seen.map(|seen| seen.get()).unwrap_or_default();
+        // A refusal must not replace the caller's evidence of a lost commit by a later one.
+        let is_answer = matches!(response, Response::Reply(_) | Response::Exists(_));
+        let seen = self.seen.filter(|_| is_answer).map(|seen| seen.get()).unwrap_or_default();
         self.cell.reply(Box::new(ShardReply { response, seen }));
     }
 }

@@ -25,10 +25,9 @@ async fn run(node: &Node) {
         runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
     }
     clock.start(runtime, node.id().clone(), node.reporter().symptoms().clock_tolerance());
-    let mut settled = clock.watch_settled();
     let mut was_wrong = false;
     loop {
-        settled.mark_unchanged();
+        let change = clock.next_change();
         join_all(begin_round(node).into_iter().map(|peer| ask(node, peer))).await;
 
         let own = clock.wrong_clocks(runtime).into_iter().find(|(wrong, _)| wrong == node.id());
@@ -39,7 +38,7 @@ async fn run(node: &Node) {
         let next = clock.update(runtime, |machine, _| machine.poll_timeout());
         select! {
             biased;
-            _ = settled.changed() => (),
+            () = change => (),
             () = runtime.sleep_until(next.expect("the clock has started")) => (),
         }
     }
@@ -49,8 +48,14 @@ async fn run(node: &Node) {
 pub(super) async fn wait_until_settled(node: &Node) {
     // If this unsettles the clock, its task asks the peers at once.
     begin_round(node);
-    let mut settled = node.entity_store().clock().watch_settled();
-    node.until_stopped(async { drop(settled.wait_for(|is_settled| *is_settled).await) }).await;
+    let clock = node.entity_store().clock();
+    loop {
+        let change = clock.next_change();
+        if clock.is_settled() {
+            return;
+        }
+        change.await;
+    }
 }
 
 fn begin_round(node: &Node) -> Vec<NodeId> {

@@ -10,7 +10,7 @@ use tokio::select;
 
 use crate::engine::mail::Mail;
 use crate::entity::driver::ShardDriver;
-use crate::entity::placement::{has_fit_heir, members_up, shard_kind};
+use crate::entity::placement::{has_fit_heir, members_up, runs_shards, shard_kind};
 use crate::entity::store_calls;
 use crate::node::Node;
 use crate::node::entity_store::LocalShards;
@@ -56,7 +56,9 @@ pub(super) fn must_hurry(node: &Node) -> bool {
 fn begin_probe(node: &Node, driver: &Arc<ShardDriver>) {
     let own = node.identity().key().0;
     let up = members_up(node);
-    let probe = node.entity_store().standing().with_watch(|watch| watch.poll_probe(own, &up));
+    let standing = node.entity_store().standing();
+    let is_able = runs_shards(node) && !standing.has_unreadable_kind();
+    let probe = standing.with_watch(|watch| watch.poll_probe(own, &up, is_able));
     if let Some(probe) = probe {
         node.runtime().spawn(Box::pin(send(node.clone(), Arc::clone(driver), probe)));
     }

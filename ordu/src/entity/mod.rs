@@ -201,7 +201,8 @@ impl EntitySetup {
                 let store_id = *self.store_id.wait().await;
                 let checks = async {
                     node.lifecycle().joined().await;
-                    if self.has_kinds() && placement::check_store(&node).await.is_ok() {
+                    if self.has_kinds() {
+                        placement::check_store(&node).await;
                         trial::run(&node, &*store, &self.kinds).await;
                     }
                 };

@@ -43,12 +43,19 @@ pub(crate) fn start_retirement(node: &Node) {
 /// Waits until this node has created its missing shards for the first time, so that the first call
 /// does not wait behind thousands of starts. Ends by `deadline`, and after [`FIRST_ROUND_WAIT`].
 pub(crate) async fn wait_for_first_round(node: &Node, deadline: Time) {
-    let own = node.view().read().members.get(node.id()).cloned();
-    if own.is_some_and(|own| own.kinds.iter().any(|kind| kind.ends_with(SHARD_SUFFIX))) {
+    if runs_shards(node) {
         let deadline = deadline.min(node.runtime().now() + FIRST_ROUND_WAIT);
         let created = node.until_stopped(node.lifecycle().shards_created());
         node.scheduler().until(deadline, created).await;
     }
+}
+
+/// Returns whether this node has a kind of entity, and a role that runs children.
+pub(super) fn runs_shards(node: &Node) -> bool {
+    let members = &node.view().read().members;
+    members
+        .get(node.id())
+        .is_some_and(|own| own.kinds.iter().any(|kind| kind.ends_with(SHARD_SUFFIX)))
 }
 
 /// Returns whether a member has the kind of entity `kind`. One that is down counts too.
@@ -65,7 +72,7 @@ pub(super) fn all_shards(node: &Node) -> Vec<Shard> {
     }
     let mut shards = Vec::new();
     for (kind, count) in counts {
-        if let Some(kind) = kind.strip_suffix(KIND_SUFFIX).filter(|kind| has_kind(node, kind)) {
+        if let Some(kind) = kind.strip_suffix(SHARD_SUFFIX).filter(|kind| has_kind(node, kind)) {
             shards.extend((0..count).map(|number| Shard::new(kind, number, count)));
         }
     }
@@ -74,24 +81,24 @@ pub(super) fn all_shards(node: &Node) -> Vec<Shard> {
 
 /// Returns whether other members can take all shards of this node.
 pub(crate) fn has_heir(node: &Node) -> bool {
+    has_heirs_with(node, |_| true)
+}
+
+/// Like [`has_heir`], for members that are fit.
+pub(super) fn has_fit_heir(node: &Node) -> bool {
+    has_heirs_with(node, |fitness| fitness == Fitness::Fit)
+}
+
+fn has_heirs_with(node: &Node, is_enough: fn(Fitness) -> bool) -> bool {
     let members = &node.view().read().members;
     let is_taken = |kind: &String| {
         let mut others = members.values().filter(|member| member.node != *node.id());
-        others.any(|member| member.status == MemberStatus::Alive && member.kinds.contains(kind))
+        others.any(|member| {
+            member.status == MemberStatus::Alive && member.fitness_for(kind).is_some_and(is_enough)
+        })
     };
     let own = members.get(node.id()).into_iter().flat_map(|own| &own.kinds);
     own.filter(|kind| kind.ends_with(SHARD_SUFFIX)).all(is_taken)
-}
-
-/// Returns whether another member is fit for shards, and so reaches the store.
-pub(super) fn has_fit_heir(node: &Node) -> bool {
-    let is_fit = |member: &MemberView| {
-        let mut kinds = member.kinds.iter().filter(|kind| kind.ends_with(SHARD_SUFFIX));
-        kinds.any(|kind| member.fitness_for(kind) == Some(Fitness::Fit))
-    };
-    let members = &node.view().read().members;
-    let mut others = members.values().filter(|member| member.node != *node.id());
-    others.any(|member| member.status == MemberStatus::Alive && is_fit(member))
 }
 
 /// Returns the members that are not down, as the machines of entities identify them.
@@ -101,22 +108,24 @@ pub(super) fn members_up(node: &Node) -> Vec<u64> {
     members.values().filter(|member| member.status != MemberStatus::Down).map(key).collect()
 }
 
-/// Compares the store of this node with that of one shard, if there is a shard.
-pub(super) async fn check_store(node: &Node) -> Result<(), String> {
+/// Returns whether the cluster uses the store of this node, and records that. One shard tells.
+pub(super) async fn check_store(node: &Node) -> bool {
+    let store = node.entity_store();
+    let is_right = store_of_a_shard(node).await.is_none_or(|id| store.meet(id).is_ok());
+    store.standing().set_wrong_store(!is_right);
+    is_right
+}
+
+async fn store_of_a_shard(node: &Node) -> Option<u64> {
     let scope = Scope::named(SHARDS);
     let is_shard = |child: &ChildView| child.kind.ends_with(SHARD_SUFFIX);
-    let shard = node.view().read().scope(scope).children.views().find(is_shard);
-    let Some(shard) = shard else { return Ok(()) };
-    let spec = node.requests().inspect(move |machine| machine.spec(scope, shard.id)).await;
-    match spec.flatten().and_then(|spec| decode_own::<(u32, u64)>(&spec.args).ok()) {
-        Some((_, store_id)) => node.entity_store().meet(store_id),
-        None => Ok(()),
-    }
+    let shard = node.view().read().scope(scope).children.views().find(is_shard)?;
+    let spec = node.requests().inspect(move |machine| machine.spec(scope, shard.id)).await??;
+    decode_own::<(u32, u64)>(&spec.args).ok().map(|(_, store_id)| store_id)
 }
 
 /// Keeps `count` shards of each of `kinds` running, because a shard without callers must still fire
-/// its timers. The arguments of a shard are its number and `store_id`. Completes only if the
-/// cluster has another store.
+/// its timers. The arguments of a shard are its number and `store_id`. Never completes.
 pub(super) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store_id: u64) {
     let supervisor = Supervisor::new(node, SHARDS);
     let runtime = node.runtime();
@@ -124,8 +133,9 @@ pub(super) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
         while node.lifecycle().ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
             runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
         }
-        if !kinds.is_empty() && check_store(node).await.is_err() {
-            return;
+        if !kinds.is_empty() && !check_store(node).await {
+            runtime.sleep_until(runtime.now() + ENSURE_PERIOD).await;
+            continue;
         }
         let mut starts = Vec::new();
         for kind in kinds {

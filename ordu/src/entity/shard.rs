@@ -140,8 +140,10 @@ impl ShardChild {
     async fn wait_for_store(&self) -> Result<(), ProcessEvent> {
         let store = self.local.node().entity_store();
         let mut admitted = pin!(async {
+            let id = store.wait_for_id().await;
+            wait_until_settled(self.local.node()).await;
             store.standing().wait_until_may_own().await;
-            store.wait_for_id().await
+            id
         });
         let id = loop {
             select! {
@@ -157,7 +159,6 @@ impl ShardChild {
                 failure: Some(store.standing().meet_other_store()),
             });
         }
-        wait_until_settled(self.local.node()).await;
         Ok(())
     }
 

@@ -27,7 +27,8 @@ const COLLECTIONS_MAX: usize = 4;
 /// The kinds that a node samples at once. Each can read [`SAMPLE_SIZE`] large records.
 const KINDS_AT_ONCE: usize = 4;
 
-/// A kind is unreadable with so many failures, if they are a quarter of its sample.
+/// A kind is unreadable with so many failures, if they are most of its sample, or with a quarter
+/// of a full sample.
 const FAILURES_MIN: usize = 2;
 
 /// The timeout for one kind doubles up to its maximum, so that a slow store gets through.
@@ -64,7 +65,10 @@ async fn judge(node: &Node, store: &dyn Store, kind: &EntityKind) -> Option<Prob
     let mut timeout = TIMEOUT_MIN;
     loop {
         let sample = decode_sample(node, store, kind);
-        if let Ok(problem) = store_calls::limited(node, runtime.now() + timeout, sample).await {
+        let result = store_calls::limited(node, runtime.now() + timeout, sample).await;
+        let failure = result.as_ref().err().map(ToString::to_string);
+        node.entity_store().standing().set_trial_failure(failure);
+        if let Ok(problem) = result {
             return problem;
         }
         timeout = TIMEOUT_MAX.min(2 * timeout);
@@ -111,7 +115,8 @@ async fn decode_sample(
     }
 
     let failed = failures.len();
-    let is_unreadable = FAILURES_MIN <= failed && keys.len() <= 4 * failed;
+    let is_unreadable =
+        FAILURES_MIN <= failed && (keys.len() < 2 * failed || SAMPLE_SIZE <= 4 * failed);
     Ok(failures.pop_first().filter(|_| is_unreadable).map(|(key, reason)| {
         let kind = kind.name().to_owned();
         let key = key.bytes().to_string();

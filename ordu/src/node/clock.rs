@@ -1,20 +1,20 @@
 //! The [`ClusterClock`] of a node. Until the node uses entities, it shows its own wall clock.
 
-use std::mem;
 use std::sync::RwLock;
 use std::time::Duration;
 
 use ordu_core::entity::{ClockReading, ClusterClock, Now};
 use ordu_core::transport::Runtime;
 use ordu_core::{NodeId, Time, WallTime};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use crate::util::locks::{read, write};
 
 #[derive(Default)]
 pub(crate) struct NodeClock {
     machine: RwLock<Option<ClusterClock>>,
-    is_settled: watch::Sender<bool>,
+    /// Wakes in a fixed order, unlike a watch channel.
+    settlement: Notify,
 }
 
 impl NodeClock {
@@ -37,9 +37,11 @@ impl NodeClock {
     ) -> Option<T> {
         let mut machine = write(&self.machine);
         let machine = machine.as_mut()?;
+        let was_settled = machine.is_settled();
         let result = act(machine, local_time(runtime));
-        let is_settled = machine.is_settled();
-        self.is_settled.send_if_modified(|known| mem::replace(known, is_settled) != is_settled);
+        if machine.is_settled() != was_settled {
+            self.settlement.notify_waiters();
+        }
         Some(result)
     }
 
@@ -53,8 +55,13 @@ impl NodeClock {
         machine.iter().flat_map(|machine| machine.wrong_clocks(local_time(runtime))).collect()
     }
 
-    pub(crate) fn watch_settled(&self) -> watch::Receiver<bool> {
-        self.is_settled.subscribe()
+    pub(crate) fn is_settled(&self) -> bool {
+        read(&self.machine).as_ref().is_some_and(ClusterClock::is_settled)
+    }
+
+    /// Completes at the first change of [`is_settled`](Self::is_settled) after this call.
+    pub(crate) fn next_change(&self) -> impl Future<Output = ()> {
+        self.settlement.notified()
     }
 }
 

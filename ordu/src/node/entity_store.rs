@@ -147,7 +147,11 @@ impl EntityStore {
     /// Returns why the store keeps this node from being ready.
     pub(crate) fn delay(&self, now: Time) -> Option<String> {
         let embedded = self.embedded().and_then(|store| store.delay());
-        embedded.or_else(|| self.standing.store_mismatch()).or_else(|| self.obstacle(now))
+        // A node with entities can also meet the shard of a stranger, which must not take it out.
+        let is_own_fault = !self.has_entities || self.standing.has_wrong_store();
+        embedded
+            .or(self.standing.store_mismatch().filter(|_| is_own_fault))
+            .or_else(|| self.obstacle(now))
     }
 
     /// Returns why this node cannot run its shards, with the words of the store if it has some.
@@ -197,7 +201,7 @@ impl EntityStore {
 
     pub(crate) fn problems(&self, now: Time, wall: WallTime) -> impl Iterator<Item = Problem> {
         let trouble = self.store_trouble(now).or_else(|| self.standing.store_mismatch());
-        let trouble = trouble.or_else(|| self.obstacle(now));
+        let trouble = trouble.or_else(|| self.obstacle(now)).or(self.standing.trial_failure());
         let report = self.report();
         let failed = self.with_stranded(report.failed_messages, wall);
         let degradation =

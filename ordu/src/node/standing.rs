@@ -22,8 +22,12 @@ pub(crate) struct Standing {
 
 struct Findings {
     watch: StoreWatch,
-    /// Only a restart mends that.
+    /// Stays in the health until the node restarts.
     has_met_other_store: bool,
+    /// Whether the last check has found the shards of the cluster in another store.
+    has_wrong_store: bool,
+    /// Why the node cannot read its sample of entities.
+    trial_failure: Option<String>,
     /// The kinds that this release cannot decode; `None` until the node has looked.
     unreadable: Option<Map<&'static str, Problem>>,
     has_left: bool,
@@ -34,6 +38,8 @@ impl Standing {
         let findings = Findings {
             watch: StoreWatch::new(node),
             has_met_other_store: false,
+            has_wrong_store: false,
+            trial_failure: None,
             unreadable: None,
             has_left: false,
         };
@@ -58,6 +64,26 @@ impl Standing {
 
     pub(crate) fn store_mismatch(&self) -> Option<String> {
         lock(&self.findings).has_met_other_store.then(|| OTHER_STORE.into())
+    }
+
+    pub(crate) fn set_wrong_store(&self, is_wrong: bool) {
+        lock(&self.findings).has_wrong_store = is_wrong;
+    }
+
+    pub(crate) fn has_wrong_store(&self) -> bool {
+        lock(&self.findings).has_wrong_store
+    }
+
+    pub(crate) fn set_trial_failure(&self, failure: Option<String>) {
+        lock(&self.findings).trial_failure = failure;
+    }
+
+    pub(crate) fn trial_failure(&self) -> Option<String> {
+        lock(&self.findings).trial_failure.clone()
+    }
+
+    pub(crate) fn has_unreadable_kind(&self) -> bool {
+        lock(&self.findings).unreadable.iter().any(|kinds| !kinds.is_empty())
     }
 
     pub(crate) fn set_unreadable(&self, kinds: Map<&'static str, Problem>) {
@@ -103,7 +129,7 @@ impl Standing {
     pub(crate) fn fitness(&self, kind: &'static str) -> Fitness {
         let findings = lock(&self.findings);
         let is_unreadable = findings.unreadable.iter().any(|kinds| kinds.contains_key(&kind));
-        if findings.has_met_other_store || is_unreadable {
+        if findings.has_wrong_store || is_unreadable {
             return Fitness::Unfit;
         }
         findings.watch.fitness()

@@ -92,7 +92,7 @@ pub trait Store: Send + Sync + 'static {
     ) -> Result<Vec<(RowId, Row)>, StoreError>;
 
     /// Applies `heartbeat`, and then returns each member with its note, in any order. Each node
-    /// calls this twice a second, so it should wait for no disk.
+    /// calls this twice a second, so it should be cheap.
     ///
     /// A store that only one side of a split can reach may keep no notes, and return none. It must
     /// still fail or hang while the node cannot reach it.

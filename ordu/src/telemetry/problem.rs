@@ -300,8 +300,8 @@ pub enum Problem {
         /// Whether the side of this node keeps the shards. If not, the node is not ready.
         keeps_shards: bool,
     },
-    /// At its start, the node could not decode a quarter of a sample of the stored entities, and at
-    /// least two. It is not ready, and leaves their shards to other members.
+    /// At its start, the node could not decode eight entities of a sample, or most of a small one.
+    /// It is not ready, and leaves their shards to other members.
     #[error(
         "this release cannot decode {failed} of {sampled} sampled entities of kind {kind:?}, such \
          as {key}: {reason}; roll it back, or delete these entities"

@@ -243,10 +243,10 @@ async fn node_with_another_store_is_never_ready_and_gets_no_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn release_is_not_ready_if_it_cannot_decode_a_quarter_of_its_entities() {
+async fn release_is_not_ready_if_it_cannot_decode_many_of_its_entities() {
     for (stored, bad, (unit, reading), is_refused) in [
         (1, 1, (256, 256), false),
-        (2, 1, (256, 256), false),
+        (4, 2, (256, 256), false),
         (2, 2, (256, 0), true),
         (32, 7, (256, 0), false),
         (32, 8, (0, 256), true),

@@ -14,6 +14,7 @@ struct Watches {
     now: Time,
     by_member: BTreeMap<u64, StoreWatch>,
     notes: BTreeMap<u64, Blob>,
+    unable: Option<u64>,
 }
 
 fn node(member: u64) -> NodeId {
@@ -31,7 +32,7 @@ impl Watches {
     fn beat(&mut self, own: u64, up: &[u64]) -> bool {
         let watch = self.by_member.entry(own).or_insert_with(|| StoreWatch::new(node(own)));
         watch.tick(self.now);
-        let probe = watch.poll_probe(own, up).unwrap();
+        let probe = watch.poll_probe(own, up, self.unable != Some(own)).unwrap();
         self.notes.retain(|member, _| !probe.heartbeat().removed.contains(member));
         self.notes.extend(probe.heartbeat().note.clone());
         watch.handle_success(Duration::ZERO);
@@ -66,9 +67,23 @@ fn larger_side_keeps_the_shards_until_the_split_heals() {
 }
 
 #[test]
-fn oldest_of_equal_sides_keeps_the_shards() {
+fn first_of_equal_sides_keeps_the_shards() {
     let mut watches = Watches::formed(&[2, 3, 1]);
-    assert_eq!(watches.owners_after(2, &[&[1], &[2], &[3]]), [2]);
+    assert_eq!(watches.owners_after(2, &[&[1], &[2], &[3]]), [1]);
+    watches.unable = Some(1);
+    assert_eq!(watches.owners_after(4, &[&[1], &[2], &[3]]), [2]);
+}
+
+#[test]
+fn stranger_gains_nothing_from_a_deploy_or_from_lost_notes() {
+    let mut watches = Watches::formed(&[2]);
+    watches.owners_after(3, &[&[2], &[1]]);
+    watches.owners_after(2, &[&[2, 3], &[1]]);
+    for _ in 0..8 {
+        assert_eq!(watches.owners_after(1, &[&[1], &[3]]), [3]);
+    }
+    watches.notes.clear();
+    assert_eq!(watches.owners_after(1, &[&[1], &[3]]), [3]);
 }
 
 #[test]
@@ -136,7 +151,7 @@ fn short_probes_pass_one_that_hangs() {
     let mut watch = StoreWatch::new(node(1));
     let poll = |watch: &mut StoreWatch| {
         watch.tick(Time::ZERO);
-        watch.poll_probe(1, &[1])
+        watch.poll_probe(1, &[1], true)
     };
     let probes = [(); 5].map(|()| poll(&mut watch));
     let [Some(hanging), None, None, Some(short), None] = probes else { panic!("{probes:?}") };

@@ -344,7 +344,10 @@ async fn old_attempt_is_fenced_in_a_split() {
     let world = World::new();
     let attempts = Attempts::default();
     let [a, b] = world.pair(|node| attempts.add_to(node)).await;
+    // The job runs on the node that loses the split.
+    a.admin().drain(a.id()).await.unwrap();
     agent(&a, 1).begin(Task::Count(100)).await.unwrap();
+    a.admin().uncordon(a.id()).await.unwrap();
     pass(5).await;
     world.network.hub.cut(a.id(), b.id());
     pass(30).await;
