@@ -52,8 +52,8 @@ pub(crate) trait Tree: Send + Sync {
     /// Must not run at the same time as a write.
     fn view(&self) -> Arc<dyn View>;
 
-    /// Applies `batch` atomically and durably. Each key occurs once.
-    fn write(&self, batch: Batch) -> io::Result<()>;
+    /// Applies `batch` atomically and durably. It holds only a few of the pairs at a time.
+    fn write(&self, batch: Batch<'_>) -> io::Result<()>;
 
     /// Merges as many files as fast reads require.
     fn compact(&self) -> io::Result<()>;
@@ -76,8 +76,8 @@ pub(crate) trait View: Send + Sync {
     fn bytes(&self) -> u64;
 }
 
-/// Keys with their new values. `None` removes the key.
-pub(crate) type Batch = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+/// Rising keys with their new values. `None` removes the key.
+pub(crate) type Batch<'a> = Pairs<'a, Option<Vec<u8>>>;
 
 /// Sorted keys with values. No item that follows an error counts.
 pub(crate) type Pairs<'a, T> = Box<dyn Iterator<Item = io::Result<(Vec<u8>, T)>> + 'a>;

@@ -74,6 +74,11 @@ impl Log {
         None
     }
 
+    /// Returns whether the entry `index` is among the last [`TAIL_BYTES`].
+    pub(crate) fn is_recent(&self, index: u64) -> bool {
+        lock(&self.memory).tail.front().is_some_and(|first| first.log_id.index <= index)
+    }
+
     /// Returns the index of the last entry. A purge up to it removes all present files.
     pub(crate) async fn close_segment(&self) -> Result<Option<u64>, StoreError> {
         self.run(|files, volume| files.close_segment(volume).map(|()| files.last())).await

@@ -87,8 +87,8 @@ pub(crate) fn weight(entry: &Entry) -> usize {
     HEADER + command.weight()
 }
 
-/// Estimates the memory that a write takes.
-pub(crate) fn write_weight(id: &RowId, row: Option<&Row>) -> usize {
+/// Estimates the memory that a write takes in an entry.
+fn write_weight(id: &RowId, row: Option<&Row>) -> usize {
     let id_bytes = id.kind.len() + id.key.bytes().len() + id.row.len();
     128 + id_bytes + row.map_or(0, |row| row.bytes.len())
 }

@@ -39,6 +39,7 @@ pub(crate) struct Replica {
     /// Each use of `engine` must run in it.
     scope: Arc<Scope>,
     engine: Engine,
+    log: Log,
     machine: Machine,
     network: Network,
     /// What the staged tree contains. It does not change while the lock is held.
@@ -100,8 +101,13 @@ impl Replica {
         let network = Network::new(wire);
         let config = Arc::new(config());
         let start = async {
-            let engine =
-                Engine::new(identity.replica, config, network.clone(), log, machine.clone());
+            let engine = Engine::new(
+                identity.replica,
+                config,
+                network.clone(),
+                log.clone(),
+                machine.clone(),
+            );
             let engine = engine.await.map_err(engine_error)?;
             if identity.replica == identity.group_id && engine.is_initialized().await == Ok(false) {
                 let founder = BTreeMap::from([(identity.replica, BasicNode::new(node))]);
@@ -116,6 +122,7 @@ impl Replica {
             runtime,
             scope,
             engine,
+            log,
             machine,
             network,
             staged: None.into(),
@@ -255,11 +262,28 @@ impl Replica {
         Arc::clone(&self.scope).enter(self.follow_in_scope(rpc)).await
     }
 
+    /// Openraft reads all committed entries into memory, however far the machine lags behind. So a
+    /// follower takes no further entries while the machine lacks more than the recent ones.
+    async fn wait_for_machine(&self) -> Option<()> {
+        let keeps_up = |metrics: &RaftMetrics<Types>| {
+            metrics.local_committed <= metrics.last_applied
+                || self.log.is_recent(metrics.last_applied.map_or(0, |last| last.index + 1))
+        };
+        let mut metrics = self.engine.metrics();
+        while !keeps_up(&metrics.borrow_watched()) {
+            metrics.changed().await.ok()?;
+        }
+        Some(())
+    }
+
     async fn follow_in_scope(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
         let engine = &self.engine;
         let own = self.with_metrics(|metrics| metrics.vote);
         match rpc {
             Rpc::Append(request) => {
+                if !request.entries.is_empty() {
+                    self.wait_for_machine().await?;
+                }
                 let end = request.last_log_id();
                 Some(Answer::Appended(match engine.append_entries(request).await.ok()? {
                     Ok(matching) if matching == end => Appended::Success,

@@ -2,6 +2,7 @@
 
 #[path = "../../core/tests/golden/samples.rs"]
 mod golden;
+mod memory;
 
 use std::fmt::Debug;
 use std::sync::Arc;

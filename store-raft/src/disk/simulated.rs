@@ -244,9 +244,11 @@ impl Tree for ModelTree {
         Arc::new(ModelView { attachment: self.attachment.clone(), content })
     }
 
-    fn write(&self, batch: Batch) -> io::Result<()> {
+    fn write(&self, batch: Batch<'_>) -> io::Result<()> {
         let mut device = self.attachment.for_writing()?;
         let mut content = lock(&self.content);
+        let batch: Vec<_> = batch.collect::<io::Result<_>>()?;
+        assert!(batch.is_sorted_by(|left, right| left.0 < right.0), "the keys of a batch rise");
         for (key, value) in batch {
             if let Some(value) = value {
                 content.insert_mut(key, value);

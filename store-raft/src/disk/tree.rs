@@ -14,13 +14,16 @@ use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
 use lsm_tree::config::PartitioningPolicy;
 use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounter};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, InternalValue, SeqNo, SequenceNumberCounter, ValueType,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::engine::{Batch, Order, Pairs, Tree, View, damage};
 use crate::locks::lock;
 
-const CACHE_BYTES: u64 = 64 << 20;
+/// The system caches the files too. So a miss costs only a copy and a checksum of 4 KiB.
+const CACHE_BYTES: u64 = 16 << 20;
 const FILE_BYTES: u64 = 32 << 20;
 
 /// So many writes are merged at once. Fewer would rewrite the older files more often.
@@ -177,18 +180,20 @@ impl Tree for LsmTree {
         Arc::new(Version { get, range, bytes, _home: Arc::clone(&self.home) })
     }
 
-    fn write(&self, batch: Batch) -> io::Result<()> {
+    /// The documented writes of lsm-tree would first copy the whole batch into a table in memory.
+    fn write(&self, batch: Batch<'_>) -> io::Result<()> {
         if UNMERGED_WRITES_MAX <= self.tree.l0_run_count() {
             self.compact()?;
         }
         let sequence = self.sequence.next();
-        for (key, value) in batch {
-            match value {
-                Some(value) => self.tree.insert(key, value, sequence),
-                None => self.tree.remove(key, sequence),
-            };
-        }
-        self.tree.flush_active_memtable(KEEP_NOTHING).map_err(convert)
+        let items = batch.map(|pair| {
+            let (key, value) = pair?;
+            let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
+            Ok(InternalValue::from_components(key, value.unwrap_or_default(), sequence, kind))
+        });
+        let written = self.tree.flush_to_tables(items).map_err(convert)?;
+        let (files, _) = written.expect("a tree without blobs returns its new files");
+        self.tree.register_tables(&files, None, None, &[], KEEP_NOTHING).map_err(convert)
     }
 
     fn compact(&self) -> io::Result<()> {

@@ -39,8 +39,9 @@ impl State {
         &self.saved_head
     }
 
+    /// A small row takes several times as much memory among the changes as in its entry.
     pub(super) fn unsaved_bytes(&self) -> u64 {
-        self.unsaved_bytes
+        self.unsaved_bytes.max(self.rows.recent.bytes())
     }
 
     pub(super) fn take_deletion(&mut self) -> bool {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use crate::disk::Directory;
 use crate::engine::{Tree, damage};
 use crate::frame::parse;
-use crate::protocol::{Head, Rows, encode, write_weight};
+use crate::protocol::{Head, Rows, encode};
 use crate::rows::{Changes, HEAD};
 
-/// A checkpoint is due when the changes have this weight. It bounds the work of a restart.
+/// A checkpoint is due when the changed rows, or the entries that a restart would apply again,
+/// take this much memory.
 pub(super) const CHECKPOINT_BYTES: u64 = 16 << 20;
 
 const TREE_PREFIX: &str = "rows-";
@@ -33,8 +34,6 @@ struct Staged {
     tree: Arc<dyn Tree>,
     /// The rows that the tree lacks.
     changes: Changes,
-    /// Their weight.
-    bytes: u64,
 }
 
 impl Trees {
@@ -98,7 +97,7 @@ impl Trees {
         self.last_number += 1;
         let number = self.last_number;
         let tree = directory.volume().create_tree(&name(number))?;
-        self.staged = Some(Staged { number, tree, changes: Changes::default(), bytes: 0 });
+        self.staged = Some(Staged { number, tree, changes: Changes::default() });
         Ok(())
     }
 
@@ -106,13 +105,11 @@ impl Trees {
     pub(super) fn stage(&mut self, shards: u32, rows: Rows) -> io::Result<Option<&Arc<dyn Tree>>> {
         let staged = self.staged.as_mut().expect("the first page begins a snapshot");
         for (id, row) in rows {
-            staged.bytes += write_weight(&id, Some(&row)) as u64;
             staged.changes.write(&id, Some(row), shards);
         }
-        if staged.bytes < CHECKPOINT_BYTES {
+        if staged.changes.bytes() < CHECKPOINT_BYTES {
             return Ok(None);
         }
-        staged.bytes = 0;
         write(&*staged.tree, &std::mem::take(&mut staged.changes), &Head::default(), 0)?;
         Ok(Some(&staged.tree))
     }
@@ -130,8 +127,7 @@ impl Trees {
 
 /// Writes `changes` and `head` at once. Returns the `deleted` bytes with those of the changes.
 fn write(tree: &dyn Tree, changes: &Changes, head: &Head, deleted: u64) -> io::Result<u64> {
-    let (mut batch, newly_deleted) = changes.to_batch(&*tree.view())?;
-    let deleted = deleted + newly_deleted;
-    batch.push((HEAD.to_vec(), Some(encode(&(head, deleted)))));
-    tree.write(batch).map(|()| deleted)
+    let removals = changes.removals(&*tree.view())?;
+    let deleted = deleted + removals.deleted_bytes();
+    tree.write(changes.to_batch(removals, encode(&(head, deleted)))).map(|()| deleted)
 }

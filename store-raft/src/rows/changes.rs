@@ -8,7 +8,10 @@ use ordu::store::{Row, RowId};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::engine::{Batch, Order, View};
-use crate::rows::keys;
+use crate::rows::{keys, merge};
+
+/// The memory of a changed row beside its keys and its bytes: nodes of trees, and allocations.
+const CHANGE_BYTES: usize = 384;
 
 /// A clone costs nothing, so a reader takes one and holds no lock.
 #[derive(Clone, Default)]
@@ -17,6 +20,22 @@ pub(crate) struct Changes {
     rows: RedBlackTreeMapSync<Blob, Change>,
     /// The keys of these rows in both indices.
     index: RedBlackTreeSetSync<Blob>,
+    /// The sum of their [sizes](Change::bytes).
+    bytes: usize,
+}
+
+/// What some changes take out of a tree.
+pub(crate) struct Removals {
+    /// Sorted.
+    keys: Vec<Vec<u8>>,
+    deleted_bytes: u64,
+}
+
+impl Removals {
+    /// Returns how many bytes of the tree a sweep must erase afterwards.
+    pub(crate) fn deleted_bytes(&self) -> u64 {
+        self.deleted_bytes
+    }
 }
 
 #[derive(Clone)]
@@ -30,6 +49,11 @@ struct Change {
 }
 
 impl Change {
+    /// Estimates its memory. An index and the [`Removals`] can hold further copies of the key.
+    fn bytes(&self, key: &[u8]) -> usize {
+        CHANGE_BYTES + 3 * key.len() + self.row.as_ref().map_or(0, |row| row.bytes.len())
+    }
+
     fn is_listed(&self) -> bool {
         self.row.as_ref().is_some_and(|row| row.is_listed)
     }
@@ -67,13 +91,20 @@ impl Changes {
                 self.index.remove_mut(&listed);
             }
         }
+        self.bytes += new.bytes(&key);
         match old {
             Some(old) => {
+                self.bytes -= old.bytes(&key);
                 new.was_deleted |= old.was_deleted;
                 *old = new;
             }
             None => self.rows.insert_mut(key, new),
         }
+    }
+
+    /// Estimates the memory of these changes, during their checkpoint.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes as u64
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -98,40 +129,51 @@ impl Changes {
         self.index.range(blobs(keys)).map(|key| key.to_vec())
     }
 
-    /// Returns the writes that put these changes into the tree `saved`. Also returns how many of
-    /// its bytes they delete.
-    pub(crate) fn to_batch(&self, saved: &dyn View) -> io::Result<(Batch, u64)> {
-        let mut batch =
-            Batch::from_iter(self.index.iter().map(|key| (key.to_vec(), Some(Vec::new()))));
+    pub(crate) fn removals(&self, saved: &dyn View) -> io::Result<Removals> {
+        let mut removed = Vec::new();
         let mut deleted = 0;
         for (key, Change { row, due_key, was_deleted }) in &self.rows {
             let timer = keys::timer(key);
-            let old_due_key = saved.get(&timer)?;
-            if old_due_key.as_deref() != due_key.as_deref() {
-                batch.push((timer, due_key.as_deref().map(Vec::from)));
-                if let Some(old_due_key) = old_due_key {
-                    deleted += old_due_key.len();
-                    batch.push((old_due_key, None));
+            if let Some(old_due_key) = saved.get(&timer)?
+                && Some(&*old_due_key) != due_key.as_deref()
+            {
+                deleted += old_due_key.len();
+                removed.push(old_due_key);
+                if due_key.is_none() {
+                    removed.push(timer);
                 }
             }
             if *was_deleted && let Some(old) = saved.get(key)? {
                 let is_record = keys::parse_id(key)?.is_record();
                 let was_listed = is_record && keys::parse_value(&old)?.is_listed;
                 if was_listed && !row.as_ref().is_some_and(|row| row.is_listed) {
-                    batch.push((keys::listed(key), None));
+                    removed.push(keys::listed(key));
                 }
                 if was_listed || !is_record || row.is_none() {
                     deleted += key.len() + old.len();
                 }
                 if row.is_none() {
-                    batch.push((key.to_vec(), None));
+                    removed.push(key.to_vec());
                 }
             }
-            if let Some(row) = row {
-                batch.push((key.to_vec(), Some(keys::value(row))));
-            }
         }
-        Ok((batch, deleted as u64))
+        removed.sort_unstable();
+        Ok(Removals { keys: removed, deleted_bytes: deleted as u64 })
+    }
+
+    /// Returns the writes that put these changes and `head` into a tree. Each is made on demand.
+    pub(crate) fn to_batch(&self, removals: Removals, head: Vec<u8>) -> Batch<'_> {
+        let index = self.index.iter().map(|key| (key.to_vec(), Vec::new()));
+        let rows = self.rows.iter().filter_map(|(key, change)| {
+            change.row.as_ref().map(|row| (key.to_vec(), keys::value(row)))
+        });
+        let timers = self.rows.iter().filter_map(|(key, change)| {
+            change.due_key.as_ref().map(|due_key| (keys::timer(key), due_key.to_vec()))
+        });
+        let written = index.chain(rows).chain(timers).map(|(key, value)| Ok((key, Some(value))));
+        let removed = removals.keys.into_iter().map(|key| (key, None));
+        let head = std::iter::once((keys::HEAD.to_vec(), Some(head)));
+        merge(head, merge(removed, Box::new(written), Order::Rising), Order::Rising)
     }
 }
 

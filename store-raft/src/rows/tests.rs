@@ -7,6 +7,12 @@ use proptest::sample::select;
 
 use super::*;
 use crate::disk::SimulatedDisk;
+use crate::engine::Tree;
+
+fn save(changes: &Changes, tree: &dyn Tree) {
+    let removals = changes.removals(&*tree.view()).unwrap();
+    tree.write(changes.to_batch(removals, Vec::new())).unwrap();
+}
 
 /// Texts that are prefixes of each other, and that contain the bytes of an escape.
 fn any_text() -> impl Strategy<Value = Blob> {
@@ -100,8 +106,7 @@ proptest! {
                     };
                 }
                 Step::Checkpoint => {
-                    let (batch, _) = layers.saving.to_batch(&*layers.saved).unwrap();
-                    tree.write(batch).unwrap();
+                    save(&layers.saving, &*tree);
                     layers = Layers { saving: layers.recent, ..Layers::new(tree.view()) };
                 }
             }
@@ -127,12 +132,12 @@ fn deletion_counts_the_old_bytes_and_an_update_does_not() {
         let tree = SimulatedDisk::new().attach().create_tree("rows").unwrap();
         let mut changes = Changes::default();
         changes.write(&id, old, 1);
-        tree.write(changes.to_batch(&*tree.view()).unwrap().0).unwrap();
+        save(&changes, &*tree);
         let mut changes = Changes::default();
         for row in writes {
             changes.write(&id, row.clone(), 1);
         }
-        changes.to_batch(&*tree.view()).unwrap().1
+        changes.removals(&*tree.view()).unwrap().deleted_bytes()
     };
     assert_eq!(deleted_by(record(true), &[record(true)]), 0);
     assert_eq!(deleted_by(record(false), &[record(false)]), 0);
