@@ -249,7 +249,10 @@ pub enum CallError {
     #[error(transparent)]
     NotStarted(Box<StartChildError>),
     /// No node has run the shard of the entity before the deadline. Nothing was delivered.
-    #[error("no node runs this entity of kind {kind:?}; check `NodeBuilder::entity`, and health")]
+    #[error(
+        "no node runs this entity of kind {kind:?} yet; try again, and if this lasts, check \
+         `NodeBuilder::entity` and health"
+    )]
     NoShard {
         /// The kind of the entity.
         kind: String,

@@ -11,7 +11,7 @@ use crate::types::Name;
 pub(super) const CRASHES_MAX: u32 = 8;
 
 /// Identifies a job in all its attempts. It has 128 random bits, and displays as a UUID does.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct JobId(u64, u64);
 
 impl JobId {
@@ -26,6 +26,12 @@ impl fmt::Display for JobId {
         let Self(high, low) = *self;
         write!(f, "{:08x}-{:04x}-{:04x}-", high >> 32, high >> 16 & 0xffff, high & 0xffff)?;
         write!(f, "{:04x}-{:012x}", low >> 48, low & 0xffff_ffff_ffff)
+    }
+}
+
+impl fmt::Debug for JobId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 
@@ -64,7 +70,8 @@ pub enum JobEnd {
         /// Why the last attempt has ended.
         error: String,
     },
-    /// Eight attempts in a row have lost their nodes, so the job probably kills them.
+    /// Eight attempts in a row have lost their nodes within an hour each. The job probably kills
+    /// them.
     #[error("its node has died in {CRASHES_MAX} attempts in a row")]
     KillsNodes,
     /// Its result cannot be stored.

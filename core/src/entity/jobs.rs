@@ -34,6 +34,11 @@ const CRASH_BACKOFF: Backoff =
 /// A job shows in the report after so many failures in a row.
 const FAILURES_SHOWN: u32 = 3;
 
+/// An attempt that lasts for the first time takes its job out of the report. After the second, the
+/// earlier crashes and errors do not count any more. A job can take minutes to kill its node.
+const STEADY: Duration = Duration::from_secs(60);
+const FORGIVEN: Duration = Duration::from_secs(3_600);
+
 /// What a job counts towards the size of its entity, beside its name and its calls.
 const JOB_BYTES: usize = 256;
 
@@ -104,6 +109,8 @@ pub enum JobReport {
     Withdrawn,
     /// The job cannot deliver a result, for this reason. Another attempt would not help.
     Broken(String),
+    /// The attempt still runs after this time, one of its [milestones](JobRun::milestones).
+    Lasted(Duration),
 }
 
 /// What an entity says to [`JobReport::Running`].
@@ -163,7 +170,7 @@ pub struct JobView {
     pub attempts: u32,
     /// When the next attempt may begin; `None` while one runs.
     pub waits_until: Option<WallTime>,
-    /// Why the last attempt has ended; empty before that.
+    /// Why the last attempt has ended; empty before that, and once an attempt has run a minute.
     pub last_error: String,
 }
 
@@ -275,6 +282,7 @@ impl Jobs {
         let mut phase = Phase::Waiting { until: now };
         match report {
             JobReport::Running => return false,
+            JobReport::Lasted(time) => return job.handle_milestone(time),
             JobReport::Finished(result) => phase = Phase::Finished(result),
             JobReport::Failed(error) | JobReport::Refused(error) => {
                 job.failures = job.failures.saturating_add(1);
@@ -394,10 +402,10 @@ impl Jobs {
 
     /// Describes a job that keeps failing.
     pub(super) fn trouble(&self) -> Option<String> {
-        let failures = |job: &Job| job.failures.saturating_add(job.crashes);
-        let job = self.0.iter().find(|job| FAILURES_SHOWN <= failures(job))?;
+        let is_steady = |job: &Job| job.attempt().is_some() && job.last_error.is_empty();
+        let job = self.0.iter().find(|job| FAILURES_SHOWN <= job.setbacks() && !is_steady(job))?;
         let Job { name, last_error, .. } = job;
-        Some(alloc::format!("job {name:?} has failed {} times: {last_error}", failures(job)))
+        Some(alloc::format!("job {name:?} has failed {} times: {last_error}", job.setbacks()))
     }
 
     pub(super) fn views(&self) -> Vec<JobView> {
@@ -432,6 +440,14 @@ pub struct JobRun {
     pub attempt: u32,
     /// How long the attempt may run on after [`JobStep::Stop`](super::JobStep::Stop).
     pub grace: Duration,
+    follows_trouble: bool,
+}
+
+impl JobRun {
+    /// Returns after which times the attempt must [report](JobReport::Lasted) that it still runs.
+    pub fn milestones(&self) -> &'static [Duration] {
+        if self.follows_trouble { &[STEADY, FORGIVEN] } else { &[] }
+    }
 }
 
 impl Job {
@@ -445,7 +461,22 @@ impl Job {
             call: self.call.clone(),
             attempt: self.attempts,
             grace: self.policy.grace,
+            follows_trouble: 0 < self.setbacks(),
         }
+    }
+
+    fn setbacks(&self) -> u32 {
+        self.failures.saturating_add(self.crashes)
+    }
+
+    /// Returns whether the job has changed.
+    fn handle_milestone(&mut self, lasted: Duration) -> bool {
+        let is_forgiven = FORGIVEN <= lasted && 0 < self.setbacks();
+        if is_forgiven {
+            self.failures = 0;
+            self.crashes = 0;
+        }
+        !core::mem::take(&mut self.last_error).is_empty() || is_forgiven
     }
 
     /// Returns whether a turn that uses `name` means this job.

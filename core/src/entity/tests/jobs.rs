@@ -2,6 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use crate::api::DiscardCause;
 use crate::entity::store::Operation;
@@ -269,6 +270,23 @@ fn job_that_keeps_killing_its_node_pauses_and_then_ends() {
     assert_eq!(pauses[..3], [0; 3]);
     for (pause, longest) in pauses[3..].iter().zip([8_000, 16_000, 32_000, 60_000]) {
         assert!((longest / 2..=longest + 100).contains(pause), "{pauses:?}");
+    }
+}
+
+#[test]
+fn attempt_that_lasts_an_hour_ends_a_row_of_crashes() {
+    for (seconds, running) in [(3_599, 0), (3_600, 1)] {
+        let mut world = World::simple();
+        world.call(0, &start(job(60_000)));
+        for _ in 0..4 {
+            let attempt = world.attempts.len() - 1;
+            let report = JobReport::Lasted(Duration::from_secs(seconds));
+            let report = Action::Report(world.attempts[attempt].id, report);
+            ask_as(&mut world, attempt, report);
+            restart(&mut world);
+            world.pass(0);
+        }
+        assert_eq!(world.running_jobs(), running, "the fourth crash in a row has a pause");
     }
 }
 

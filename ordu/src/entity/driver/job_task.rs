@@ -1,5 +1,6 @@
 //! The task of one attempt of a job, and the signals that the machine gives it.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::call::fence::JobFence;
 use crate::entity::driver::ShardDriver;
 use crate::entity::kind::EntityKind;
 use crate::entity::turn::shortened;
-use crate::process::entity::job::JobScope;
+use crate::process::entity::job::{JobNotices, JobScope};
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::repeats::counted;
 use crate::util::panics::{Contained, catch_future};
@@ -80,7 +81,7 @@ impl JobTask {
                     Some(run) => self.attempt(&driver, *run).await,
                     None => JobReport::Withdrawn,
                 };
-                self.report_end(&driver, report).await;
+                self.report_surely(&driver, report).await;
                 driver.handle(Input::JobEnded(self.id));
             };
             driver.node.until_stopped(attempt).await;
@@ -92,23 +93,24 @@ impl JobTask {
         let runtime = node.runtime();
         let grace = run.grace;
         let fence = Arc::new(JobFence::new(self.id));
-        let stopping = Arc::new(SetOnce::new());
+        let milestones = run.milestones();
+        let notices = Arc::new(JobNotices::default());
         let mut code = Contained::new(self.kind.run_job()(JobScope {
             node: node.clone(),
             kind: Arc::clone(self.kind.methods()),
             key: self.key.clone(),
             run,
             fence: Arc::clone(&fence),
-            stopping: Arc::clone(&stopping),
+            notices: Arc::clone(&notices),
         }));
         let cancellation = async {
             self.signals.stop.wait().await;
-            stopping.set(()).ok();
+            notices.cancel();
             runtime.sleep_until(runtime.now() + grace).await;
         };
         let leave = async {
             let end = *driver.jobs_end.wait().await;
-            stopping.set(()).ok();
+            notices.leave();
             runtime.sleep_until(end).await;
         };
         let (report, cause) = select! {
@@ -119,11 +121,12 @@ impl JobTask {
                 let end = end.unwrap_or_else(panicked);
                 // The code can return the error of a refused call at once.
                 if !(fence.is_refused() && matches!(end, JobReport::Failed(_))) {
-                    return self.judge(driver, end, stopping.initialized());
+                    return self.judge(driver, end, notices.has_any());
                 }
                 (JobReport::Broken(REFUSED.into()), REFUSED)
             }
             () = self.superseded(driver) => (JobReport::Stopped, "another attempt has begun"),
+            never = self.report_milestones(driver, milestones) => match never {},
             () = cancellation => (JobReport::Stopped, "it has not ended within its grace"),
             () = leave => (JobReport::Stopped, "its node could wait no longer"),
         };
@@ -158,8 +161,18 @@ impl JobTask {
         }
     }
 
-    /// The entity waits for this report while the node is up, so the task never gives up.
-    async fn report_end(&self, driver: &ShardDriver, report: JobReport) {
+    async fn report_milestones(&self, driver: &ShardDriver, times: &[Duration]) -> Infallible {
+        let runtime = driver.node.runtime();
+        let began = runtime.now();
+        for time in times {
+            runtime.sleep_until(began + *time).await;
+            self.report_surely(driver, JobReport::Lasted(*time)).await;
+        }
+        std::future::pending().await
+    }
+
+    /// The entity waits for the last report while the node is up, so the task never gives up.
+    async fn report_surely(&self, driver: &ShardDriver, report: JobReport) {
         let runtime = driver.node.runtime();
         while self.report(driver, report.clone()).await.is_none() {
             runtime.sleep_until(runtime.now() + REPORT_PAUSE).await;

@@ -44,7 +44,29 @@ pub(crate) struct JobScope {
     pub(crate) key: Name,
     pub(crate) run: JobRun,
     pub(crate) fence: Arc<JobFence>,
-    pub(crate) stopping: Arc<SetOnce<()>>,
+    pub(crate) notices: Arc<JobNotices>,
+}
+
+/// The reasons for which an attempt should end. A job sees them apart, because it must not give up
+/// for a deploy.
+#[derive(Default)]
+pub(crate) struct JobNotices {
+    cancellation: SetOnce<()>,
+    leave: SetOnce<()>,
+}
+
+impl JobNotices {
+    pub(crate) fn cancel(&self) {
+        self.cancellation.set(()).ok();
+    }
+
+    pub(crate) fn leave(&self) {
+        self.leave.set(()).ok();
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        self.cancellation.initialized() || self.leave.initialized()
+    }
 }
 
 impl<E: Entity> Job<E> {
@@ -115,17 +137,26 @@ impl<E: Entity> Job<E> {
         self.scope.run.call.trace
     }
 
-    /// Returns whether the attempt should end: the job is cancelled, its deadline has passed, or
-    /// its node leaves. The node drops the attempt after a grace. A job that stops early returns
-    /// any [`JobError::Retry`](crate::JobError::Retry), and after a leave it goes on elsewhere at
-    /// once.
-    pub fn is_stopping(&self) -> bool {
-        self.scope.stopping.initialized()
+    /// Returns whether the job is cancelled, or its deadline has passed. No attempt follows. The
+    /// entity still gets a result that this one returns within its [grace](JobCall::grace).
+    pub fn is_cancelled(&self) -> bool {
+        self.scope.notices.cancellation.initialized()
     }
 
-    /// Completes once [`is_stopping`](Self::is_stopping) returns `true`.
-    pub async fn stopping(&self) {
-        self.scope.stopping.wait().await;
+    /// Completes once [`is_cancelled`](Self::is_cancelled) returns `true`.
+    pub async fn cancelled(&self) {
+        self.scope.notices.cancellation.wait().await;
+    }
+
+    /// Returns whether the node leaves, and soon drops the attempt. A long job should return any
+    /// [`JobError::Retry`](crate::JobError::Retry), and then goes on elsewhere at once.
+    pub fn is_node_leaving(&self) -> bool {
+        self.scope.notices.leave.initialized()
+    }
+
+    /// Completes once [`is_node_leaving`](Self::is_node_leaving) returns `true`.
+    pub async fn node_leaving(&self) {
+        self.scope.notices.leave.wait().await;
     }
 }
 

@@ -61,7 +61,9 @@ impl Schedule {
     pub fn cron(expression: &str, zone: &str) -> Result<Self, ScheduleError> {
         let invalid = |reason| ScheduleError::Expression { expression: expression.into(), reason };
         let parser = CronParser::builder().year(Year::Disallowed).build();
-        let cron = parser.parse(expression).map_err(|error| invalid(error.to_string()))?;
+        let cron = parser
+            .parse(expression)
+            .map_err(|error| invalid(error.to_string().trim_end_matches('.').into()))?;
         let unknown = || ScheduleError::Zone { zone: zone.into() };
         // With the features that another crate can enable, jiff prefers the rules of the host.
         let found = TimeZoneDatabase::bundled().get(zone).map_err(|_| unknown())?;

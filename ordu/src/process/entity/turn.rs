@@ -245,7 +245,7 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Cancels the job `name` with the commit of this turn, unless it has ended. No further attempt
-    /// begins. One that runs [is told](crate::Job::is_stopping), and is dropped after its
+    /// begins. One that runs [is told](crate::Job::is_cancelled), and is dropped after its
     /// [grace](JobCall::grace). The [outcome](crate::JobOutcome) then says whether the job never
     /// began, has finished, or may have had an effect.
     pub fn cancel_job(&mut self, name: &str) {

@@ -24,6 +24,8 @@ enum Task {
     Wait(Duration),
     /// Ends when it is told to.
     WaitUntilTold,
+    /// Takes 5 s, and then fails for good if it is cancelled.
+    HeedCancellation,
     /// Fails until this attempt.
     FailBefore(u32),
     PanicBefore(u32),
@@ -74,8 +76,17 @@ impl Agent {
         match task {
             Task::Wait(time) => job.sleep(time).await,
             Task::WaitUntilTold => {
-                job.stopping().await;
+                tokio::select! {
+                    () = job.cancelled() => (),
+                    () = job.node_leaving() => (),
+                }
                 return Err("it was told to stop".into());
+            }
+            Task::HeedCancellation => {
+                job.sleep(5 * SECOND).await;
+                if job.is_cancelled() {
+                    return Err(JobError::Final("cancelled".into()));
+                }
             }
             Task::FailBefore(attempt) if job.attempt() < attempt => {
                 Err(std::io::Error::other("the service is down"))?;
@@ -395,12 +406,26 @@ async fn leave_tells_a_job_and_drops_it_after_its_grace_and_it_goes_on_elsewhere
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_does_not_take_a_leave_for_a_cancellation() {
+    let attempts = Attempts::default();
+    let nodes = World::new().pair(|node| attempts.add_to(node)).await;
+    agent(&nodes[0], 1).begin(Task::HeedCancellation).await.unwrap();
+    let [leaving, staying] = owner_first(nodes, "agent", "1").await;
+    leaving.leave().await.unwrap();
+    pass(20).await;
+    assert_eq!(agent(&staying, 1).outcomes().await, Ok(vec![done()]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn job_that_keeps_killing_its_node_ends() {
     let (world, attempts, mut node) = lone_node().await;
     agent(&node, 1).begin(Task::Wait(HOUR)).await.unwrap();
     for crash in 1..=8 {
         pass(70).await;
         assert_eq!(attempts.count(), crash);
+        if crash == 4 {
+            assert_eq!(codes(&node).await, [""; 0], "the attempt has run for a minute");
+        }
         node.abort().await;
         node = started(attempts.add_to(world.node(&format!("n{crash}")))).await;
     }
