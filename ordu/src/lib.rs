@@ -143,6 +143,7 @@ pub mod config {
 
 /// What a node shows: views of the cluster, health, numbers, and the details of events.
 pub mod inspect {
+    pub use crate::node::operation::QueryError;
     pub use ordu_core::entity::JobView;
     pub use ordu_core::resolution::{Origin, Rank};
     pub use ordu_core::{

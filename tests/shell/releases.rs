@@ -89,7 +89,7 @@ fn rollback_brings_quarantined_children_back_with_their_states() {
         deployment.roll_out(true).await;
         deployment.cluster.pass(Duration::from_secs(20)).await;
         let supervisor = deployment.cluster.node(N1).supervisor("default");
-        assert_eq!(supervisor.quarantined().await.len(), CHILDREN);
+        assert_eq!(supervisor.quarantined().await.unwrap().len(), CHILDREN);
 
         deployment.roll_out(false).await;
         deployment.assert_totals_are_kept().await;

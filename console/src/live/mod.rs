@@ -291,7 +291,7 @@ impl Source for Live {
 
     async fn liveness(&self) -> Result<(), ApiError> {
         probe(async {
-            if self.node.admin().with_machine(|_| ()).await.is_some() {
+            if self.node.admin().with_machine(|_| ()).await.is_ok() {
                 return Ok(());
             }
             // A restart would undo these two stops.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use ordu::inspect::Missed;
+use ordu::inspect::{Missed, QueryError};
 use ordu::{Event, Node, RequestError};
 use ordu_core::Scope;
 
@@ -105,8 +105,9 @@ pub(super) async fn read<T: Send + 'static>(
     node: &Node,
     read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    match tokio::time::timeout(READ_TIMEOUT, node.admin().with_machine(read)).await {
-        Ok(result) => Ok(result.ok_or(RequestError::NotReady)?),
+    match node.admin().with_machine(read).timeout(READ_TIMEOUT).await {
+        Ok(answer) => Ok(answer),
+        Err(QueryError::Stopped) => Err(RequestError::NotReady.into()),
         Err(_) => Err(ApiError::new(ErrorCode::TimedOut, ordu::inspect::Problem::Unresponsive)),
     }
 }

@@ -67,12 +67,12 @@ async fn token_guards_all_routes_with_data() {
             assert!(response.head.contains("www-authenticate: bearer"));
         }
     }
-    assert_eq!(node.admin().cordons().await, []);
+    assert_eq!(node.admin().cordons().await.unwrap(), []);
 
     // With a token, the host can have any name.
     let headers = [&format!("Authorization: Bearer {TOKEN}"), JSON, "Host: shop-0.example"];
     assert_eq!(http.send("POST", "api/action", &headers, CORDON).await.status, 200);
-    assert_eq!(node.admin().cordons().await.len(), 1);
+    assert_eq!(node.admin().cordons().await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn other_sites_cannot_use_a_console_without_token() {
         let response = http.send("POST", "api/action", &[header], CORDON).await;
         assert_eq!(response.error(), "400 bad_request");
     }
-    assert_eq!(node.admin().cordons().await, []);
+    assert_eq!(node.admin().cordons().await.unwrap(), []);
 
     for headers in [
         ["Host: localhost:7", "Origin: http://localhost:7"],

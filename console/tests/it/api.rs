@@ -52,7 +52,7 @@ async fn snapshot_shows_the_whole_cluster() {
     let pause = json!({"action": "pause_moves", "supervisor": jobs.name});
     http.act(pause).await.json::<Outcome>();
     converge(&a).await;
-    assert!(b.supervisor("jobs").plan_moves().await.paused);
+    assert!(b.supervisor("jobs").plan_moves().await.unwrap().paused);
     let overview: Snapshot = http.get("api/overview").await.json();
     assert!(overview.children.is_empty() && overview.supervisors[0].moves_paused);
     let plan = async |query: &str| http.get(&format!("api/plan?{query}")).await.json::<Plan>();

@@ -79,7 +79,7 @@ async fn commands_show_and_change_the_cluster() {
     converge(&b).await;
     assert_eq!(cli.json("children --node a").await.as_array().unwrap().len(), 20);
     cli.text("uncordon b").await;
-    assert_eq!(a.admin().cordons().await, []);
+    assert_eq!(a.admin().cordons().await.unwrap(), []);
 
     let dump = cli.json("dump").await;
     assert!(fs::exists(dump["path"].as_str().unwrap()).unwrap());
@@ -139,7 +139,7 @@ struct Brittle(u64);
 #[ordu::process(kind = "brittle")]
 impl Brittle {
     async fn fail(&self, context: &mut Context<Self>) {
-        while context.node().admin().cordons().await.is_empty() {
+        while context.node().admin().cordons().await.unwrap().is_empty() {
             context.sleep(Duration::from_millis(20)).await;
         }
         context.sleep(Duration::from_secs(3)).await;

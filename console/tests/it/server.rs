@@ -33,6 +33,9 @@ async fn probes_fail_while_the_state_machine_hangs() {
     thread::spawn(move || runtime.block_on(hanging.admin().with_machine(hang).into_future()));
     entered.await.unwrap();
 
+    let cordons = node.admin().cordons().timeout(std::time::Duration::from_millis(1));
+    assert_eq!(timeout(TIMEOUT, cordons).await, Ok(Err(ordu::inspect::QueryError::TimedOut)));
+
     pause();
     let mut router = Console::new(node).without_token().router().unwrap();
     for (path, status) in [("/healthz", 503), ("/readyz", 503), ("/metrics", 200)] {

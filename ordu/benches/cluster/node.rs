@@ -279,7 +279,8 @@ impl Bench {
     /// See [`Request::Rebalance`]. Makes 5,000 calls per second.
     async fn rebalance(&self, count: usize) -> Result<(f64, f64), Failure> {
         let supervisor = self.node.supervisor("default");
-        let moves = supervisor.plan_moves().timeout(TIMEOUT).await.moves.len();
+        let moves =
+            supervisor.plan_moves().timeout(TIMEOUT).await.expect("the node runs").moves.len();
         let mut ticks = tokio::time::interval(Duration::from_millis(1));
         let mut calls = JoinSet::new();
         let began = Instant::now();

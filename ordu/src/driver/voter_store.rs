@@ -3,6 +3,8 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+#[cfg(unix)]
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +91,10 @@ fn parent(path: &Path) -> &Path {
 fn replace_file(path: &Path, record: &[u8]) -> io::Result<()> {
     let mut temporary_path = OsString::from(path);
     temporary_path.push(".new");
-    let mut file = File::create(&temporary_path)?;
+    let mut options = File::options();
+    #[cfg(unix)]
+    options.mode(0o600);
+    let mut file = options.write(true).create(true).truncate(true).open(&temporary_path)?;
     file.write_all(record)?;
     file.sync_all()?;
     fs::rename(&temporary_path, path)?;
@@ -186,6 +191,11 @@ mod tests {
         store.save(b"one, and longer").await.unwrap();
         store.save(b"two").await.unwrap();
         assert_eq!(store.load().await.unwrap().as_deref(), Some(&b"two"[..]));
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::MetadataExt;
+            assert_eq!(folder.path().join("voters").metadata().unwrap().mode() & 0o777, 0o600);
+        }
         for (path, kind) in [
             ("voters", io::ErrorKind::InvalidData),
             (".", io::ErrorKind::IsADirectory),

@@ -98,22 +98,40 @@ operation! {
     pub struct Operation<T> { settings: () } -> T
 }
 
-impl<T: Send + 'static> Operation<T> {
-    /// Returns an operation that reads the state machine. If the node has stopped, the result is
-    /// the default value.
+/// Why a node has not answered a question about its state. Nothing was changed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum QueryError {
+    /// The node has stopped. Ask another node.
+    #[error("the node has stopped; ask another node")]
+    Stopped,
+    /// The state machine was busy until the timeout. Ask again, or ask another node.
+    #[error("the node has not answered in time; ask again, or ask another node")]
+    TimedOut,
+}
+
+/// Reads the state machine between two inputs.
+pub(crate) async fn query<T: Send + 'static>(
+    node: Node,
+    timeout: Duration,
+    read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
+) -> Result<T, QueryError> {
+    let deadline = node.runtime().now() + timeout;
+    let answer = node.scheduler().until(deadline, node.requests().inspect(read)).await;
+    answer.ok_or(QueryError::TimedOut)?.ok_or(QueryError::Stopped)
+}
+
+impl<T: Send + 'static> Operation<Result<T, QueryError>> {
     pub(crate) fn query(
         node: &Node,
         read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
-    ) -> Self
-    where
-        T: Default,
-    {
+    ) -> Self {
         let node = node.clone();
-        Self::new((), TIMEOUT, |(), _| async move {
-            node.requests().inspect(read).await.unwrap_or_default()
-        })
+        Self::new((), TIMEOUT, |(), timeout| query(node, timeout, read))
     }
+}
 
+impl<T: Send + 'static> Operation<T> {
     pub(crate) fn request(node: &Node, command: Command, timeout: Duration) -> Self
     where
         T: RequestResult,

@@ -142,7 +142,7 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
     let supervisor = b.supervisor("default");
     let only_quarantined = async || {
         pass(10).await;
-        <[Quarantined; 1]>::try_from(supervisor.quarantined().await).unwrap()
+        <[Quarantined; 1]>::try_from(supervisor.quarantined().await.unwrap()).unwrap()
     };
     let budget = Budget { failures: 2, within: Duration::from_secs(10), nodes: 2 };
     let poison = supervisor.ensure::<Starter>("poison", Plan::Crash).budget(budget).await.unwrap();
@@ -161,10 +161,10 @@ async fn repeatedly_crashing_child_is_quarantined_and_released() {
 
     // After its release the child is started again, keeps crashing, and returns to quarantine.
     supervisor.release(id).await.unwrap();
-    assert_eq!(supervisor.quarantined().await, []);
+    assert_eq!(supervisor.quarantined().await.unwrap(), []);
     assert_eq!(only_quarantined().await[0].child, id);
     supervisor.child(id).terminate().await.unwrap();
-    assert_eq!(supervisor.quarantined().await, []);
+    assert_eq!(supervisor.quarantined().await.unwrap(), []);
     pass(10).await;
     assert_eq!(supervisor.release(id).await.unwrap_err(), ChildError::Unknown { child: id });
 }

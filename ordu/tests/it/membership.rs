@@ -85,7 +85,7 @@ async fn every_node_reports_all_links() {
     pass(5).await;
     assert_eq!(a.admin().links().await.unwrap().len(), 2);
     a.abort().await;
-    assert!(a.admin().links().await.is_none(), "a stopped node reports nothing");
+    assert!(a.admin().links().await.is_err(), "a stopped node reports nothing");
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,5 +127,5 @@ async fn uncordon_needs_a_member_or_a_cordon() {
     assert_eq!(a.admin().uncordon(&node).await, Err(WriteError::UnknownNode { node }));
     b.leave().await.unwrap();
     a.admin().uncordon(b.id()).await.unwrap();
-    assert_eq!(a.admin().cordons().await, []);
+    assert_eq!(a.admin().cordons().await.unwrap(), []);
 }

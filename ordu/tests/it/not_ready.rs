@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ordu::inspect::QueryError;
 use ordu::{ChildId, Context, RequestError, WaitError};
 
 use crate::harness::{Counter, Network, codes, isolated_node, node_id, some_process, started};
@@ -87,24 +88,28 @@ async fn operations_on_a_stopped_node_fail_immediately() {
     node.abort().await;
 }
 
-/// B40. A monitor can read the state of a node before it has joined and after it has stopped.
+/// B40. A monitor can read the view of a node before it has joined and after it has stopped.
 #[tokio::test(start_paused = true)]
 async fn reads_succeed_before_join_and_after_stop() {
     let node = isolated_node().kind::<Counter>(()).start().await.unwrap();
     let supervisor = node.supervisor("default");
-    let nothing = async || {
+    let nothing = || {
         assert_eq!((supervisor.count(), supervisor.children()), (0, Vec::new()));
-        assert_eq!(supervisor.quarantined().await, Vec::new());
-        assert_eq!(supervisor.plan_moves().await.moves, Vec::new());
         assert_eq!((node.members(), node.admin().member_list()), (Vec::new(), None));
         assert_eq!(node.registry("default").lookup("x"), None);
     };
-    nothing().await;
+    nothing();
+    assert_eq!(supervisor.quarantined().await.unwrap(), Vec::new());
+    assert_eq!(supervisor.plan_moves().await.unwrap().moves, Vec::new());
     node.wait_ready().timeout(Duration::from_secs(10)).await.unwrap();
     supervisor.start::<Counter>(()).await.unwrap();
     assert_eq!(supervisor.children()[0].process.as_ref().unwrap().node(), node.id());
     assert_eq!((supervisor.count(), node.members().len()), (1, 1));
     node.abort().await;
-    nothing().await;
+    nothing();
+    assert_eq!(supervisor.quarantined().await, Err(QueryError::Stopped));
+    assert_eq!(supervisor.stranded().await, Err(QueryError::Stopped));
+    assert_eq!(supervisor.plan_moves().await, Err(QueryError::Stopped));
+    assert_eq!(node.admin().cordons().await, Err(QueryError::Stopped));
     assert_eq!(node.wait_majority().await, Err(RequestError::NotReady.into()));
 }

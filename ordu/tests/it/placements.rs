@@ -112,17 +112,20 @@ async fn children_move_to_a_new_node_as_planned() {
     let children = start_all(20, || supervisor.start::<Counter>(())).await;
     supervisor.pause_moves().await.unwrap();
     let b = started(node("b").seeds(["a"])).await;
-    let plan = b.supervisor("default").plan_moves().await;
+    let plan = b.supervisor("default").plan_moves().await.unwrap();
     assert!(plan.paused && !plan.moves.is_empty(), "{plan:?}");
     pass(2).await;
     assert_eq!(children_per_node(&children).await["a"], 20);
 
     b.supervisor("default").resume_moves().await.unwrap();
     pass(2).await;
-    assert_eq!(supervisor.plan_moves().await, MovePlan::default());
+    assert_eq!(supervisor.plan_moves().await.unwrap(), MovePlan::default());
     assert_eq!(children_per_node(&staying).await["a"], 10);
     assert_eq!(children_per_node(&children).await["b"], plan.moves.len());
-    assert_eq!(supervisor.plan_moves().without(node_id("b")).await.moves.len(), plan.moves.len());
+    assert_eq!(
+        supervisor.plan_moves().without(node_id("b")).await.unwrap().moves.len(),
+        plan.moves.len()
+    );
     let explained = supervisor.explain(plan.moves[0].child).await.unwrap();
     let [passage] = explained.history.as_slice() else { panic!("{explained:?}") };
     assert_eq!((passage.from.as_str(), passage.to.as_str()), ("a", "b"));
@@ -201,7 +204,7 @@ async fn panic_of_a_strategy_moves_no_child_and_shows_in_health() {
     let [a, _b] = Network::new().nodes(|_, node| node.placement_strategy(Undecided)).await;
     let supervisor = a.supervisor("default");
     supervisor.start::<Counter>(()).placement(Placement::User("undecided/1".into())).await.unwrap();
-    assert_eq!(supervisor.plan_moves().await.moves, []);
+    assert_eq!(supervisor.plan_moves().await.unwrap().moves, []);
     assert_eq!(codes(&a).await, ["panicked"]);
 }
 

@@ -129,7 +129,7 @@ async fn children_run_while_enough_nodes_are_up() {
     wait_until("the child to run again", async || cart.as_handle().process_id().is_some()).await;
     assert_eq!(carts.children().len(), 1, "the same child");
     a.abort().await;
-    assert_eq!(carts.quorum().await, None, "a stopped node reports nothing");
+    assert_eq!(carts.quorum().await, Err(ordu::inspect::QueryError::Stopped));
 }
 
 /// Nodes with different voter sets could each find a majority.

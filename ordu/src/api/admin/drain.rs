@@ -6,7 +6,7 @@ use ordu_core::placement::{Cordon, CordonView};
 use ordu_core::{CausalToken, Command, MemberStatus, NodeId, RequestError, WriteError};
 
 use crate::api::admin::Admin;
-use crate::node::operation::{Operation, TIMEOUT};
+use crate::node::operation::{Operation, QueryError, TIMEOUT};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -82,9 +82,9 @@ impl Admin {
         })
     }
 
-    /// Returns the cordoned and drained nodes, each with the number of its children. Returns an
-    /// empty list if this node has stopped. Takes time proportional to the number of all children.
-    pub fn cordons(&self) -> Operation<Vec<CordonView>> {
+    /// Returns the cordoned and drained nodes, each with the number of its children. Takes time
+    /// proportional to the number of all children.
+    pub fn cordons(&self) -> Operation<Result<Vec<CordonView>, QueryError>> {
         Operation::query(&self.node, ordu_core::Node::cordons)
     }
 }

@@ -21,7 +21,7 @@ use crate::api::credentials::replace_credentials;
 use crate::engine::mail::Mail;
 pub use crate::entity::copy::{Copied, CopyError, copy_store};
 use crate::node::Node;
-use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT, Write, operation};
+use crate::node::operation::{MEMBER_TIMEOUT, Operation, QueryError, TIMEOUT, Write, operation};
 #[cfg(feature = "flight")]
 pub use crate::telemetry::flight::DumpFlightError;
 
@@ -162,7 +162,7 @@ impl Admin {
 
     /// Reports the direct links between all members, as known to this node. For each ordered pair
     /// of members, the report contains whether the first member receives messages from the second
-    /// member, and the age of this information. Returns `None` if the node has stopped.
+    /// member, and the age of this information.
     ///
     /// Members relay heartbeats, so a broken link does not make a member appear down while another
     /// path exists. Use this report to find broken links. Above 11 members, the report of a
@@ -172,15 +172,15 @@ impl Admin {
     ///
     /// ```
     /// # async fn example(node: &ordu::Node) {
-    /// if let Some(links) = node.admin().links().await {
+    /// if let Ok(links) = node.admin().links().await {
     ///     for link in links.iter().filter(|link| link.broken) {
     ///         println!("{link}"); // b receives nothing from c: silent for 12.3s
     ///     }
     /// }
     /// # }
     /// ```
-    pub fn links(&self) -> Operation<Option<Vec<LinkView>>> {
-        Operation::query(&self.node, |machine| Some(machine.links()))
+    pub fn links(&self) -> Operation<Result<Vec<LinkView>, QueryError>> {
+        Operation::query(&self.node, ordu_core::Node::links)
     }
 
     /// Tells all members that they reach this node at `address` from now on, such as

@@ -21,7 +21,7 @@ use crate::entity::stranded;
 use crate::entity::sweep::Sweep;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
 use crate::node::decoder::take_with;
-use crate::node::operation::{Operation, TIMEOUT};
+use crate::node::operation::{Operation, QueryError, TIMEOUT};
 use crate::store::Key;
 use crate::telemetry::entity_gauges::EntityStats;
 use crate::telemetry::failed_message::{FailedMessage, parse_id};
@@ -201,16 +201,16 @@ impl Admin {
         self.node.requests().send_mail(dump).await.unwrap_or(Err(DumpFlightError::Stopped))
     }
 
-    /// Calls `read` with the state machine, between two inputs. Returns `None` if the node has
-    /// stopped. Tools use this method to share code with the simulator.
+    /// Calls `read` with the state machine, between two inputs. Tools use this method to share code
+    /// with the simulator.
     ///
-    /// The node handles no inputs during the call, so `read` must be quick. The operation ignores
-    /// its timeout. If `read` panics, the node stops.
+    /// The node handles no inputs during the call, so `read` must be quick. It can still run
+    /// after a timeout. If `read` panics, the node stops.
     pub fn with_machine<T: Send + 'static>(
         &self,
         read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
-    ) -> Operation<Option<T>> {
-        Operation::query(&self.node, |machine| Some(read(machine)))
+    ) -> Operation<Result<T, QueryError>> {
+        Operation::query(&self.node, read)
     }
 
     /// Returns the names and modes of `default`, of the configured supervisors, and of all other

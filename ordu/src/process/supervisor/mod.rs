@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::call::recipient::To;
 use crate::node::Node;
-use crate::node::operation::{CHILD_TIMEOUT, Operation, operation};
+use crate::node::operation::{CHILD_TIMEOUT, Operation, QueryError, operation, query};
 use crate::process::Process;
 use crate::process::handle::Handle;
 
@@ -102,34 +102,29 @@ impl Supervisor {
 
     /// Returns the children in quarantine, which have failed on so many nodes that no node runs
     /// them any more ([`StartChild::budget`]). A quarantined child remains in
-    /// [`children`](Self::children) and keeps its name. Returns an empty list if the node has
-    /// stopped.
-    pub fn quarantined(&self) -> Operation<Vec<Quarantined>> {
+    /// [`children`](Self::children) and keeps its name.
+    pub fn quarantined(&self) -> Operation<Result<Vec<Quarantined>, QueryError>> {
         let scope = self.scope;
         Operation::query(&self.node, move |machine| machine.quarantined(scope))
     }
 
     /// Returns the children that no member can run, for example because the last node with their
-    /// kind has left. [`Supervisor::explain`] gives the reason for each member. Returns an empty
-    /// list if the node has stopped.
-    pub fn stranded(&self) -> Operation<Vec<ChildId>> {
+    /// kind has left. [`Supervisor::explain`] gives the reason for each member.
+    pub fn stranded(&self) -> Operation<Result<Vec<ChildId>, QueryError>> {
         let scope = self.scope;
         Operation::query(&self.node, move |machine| machine.stranded(scope))
     }
 
     /// Returns the children that a rebalance would move, with the current node and the target node
     /// of each child. For a child with random placement, the target node is an estimate. Omits
-    /// children with a placement strategy that this node does not have. Returns an empty plan if
-    /// the node has stopped.
+    /// children with a placement strategy that this node does not have.
     ///
     /// This method moves no children. To configure rebalancing, use
     /// [`NodeBuilder::rebalance`](crate::NodeBuilder::rebalance).
     pub fn plan_moves(&self) -> PlanMoves {
         let Self { node, scope } = self.clone();
-        PlanMoves::new(None, CHILD_TIMEOUT, move |without, _| async move {
-            let plan =
-                node.requests().inspect(move |machine| machine.moves(scope, without.as_ref()));
-            plan.await.unwrap_or_default()
+        PlanMoves::new(None, CHILD_TIMEOUT, move |without, timeout| {
+            query(node, timeout, move |machine| machine.moves(scope, without.as_ref()))
         })
     }
 
@@ -162,23 +157,25 @@ impl Supervisor {
         Operation::new((), CHILD_TIMEOUT, move |(), timeout| async move {
             let deadline = node.runtime().now() + timeout;
             node.lifecycle().ready_by(deadline).await.ok_or(RequestError::NotReady)?;
-            let explanation =
-                node.requests().inspect(move |machine| machine.explain(scope, child)).await;
-            explanation.ok_or(RequestError::NotReady)?
+            let explanation = node.requests().inspect(move |machine| machine.explain(scope, child));
+            node.scheduler()
+                .until(deadline, explanation)
+                .await
+                .flatten()
+                .ok_or(RequestError::NotReady)?
         })
     }
 
     /// Returns whether this node may run children of the supervisor, and how many members or voters
     /// are up. The [`Mode`](crate::Mode) of the supervisor determines whether members or voters
     /// count. For an exclusive supervisor, the result also contains the number of leases that this
-    /// node holds, and when the first lease expires. Does not wait for other nodes. Returns `None`
-    /// if the node has stopped.
+    /// node holds, and when the first lease expires. Does not wait for other nodes.
     ///
     /// [`Event::Quorum`](crate::Event::Quorum) reports when the node gains or loses the quorum, or
     /// a majority of the voters.
-    pub fn quorum(&self) -> Operation<Option<QuorumView>> {
+    pub fn quorum(&self) -> Operation<Result<QuorumView, QueryError>> {
         let scope = self.scope;
-        Operation::query(&self.node, move |machine| Some(machine.quorum_of(scope)))
+        Operation::query(&self.node, move |machine| machine.quorum_of(scope))
     }
 
     /// Returns all children, sorted by id. Takes time proportional to the number of children.
@@ -202,7 +199,7 @@ impl Supervisor {
 
 operation! {
     /// Computes the moves of a rebalance, from [`Supervisor::plan_moves`].
-    pub struct PlanMoves { settings: Option<NodeId> } -> MovePlan
+    pub struct PlanMoves { settings: Option<NodeId> } -> Result<MovePlan, QueryError>
 }
 
 impl PlanMoves {
