@@ -9,31 +9,39 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod call;
+mod connection;
+mod connector;
 mod pool;
 mod procedures;
+mod race;
 mod schema;
 #[cfg(all(unix, feature = "test-server"))]
 mod test_server;
 #[cfg(all(test, unix))]
 mod tests;
+mod tls;
+mod url;
+mod verifier;
 
 use std::fmt;
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
+use futures_util::{FutureExt, TryFutureExt};
 use ordu::store::{
     Commit, DueQuery, DueRow, Key, Manifest, Page, Read, Row, RowId, Shard, Store, StoreError,
     StoreErrorKind,
 };
 use tokio_postgres::Client;
 
+use crate::connector::Connector;
 use crate::pool::Pool;
 use crate::procedures::Procedures;
 use crate::schema::Schema;
 #[cfg(all(unix, feature = "test-server"))]
 pub use crate::test_server::TestServer;
 
-/// A [`Store`] in the tables `ordu_*` of one database. It opens up to six connections.
+/// A [`Store`] in the tables `ordu_*` of one schema.
 pub struct Postgres {
     /// Each operation reports the error of invalid settings.
     pool: Result<Pool, StoreError>,
@@ -44,13 +52,17 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Takes a URL such as `postgres://user:password@host:5432/database`, with the parameters of
-    /// [`tokio_postgres::Config`]. The start of the node connects, and reports an invalid URL.
+    /// Takes a URL such as `postgres://user:password@host:5432/database?sslmode=require`. It has
+    /// the meaning that it has [to libpq], and variables such as `PGPASSWORD` fill in what it
+    /// leaves out. The start of the node connects, and names an unsupported parameter.
     ///
-    /// `sslmode=require` and `sslmode=verify-full` need the feature `tls`. Both verify the server
-    /// by the root certificates of the system. Without them, connections are not encrypted.
+    /// Only `sslmode=verify-full` verifies both the issuer and the name of the server. It needs
+    /// `sslrootcert`, which is a file or `system`.
+    ///
+    /// [to libpq]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     pub fn new(url: impl AsRef<str>) -> Self {
-        Self { pool: Pool::new(url.as_ref()), schema: OnceLock::new(), id: OnceLock::new() }
+        let pool = Connector::new(url.as_ref()).map(Pool::new);
+        Self { pool, schema: OnceLock::new(), id: OnceLock::new() }
     }
 
     /// Keeps the tables in this schema, which the first node creates if it is missing. The name is
@@ -65,11 +77,45 @@ impl Postgres {
         }
     }
 
-    /// Requires TLS, and trusts only the certificates in `pem`.
-    #[cfg(feature = "tls")]
+    /// Trusts only the certificates in `pem`, in place of `sslrootcert`. Sets `sslmode` to
+    /// `verify-full`, unless it is `verify-ca`.
     #[must_use]
     pub fn root_certificates(self, pem: impl AsRef<[u8]>) -> Self {
-        Self { pool: self.pool.and_then(|pool| pool.trust(pem.as_ref())), ..self }
+        self.configure(|pool| pool.connector_mut().trust(pem.as_ref()))
+    }
+
+    /// Sets how many connections this node keeps at most, at least 1. Each operation needs one, and
+    /// waits until one is free. Default: 6.
+    #[must_use]
+    pub fn max_connections(self, count: usize) -> Self {
+        self.configure(|pool| pool.resize(count))
+    }
+
+    /// Calls `source` for the password of each new connection, in place of that in the URL. So the
+    /// password can change, or be a token that expires. Open connections stay.
+    ///
+    /// An error of `source` fails the operation, which a running node repeats. Health and the log
+    /// show its text. During an outage, a node calls `source` several times a second.
+    ///
+    /// ```
+    /// let store = ordu_store_postgres::Postgres::new("postgres://shop@db/shop")
+    ///     .password(|| async { std::fs::read_to_string("/run/secrets/postgres") });
+    /// ```
+    #[must_use]
+    pub fn password<F, E>(mut self, source: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: fmt::Display + 'static,
+    {
+        let explain = |error: E| StoreError::new(format!("cannot get its password: {error}"));
+        if let Ok(pool) = &mut self.pool {
+            pool.connector_mut().set_password(Box::new(move || source().map_err(explain).boxed()));
+        }
+        self
+    }
+
+    fn configure(self, change: impl FnOnce(&mut Pool) -> Result<(), StoreError>) -> Self {
+        Self { pool: self.pool.and_then(|mut pool| change(&mut pool).map(|()| pool)), ..self }
     }
 
     fn pool(&self) -> Result<&Pool, StoreError> {

@@ -3,11 +3,14 @@
 #![cfg(test)]
 #![cfg(unix)]
 
+mod connections;
 mod copy;
 mod frozen;
 mod locked_row;
 mod plans;
 mod schemas;
+mod standby;
+mod urls;
 
 use std::time::Duration;
 
@@ -196,8 +199,8 @@ async fn tls_verifies_the_issuer_and_the_name() {
     server.write("data/pg_hba.conf", "hostssl all all all scram-sha-256");
     server.resume();
     let trusting = |url: &str, pem| node(Postgres::new(url).root_certificates(pem));
-    assert_refused(node(Postgres::new(&url)), "pg_hba.conf").await;
-    assert_refused(node(Postgres::new(format!("{url}?sslmode=verify-full"))), "Issuer").await;
+    assert_refused(node(Postgres::new(format!("{url}?sslmode=disable"))), "pg_hba.conf").await;
+    assert_refused(node(Postgres::new(format!("{url}?sslrootcert=system"))), "Issuer").await;
     assert_refused(trusting(&url, "ca.pem".into()), "PEM file").await;
     assert_refused(trusting(&url, issue().cert.pem()), "invalid peer certificate").await;
     assert_refused(trusting(&server.url(), own.cert.pem()), "not valid for name").await;

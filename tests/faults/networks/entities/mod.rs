@@ -13,6 +13,7 @@ mod history;
 mod load;
 mod node;
 mod proxy;
+mod synchronous_standby;
 #[path = "../../../shell/entities/workload.rs"]
 mod workload;
 

@@ -1,0 +1,112 @@
+//! One connection, and the errors that it brings.
+
+use std::error::Error as _;
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::task::{Poll, ready};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use ordu::store::StoreError;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_postgres::error::DbError;
+use tokio_postgres::{AsyncMessage, Client, Error, Socket};
+
+pub(crate) struct Connection {
+    client: Client,
+    /// Does the I/O of the client, and ends when no further answer may count.
+    socket: BoxFuture<'static, StoreError>,
+}
+
+impl Connection {
+    pub(crate) fn new<T: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+        (client, mut socket): (Client, tokio_postgres::Connection<Socket, T>),
+    ) -> Self {
+        let socket = poll_fn(move |context| {
+            Poll::Ready(loop {
+                match ready!(socket.poll_message(context)) {
+                    Some(Ok(AsyncMessage::Notice(notice))) if is_cancelled_wait(&notice) => {
+                        break StoreError::new(
+                            "the wait for the synchronous standby was cancelled; bring it back",
+                        );
+                    }
+                    Some(Ok(_)) => (),
+                    Some(Err(error)) => break explain(error),
+                    None => break StoreError::new("the connection has closed"),
+                }
+            })
+        });
+        Self { client, socket: socket.boxed() }
+    }
+
+    pub(crate) fn is_open(&mut self) -> bool {
+        (&mut self.socket).now_or_never().is_none()
+    }
+
+    /// Polls `operation` without a waker, each time after the socket that brings its answers.
+    /// Otherwise the task would wake itself for each answer, and tokio would wake a second thread.
+    ///
+    /// After an error, the caller must drop the connection.
+    pub(crate) async fn run<T>(
+        &mut self,
+        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+    ) -> Result<T, StoreError> {
+        let socket = &mut self.socket;
+        let mut operation = pin!(operation(&self.client));
+        // The first poll queues the request.
+        if let Some(result) = operation.as_mut().now_or_never() {
+            return result.map_err(explain);
+        }
+        poll_fn(|context| match (socket.poll_unpin(context), operation.as_mut().now_or_never()) {
+            // The last message of the server has the better reason.
+            (_, Some(Err(error))) => Poll::Ready(Err(explain(error))),
+            (Poll::Ready(error), _) => Poll::Ready(Err(error)),
+            (Poll::Pending, Some(Ok(result))) => Poll::Ready(Ok(result)),
+            (Poll::Pending, None) => Poll::Pending,
+        })
+        .await
+    }
+}
+
+/// The server reports success after this warning, although only the primary has the commit. The
+/// warning has no code of its own, and its text depends on the language of the server.
+fn is_cancelled_wait(notice: &DbError) -> bool {
+    notice.file() == Some("syncrep.c") || notice.routine() == Some("SyncRepWaitForLSN")
+}
+
+pub(crate) fn is_from_tls(error: &Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
+    cause.is_some_and(|cause| cause.is::<rustls::Error>())
+}
+
+/// Leaves out the URL, and the details of the server, which can quote a row. So only a failure
+/// of the connection has a source.
+pub(crate) fn explain(error: Error) -> StoreError {
+    let Some(error) = error.as_db_error() else {
+        let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        let advice = match is_from_tls(&error) {
+            true => "check the certificates, and the host and the parameters ssl* in the URL",
+            false => "check the URL, and that PostgreSQL runs",
+        };
+        let reason = format!("{error}{cause}; {advice}");
+        return StoreError::new(reason).with_source(error);
+    };
+    let advice = match error.code().code() {
+        // `ordu_begin` raises these two.
+        "OR001" => "connect to a primary",
+        "OR002" => "bring the first one back",
+        "25006" => "connect to a primary that allows writes",
+        "28000" | "28P01" => "check the user and the password in the URL, and pg_hba.conf",
+        "3D000" => "create the database, or correct the URL",
+        "42501" => "grant this right to the user in the URL",
+        "3F000" | "42883" => "correct the URL, or restore the tables and the routines ordu_*",
+        "53100" => "free some space on the disk of PostgreSQL",
+        "53300" => "raise max_connections, or use PgBouncer",
+        "55P03" => {
+            "look in pg_locks for what locks the tables ordu_*, and check any synchronous standby"
+        }
+        _ => "see the log of PostgreSQL",
+    };
+    StoreError::new(format!("{}; {advice}", error.message()))
+}
