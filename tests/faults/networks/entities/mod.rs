@@ -20,6 +20,7 @@ mod load;
 mod node;
 mod proxy;
 mod standing;
+mod synchronous_standby;
 #[path = "../../../shell/entities/workload.rs"]
 mod workload;
 
