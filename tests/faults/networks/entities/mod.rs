@@ -18,6 +18,7 @@ mod lagging_standby;
 mod load;
 mod node;
 mod proxy;
+mod synchronous_standby;
 #[path = "../../../shell/entities/workload.rs"]
 mod workload;
 
