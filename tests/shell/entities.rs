@@ -8,6 +8,8 @@ mod clocks;
 mod history;
 mod load;
 mod lost_writes;
+mod probes;
+mod sickness;
 mod workload;
 mod world;
 

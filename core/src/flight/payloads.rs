@@ -63,6 +63,8 @@ impl Input {
             | Self::Tick
             | Self::Persisted { .. }
             | Self::HoldLeave(_)
+            | Self::Fitness(_)
+            | Self::Rerouted { .. }
             | Self::Address(_)
             | Self::Seeds(_) => None,
         }

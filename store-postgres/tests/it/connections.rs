@@ -56,7 +56,7 @@ async fn connect_timeout_covers_the_login_and_each_host_has_its_error() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = silent.local_addr().unwrap();
     let store = Postgres::new(format!("postgres://guest@{address},127.0.0.1:1?connect_timeout=1"));
-    let error = store.open(&[]).await.unwrap_err().to_string();
+    let error = store.open(&[], 1).await.unwrap_err().to_string();
     assert!(error.contains("host 1: no answer") && error.contains("host 2: error"), "{error}");
 }
 

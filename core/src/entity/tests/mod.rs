@@ -18,4 +18,5 @@ mod stored_calls;
 mod stores;
 mod timers;
 mod turns;
+mod watches;
 mod world;

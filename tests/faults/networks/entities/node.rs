@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use ordu::StartNodeError;
-use ordu::inspect::{Health, MemberStatus, Problem};
+use ordu::inspect::{MemberStatus, Problem};
 use ordu_launcher::wait_for;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
@@ -29,6 +29,8 @@ pub(super) enum Request {
     Ready,
     /// The answer is a [`Condition`].
     Health,
+    /// The answer is the host that leads the replicas.
+    Leader,
     AddReplica(String),
     RemoveReplica(String),
     /// Gives the shop of the bank a backlog of 10 s.
@@ -44,12 +46,18 @@ pub(super) struct Condition {
     pub(super) is_ready: bool,
     /// The code and the text of each problem.
     pub(super) problems: Vec<(String, String)>,
+    pub(super) fences: u64,
 }
 
 impl Condition {
-    pub(super) fn new(health: &Health) -> Self {
+    pub(super) async fn read(node: &ordu::Node) -> Self {
+        let health = node.health().await;
         let describe = |problem: &Problem| (problem.code().to_owned(), problem.to_string());
-        Self { is_ready: health.is_ready, problems: health.problems.iter().map(describe).collect() }
+        Self {
+            is_ready: health.is_ready,
+            problems: health.problems.iter().map(describe).collect(),
+            fences: node.stats().entities.fences,
+        }
     }
 
     pub(super) fn has(&self, code: &str) -> bool {
@@ -130,7 +138,12 @@ where
         match request {
             Request::Ready => (),
             Request::Health => {
-                caller.answer(Condition::new(&runtime.block_on(async { node.health().await })));
+                caller.answer(runtime.block_on(Condition::read(&node)));
+                continue;
+            }
+            Request::Leader => {
+                let leader = runtime.block_on(raft.status()).unwrap().leader;
+                caller.answer(leader.as_str().parse::<usize>().unwrap());
                 continue;
             }
             Request::AddReplica(host) => runtime.block_on(raft.add_replica(&host)).unwrap(),
