@@ -34,7 +34,7 @@ fn entry(index: u64, rows: Range<u64>, bytes: Option<usize>) -> Entry {
     };
     let writes = rows.map(write).collect();
     let command = match index {
-        0 => Command::Open(vec![shard]),
+        0 => Command::Open(vec![shard], 1),
         sequence => Command::Commit([Commit { shard, epoch: 1, sequence, writes }].into()),
     };
     Entry { log_id: log_id(index), payload: EntryPayload::Normal(command) }
