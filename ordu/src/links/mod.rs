@@ -346,7 +346,7 @@ impl Link {
         Ok(sent?.map(|()| open))
     }
 
-    /// Calls the store or the clock of the peer, even if the view shows it as down. Needs a session.
+    /// Calls the store or the clock of the peer, also if the view has it as down. Needs a session.
     pub(crate) fn call_node(
         self: &Arc<Self>,
         number: u64,

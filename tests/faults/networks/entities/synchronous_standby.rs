@@ -15,7 +15,7 @@ const CANCEL: &str =
     "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 /// Rises with each open and each commit.
-const PROGRESS: &str = "SELECT sum((epoch << 32) + sequence) FROM ordu_shards";
+const PROGRESS: &str = "SELECT sum(epoch * 1e9 + sequence) FROM ordu_shards";
 
 #[test]
 fn sick_synchronous_standby_has_each_answered_write_despite_cancelled_waits() {
