@@ -181,8 +181,11 @@ impl Client {
                 .into()
         } else if missing.is_empty() {
             let present = list(&view.present);
-            let advice = "see their health, and keep their round trips below 100 ms";
+            let advice = "see their health, and keep their round trips below 250 ms";
             format!("it has no leader, and replicas on {present}; {advice}")
+        } else if 2 * missing.len() < replicas.len() {
+            let advice = "check those links, and the health of the replicas";
+            format!("this node finds no leader, and misses {}; {advice}", list(&missing))
         } else {
             format!("it needs a majority of {}, and misses {}", list(&replicas), list(&missing))
         }
@@ -260,8 +263,15 @@ fn degradation(status: &Status) -> Option<String> {
     };
     let missing = with(ReplicaState::Missing);
     let behind = with(ReplicaState::CatchingUp);
+    let reverted = status.replicas.iter().filter(|replica| replica.has_reverted);
+    let reverted = list(reverted.map(|replica| &replica.node));
     if !missing.is_empty() {
         Some(format!("it misses the replicas of {missing}; start them, or look at their health"))
+    } else if !reverted.is_empty() {
+        Some(format!(
+            "the replicas of {reverted} have lost confirmed writes, which the leader sends again; \
+             check their disks, and put no old copy of a directory back"
+        ))
     } else {
         (!behind.is_empty()).then(|| format!("the replicas of {behind} are catching up"))
     }

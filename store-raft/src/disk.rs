@@ -70,16 +70,38 @@ impl Place {
             Self::Simulated(disk) => Directory::open(disk.attach()),
             Self::Directory(path) => {
                 let path = path.clone();
-                let (done, result) = oneshot::channel();
-                start_thread("ordu-open", move || drop(done.send(open_when_free(&path))))?;
-                result.await.unwrap_or_else(|_| Err(panicked()))
+                on_thread(move || Directory::open(Arc::new(open_when_free(&path)?))).await?
             }
         };
         opened.map_err(|error| self.explain(error))
     }
+
+    /// Moves the files away once they are closed. The next open finds an empty directory.
+    pub(crate) async fn set_aside(&self, number: u64) -> Result<(), StoreError> {
+        match self {
+            Self::Simulated(disk) => disk.set_aside(),
+            Self::Directory(path) => {
+                let path = path.clone();
+                let moved = on_thread(move || {
+                    drop(open_when_free(&path)?);
+                    folder::set_aside(&path, number)
+                });
+                moved.await?.map_err(|error| self.explain(error))?;
+            }
+        }
+        Ok(())
+    }
 }
 
-fn open_when_free(path: &Path) -> io::Result<Directory> {
+async fn on_thread<T: Send + 'static>(
+    job: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<io::Result<T>, StoreError> {
+    let (done, result) = oneshot::channel();
+    start_thread("ordu-open", move || drop(done.send(job())))?;
+    Ok(result.await.unwrap_or_else(|_| Err(panicked())))
+}
+
+fn open_when_free(path: &Path) -> io::Result<Folder> {
     let mut folder = Folder::open(path);
     for _ in 0..IN_USE_PAUSES {
         if folder.as_ref().is_err_and(|error| error.kind() == ErrorKind::ResourceBusy) {
@@ -87,7 +109,7 @@ fn open_when_free(path: &Path) -> io::Result<Directory> {
             folder = Folder::open(path);
         }
     }
-    Directory::open(Arc::new(folder?))
+    folder
 }
 
 fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), StoreError> {

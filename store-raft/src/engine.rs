@@ -29,6 +29,9 @@ pub(crate) trait Volume: Send + Sync {
     /// Returns `None` if the system does not tell.
     fn free_bytes(&self) -> Option<u64>;
 
+    /// Returns where the files of an earlier replica were set aside, if they are still there.
+    fn find_set_aside(&self) -> Option<String>;
+
     /// Ends all present and future merges early, without an error.
     fn interrupt(&self);
 

@@ -1,12 +1,12 @@
-//! The files of this node, and the replica on them. The host founds or joins a store, and opens the
-//! files again after a full disk.
+//! The files of this node, and the replica on them. The host founds or joins a store, opens the
+//! files again after a full disk, and replaces files that the store cannot use.
 
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use ordu::NodeId;
 use ordu::config::Runtime;
 use ordu::store::{Manifest, StoreError, StoreErrorKind};
@@ -14,6 +14,7 @@ use tokio::sync::SetOnce;
 
 use crate::compaction::compact;
 use crate::disk::{Directory, Disk, Label, Place, Worker};
+use crate::fitness::{Fitness, Jobs, Pace, Standing};
 use crate::founder::{Founding, check_founder};
 use crate::locks::lock;
 use crate::log::Log;
@@ -21,14 +22,14 @@ use crate::machine::Machine;
 use crate::protocol::{Answer, DiskState, Identity, Names, Presence, Request};
 use crate::reconfiguration::reconfigure;
 use crate::replica::{Replica, ReplicaSetup, engine_error};
+use crate::replica_set::ReplicaSet;
 use crate::runtime::{Scope, random, sleep, within};
 use crate::wire::Wire;
 
 const TICK: Duration = Duration::from_millis(100);
 
-/// A disk hangs if one job of a worker takes so many ticks. A frozen node misses its ticks.
-const HANG_TICKS: [(Worker, u32); 3] =
-    [(Worker::Log, 15), (Worker::Read, 15), (Worker::Write, 300)];
+const DIVERGENCE: &str = "it has committed writes that a majority has lost; it is refilled once \
+                          the others have a leader, and otherwise you must recover a backup";
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -55,6 +56,12 @@ struct HostState {
     trouble: Option<String>,
     /// Why this node founds no store.
     obstacle: Option<String>,
+    /// The store to which the files have belonged in this run.
+    group_id: Option<u64>,
+    /// Why the start could not open the files.
+    damage: Option<StoreError>,
+    /// Where the files of an earlier replica lie.
+    set_aside: Option<String>,
 }
 
 /// An open directory.
@@ -68,26 +75,14 @@ struct Mounted {
     invitation: SetOnce<u64>,
 }
 
-/// Counts for how many ticks a worker has run the same job.
-struct HangWatch {
-    worker: Worker,
-    job: Option<u64>,
-    ticks: u32,
-    limit: u32,
-}
-
-impl HangWatch {
-    fn new(worker: Worker, limit: u32) -> Self {
-        Self { worker, job: None, ticks: 0, limit }
-    }
-
-    /// Returns whether the worker hangs.
-    fn tick(&mut self, disk: &Disk) -> bool {
-        let last = std::mem::replace(&mut self.job, disk.current_job(self.worker));
-        let is_same = self.job.is_some() && self.job == last;
-        self.ticks = if is_same { self.limit.min(self.ticks + 1) } else { 0 };
-        self.ticks == self.limit
-    }
+/// How a stopped replica returns.
+#[derive(Clone, Copy)]
+enum Remedy {
+    Reopen,
+    /// Its files are set aside, and the node gets a new replica.
+    Refill,
+    /// Its node must restart.
+    Restart,
 }
 
 /// Ends the replica and closes the file, also if the node drops the task.
@@ -123,7 +118,13 @@ impl Host {
             runtime,
             state: Mutex::default(),
         };
-        host.open().await?;
+        if let Err(error) = host.open().await {
+            let has_other_copies = 1 < host.named.len() && host.group_id().is_some();
+            if error.kind() != StoreErrorKind::Damaged || !has_other_copies {
+                return Err(error);
+            }
+            lock(&host.state).damage = Some(error);
+        }
         Ok(host)
     }
 
@@ -154,6 +155,9 @@ impl Host {
             let reason = format!("its directory belongs to {owner}; give each node its own");
             return Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason));
         }
+        if let Some(identity) = identity {
+            lock(&self.state).group_id = Some(identity.group_id);
+        }
         let log = Log::open(disk.clone()).await?;
         let machine = Machine::open(disk.clone()).await?;
         if let Some(manifest) = machine.with_head(|head| head.manifest.clone()) {
@@ -161,7 +165,7 @@ impl Host {
         }
         let claim = move |directory: &Directory| directory.relabel(|label| label.owner = Some(own));
         disk.run(Worker::Log, claim).await?;
-        let invitation = SetOnce::new();
+        let invitation = SetOnce::new_with(self.group_id());
         let file = Mounted { disk, log, machine, identity, invitation };
         lock(&self.state).file = Some(Arc::new(file));
         Ok(())
@@ -173,10 +177,7 @@ impl Host {
 
     /// Returns the group id of the file, also before its replica runs.
     pub(crate) fn group_id(&self) -> Option<u64> {
-        let state = lock(&self.state);
-        let stored = state.file.as_ref().and_then(|file| file.identity);
-        let running = state.replica.as_ref().map(|replica| replica.identity());
-        Some(stored.or(running)?.group_id)
+        lock(&self.state).group_id
     }
 
     /// Returns whether this node may begin to use a store. A named node first binds its file to it.
@@ -206,44 +207,138 @@ impl Host {
         lock(&self.state).obstacle.clone()
     }
 
+    /// Returns what an operator must mend, although the replica works.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(replica) = self.replica() {
+            if replica.pace() == Pace::Slow {
+                warnings.push("the disk of this node is slow; relieve or replace it".into());
+            }
+            if replica.machine().lacks_room() {
+                let lack = "the disk of this node has no room to erase deleted rows";
+                warnings.push(format!("{lack}; free some space"));
+            }
+        }
+        if let Some(path) = &lock(&self.state).set_aside {
+            warnings.push(format!(
+                "this node has set aside a replica that was damaged, or had writes that the others \
+                 have lost; recover what you need from {path}, and remove it"
+            ));
+        }
+        warnings
+    }
+
     pub(crate) async fn run(&self, wire: &Arc<Wire>) {
+        let damage = lock(&self.state).damage.take();
+        if let Some(damage) = damage {
+            self.mend(damage, Remedy::Refill, wire).await;
+        }
         loop {
             let Some(file) = lock(&self.state).file.clone() else { return };
             let guard = StopGuard { host: self, scope: Scope::new(Arc::clone(&self.runtime)) };
-            let mut error = tokio::select! {
+            let error = tokio::select! {
                 biased;
-                error = self.watch(&file.disk) => error,
+                error = guard.scope.enter(self.watch(&file.disk)) => error,
                 Err(error) = self.serve(&file, wire, &guard.scope) => error,
             };
+            let has_diverged = self.replica().is_some_and(|replica| replica.has_diverged());
             drop(guard);
-            // After a failed sync, the cache of the system can show data that the disk lacks.
-            let may_reopen =
-                file.disk.failure().is_none_or(|failure| failure.kind() == StoreErrorKind::Full);
-            error = file.disk.failure().cloned().unwrap_or(error);
-            tracing::error!(%error, "the replica of this node has stopped");
+            let failure = file.disk.failure().cloned();
             drop(file);
-            loop {
-                lock(&self.state).trouble = Some(format!("this replica has stopped: {error}"));
-                sleep(&*self.runtime, REOPEN_PAUSE).await;
-                if may_reopen {
-                    let Err(again) = self.open().await else { break };
-                    error = again;
-                }
-            }
+            // After a failed sync, the cache of the system can show data that the disk lacks.
+            let remedy = match &failure {
+                Some(failure) if failure.kind() != StoreErrorKind::Full => Remedy::Restart,
+                Some(_) | None if has_diverged => Remedy::Refill,
+                Some(_) | None => Remedy::Reopen,
+            };
+            self.mend(failure.unwrap_or(error), remedy, wire).await;
         }
     }
 
-    /// Mutes the replica while its disk hangs. Returns when the disk or openraft has failed.
-    async fn watch(&self, disk: &Disk) -> StoreError {
-        let mut watches = HANG_TICKS.map(|(worker, limit)| HangWatch::new(worker, limit));
+    /// Returns once the files are open again.
+    async fn mend(&self, mut error: StoreError, mut remedy: Remedy, wire: &Wire) {
+        tracing::error!(%error, "the replica of this node has stopped");
+        let place = self.place.as_ref().expect("only a node with a disk has a replica");
+        let number = random(&*self.runtime);
         loop {
-            let hangs = watches.each_mut().map(|watch| watch.tick(disk)).contains(&true);
-            lock(&self.state).trouble = hangs.then(|| "the disk of this node hangs".into());
+            lock(&self.state).trouble = Some(format!("this replica has stopped: {error}"));
+            // The pause outlasts each confirmation that this replica has given to a leader.
+            sleep(&*self.runtime, REOPEN_PAUSE).await;
+            match remedy {
+                Remedy::Refill if self.finds_leader(wire).await => {
+                    if let Err(again) = place.set_aside(number).await {
+                        error = again;
+                        continue;
+                    }
+                    tracing::warn!("this node has set its replica aside, and gets a new one");
+                    remedy = Remedy::Reopen;
+                }
+                Remedy::Refill | Remedy::Restart => continue,
+                Remedy::Reopen => (),
+            }
+            let Err(again) = self.open().await else { return };
+            error = again;
+        }
+    }
+
+    async fn finds_leader(&self, wire: &Wire) -> bool {
+        let is_own = |identity: Identity| Some(identity.group_id) == self.group_id();
+        let leads = |found: &Presence| {
+            found.leads && matches!(found.disk, DiskState::Replica(identity) if is_own(identity))
+        };
+        self.probe_all(wire).await.is_some_and(|answers| answers.values().any(leads))
+    }
+
+    /// Returns `None` while the node is still joining.
+    async fn probe_all(&self, wire: &Wire) -> Option<BTreeMap<NodeId, Presence>> {
+        let probe = async |node| {
+            let answer = self.ask(wire, &node, Request::Probe, PROBE_TIMEOUT).await;
+            if let Answer::Presence(found) = answer { Some((node, found)) } else { None }
+        };
+        let nodes = &Names::from_iter(wire.members()?) | &self.named;
+        Some(join_all(nodes.into_iter().map(probe)).await.into_iter().flatten().collect())
+    }
+
+    /// Ends once an operator has removed all files that were set aside.
+    async fn watch_set_aside(&self, disk: &Disk) {
+        let find = |directory: &Directory| Ok(directory.volume().find_set_aside());
+        while let Ok(Some(path)) = disk.run(Worker::Merge, find).await {
+            lock(&self.state).set_aside = Some(path);
+            sleep(&*self.runtime, REOPEN_PAUSE).await;
+        }
+        lock(&self.state).set_aside = None;
+    }
+
+    /// Carries out what [`Fitness`] decides, in the scope. Returns when the replica must stop.
+    async fn watch(&self, disk: &Disk) -> StoreError {
+        let mut fitness = Fitness::default();
+        loop {
+            let jobs = Jobs {
+                log: disk.current_job(Worker::Log),
+                read: disk.current_job(Worker::Read),
+                write: disk.current_job(Worker::Write),
+            };
+            let standing = self.replica().map_or(Standing::Waits, |replica| replica.standing());
+            let conduct = fitness.tick(jobs, standing);
+            lock(&self.state).trouble =
+                conduct.is_muted.then(|| "the disk of this node hangs".into());
             if let Some(error) = disk.failure() {
                 return error.clone();
             }
             if let Some(replica) = self.replica() {
-                replica.network().set_muted(hangs);
+                if replica.has_diverged() {
+                    return StoreError::new(DIVERGENCE);
+                }
+                replica.set_conduct(conduct);
+                if conduct.pace == Pace::Slow
+                    && standing == Standing::Leads
+                    && let Some(set) = replica.replica_set().filter(ReplicaSet::has_fast_majority)
+                    && let Some(successor) = set.successor()
+                    && fitness.begin_hand_over()
+                {
+                    tracing::warn!("the disk of this node is slow, so it hands the lead over");
+                    replica.pass_lead_to(successor);
+                }
                 replica.expire_backups();
                 if let Err(error) = replica.with_metrics(|metrics| metrics.running_state.clone()) {
                     return engine_error(error);
@@ -271,6 +366,7 @@ impl Host {
                 let identity = Identity { group_id, replica };
                 let enroll = move |label: &mut Label| label.identity = Some(identity);
                 file.disk.run(Worker::Log, move |directory| directory.relabel(enroll)).await?;
+                lock(&self.state).group_id = Some(group_id);
                 if group_id == replica {
                     let has_backup = file.machine.with_head(|head| head.manifest.is_some());
                     tracing::info!(has_backup, "this node founds a new store");
@@ -295,7 +391,8 @@ impl Host {
             state.obstacle = None;
         }
         let compaction = compact(&replica, &file.log, &**runtime);
-        scope.enter(join(compaction, reconfigure(&replica, wire, &**runtime))).await;
+        let changes = reconfigure(&replica, wire, &**runtime);
+        scope.enter(join3(compaction, changes, self.watch_set_aside(&file.disk))).await;
         Ok(())
     }
 
@@ -304,14 +401,7 @@ impl Host {
             return pending().await;
         }
         loop {
-            if let Some(members) = wire.members() {
-                let probe = async |node| {
-                    let answer = self.ask(wire, &node, Request::Probe, PROBE_TIMEOUT).await;
-                    if let Answer::Presence(found) = answer { Some((node, found)) } else { None }
-                };
-                let nodes = &Names::from_iter(members) | &self.named;
-                let answers = join_all(nodes.into_iter().map(probe)).await;
-                let answers = BTreeMap::from_iter(answers.into_iter().flatten());
+            if let Some(answers) = self.probe_all(wire).await {
                 lock(&self.state).obstacle = match check_founder(&self.node, &self.named, &answers)
                 {
                     Founding::Found => return,

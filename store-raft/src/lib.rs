@@ -16,6 +16,8 @@ mod client;
 mod compaction;
 mod disk;
 mod engine;
+mod fitness;
+mod followers;
 mod founder;
 mod frame;
 mod host;
@@ -30,6 +32,7 @@ mod replica_set;
 mod rows;
 mod runtime;
 mod store;
+mod term;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -247,12 +250,10 @@ impl Embedded for Raft {
 
     fn problem(&self) -> Option<String> {
         let host = self.host()?;
-        let lack_of_room = || {
-            let text = "the disk of this node has no room to erase deleted rows; free some space";
-            host.replica()?.machine().lacks_room().then(|| text.into())
-        };
         let problem = host.trouble().or_else(|| host.obstacle());
-        problem.or_else(|| self.client().ok()?.problem()).or_else(lack_of_room)
+        let problem = problem.or_else(|| self.client().ok()?.problem());
+        let problems = Vec::from_iter(problem.into_iter().chain(host.warnings()));
+        (!problems.is_empty()).then(|| problems.join("; also, "))
     }
 
     async fn hand_over(&self) {

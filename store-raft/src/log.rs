@@ -235,7 +235,25 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
-        lock(&self.memory).retain(|index| last.index < index);
+        let is_within_log = {
+            let mut memory = lock(&self.memory);
+            let end = memory.tail.back().map(|entry| entry.log_id.index);
+            memory.retain(|index| last.index < index);
+            Some(last.index) <= end
+        };
+        // Openraft sends no heartbeat while it waits. It must wait only if the next append leaves
+        // a gap, because that append can join an earlier sync.
+        if is_within_log {
+            let files = Arc::clone(&self.files);
+            let memory = Arc::clone(&self.memory);
+            self.disk.submit(Worker::Log, move |directory| {
+                let mut files = lock(&files);
+                files.purge(directory.volume(), last)?;
+                lock(&memory).note_segments(&files);
+                Ok(())
+            });
+            return Ok(());
+        }
         self.run(move |files, volume| files.purge(volume, last)).await.map_err(io::Error::other)
     }
 }

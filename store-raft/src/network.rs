@@ -1,8 +1,7 @@
 //! The way from openraft to the other replicas.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, ready, select};
@@ -16,8 +15,12 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use ordu::NodeId;
+use ordu::config::Runtime;
 use rand_core::Rng;
 
+use crate::fitness::Conduct;
+use crate::followers::{Follower, Followers};
+use crate::locks::lock;
 use crate::machine::Snapshot;
 use crate::protocol::{Answer, Appended, Candidacy, Request, Rpc, TransferProgress, Types, Vote};
 use crate::rows::cursor;
@@ -31,21 +34,26 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(crate) struct Network {
     wire: Arc<Wire>,
-    is_muted: Arc<AtomicBool>,
+    runtime: Arc<dyn Runtime>,
+    conduct: Arc<Mutex<Conduct>>,
+    followers: Arc<Mutex<Followers>>,
 }
 
 impl Network {
-    pub(crate) fn new(wire: Arc<Wire>) -> Self {
-        Self { wire, is_muted: Arc::default() }
+    pub(crate) fn new(wire: Arc<Wire>, runtime: Arc<dyn Runtime>) -> Self {
+        Self { wire, runtime, conduct: Arc::default(), followers: Arc::default() }
     }
 
-    /// A leader with a hanging disk must fall silent, so that the others elect a new one.
-    pub(crate) fn set_muted(&self, is_muted: bool) {
-        self.is_muted.store(is_muted, Ordering::Relaxed);
+    pub(crate) fn set_conduct(&self, conduct: Conduct) {
+        *lock(&self.conduct) = conduct;
     }
 
-    pub(crate) fn is_muted(&self) -> bool {
-        self.is_muted.load(Ordering::Relaxed)
+    pub(crate) fn conduct(&self) -> Conduct {
+        *lock(&self.conduct)
+    }
+
+    pub(crate) fn follower(&self, vote: Vote, id: u64) -> Follower {
+        lock(&self.followers).get(vote, id)
     }
 }
 
@@ -66,10 +74,18 @@ pub(crate) struct Route {
 
 impl Route {
     async fn call(&self, rpc: Rpc, timeout: Duration) -> Answer {
-        let Some(node) = self.node.as_ref().filter(|_| !self.network.is_muted()) else {
+        let Conduct { is_muted, is_quiet, .. } = self.network.conduct();
+        let is_held = is_muted || (is_quiet && matches!(rpc, Rpc::Append(_)));
+        let Some(node) = self.node.as_ref().filter(|_| !is_held) else {
             return Answer::Unavailable;
         };
         self.network.wire.call(node, &Request::Replica(self.replica, rpc), timeout).await
+    }
+
+    fn note(&self, vote: Vote, change: impl FnOnce(&mut Follower)) {
+        if let Some(follower) = lock(&self.network.followers).get_mut(vote, self.replica) {
+            change(follower);
+        }
     }
 
     async fn send(&self, vote: Vote, snapshot: Snapshot) -> Option<SnapshotResponse<Types>> {
@@ -107,15 +123,26 @@ impl RaftNetworkV2<Types> for Route {
         _: RPCOption,
     ) -> Reply<AppendResult<Types>> {
         let previous = request.prev_log_id;
-        let end = request.last_log_id();
+        let vote = request.vote;
+        // The answer to a later request can overtake this one.
+        let before = self.network.follower(vote, self.replica);
         let Answer::Appended(answer) = self.call(Rpc::Append(request), TIMEOUT).await else {
             return Err(silence().into());
         };
         Ok(match answer {
-            Appended::Success => Ok(end),
-            Appended::PartialSuccess(matching) => Ok(matching),
+            Appended::Success { matching, is_fast } => {
+                let index = matching.map(|last| last.index);
+                self.note(vote, |follower| follower.confirm(index, is_fast));
+                Ok(matching)
+            }
             Appended::Conflict => {
-                Err(AppendError::Conflict { log_id: previous.ok_or_else(silence)?, hint: None })
+                let log_id = previous.ok_or_else(silence)?;
+                if before.has_confirmed(log_id.index) {
+                    let node = self.node.as_ref().map(NodeId::as_str);
+                    tracing::error!(node, "a replica has lost entries that it had confirmed");
+                    self.note(vote, |follower| follower.revert(self.network.runtime.now()));
+                }
+                Err(AppendError::Conflict { log_id, hint: None })
             }
             Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })

@@ -18,10 +18,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::NodeRuntime;
+use crate::term::Term;
 
 openraft::declare_raft_types!(
     /// A replica has a random id for the life of its files. Its address is the name of its node.
-    pub(crate) Types: D = Command, R = Answer, Node = BasicNode, AsyncRuntime = NodeRuntime,
+    pub(crate) Types:
+        D = Command, R = Answer, Term = Term, Node = BasicNode, AsyncRuntime = NodeRuntime,
 );
 
 pub(crate) type Entry = EntryOf<Types>;
@@ -180,7 +182,7 @@ impl Candidacy {
     /// A late transfer must not depose a later leader, so it counts only against the previous term.
     pub(crate) fn for_voter(self, own: Vote) -> VoteRequest<Types> {
         let Self { vote, last_log_id, is_transfer } = self;
-        let is_next = vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
+        let is_next = vote.leader_id.term.follows(own.leader_id.term);
         let leadership_transfer_from = (is_transfer && is_next).then_some(own);
         VoteRequest { vote, last_log_id, leadership_transfer_from }
     }
@@ -225,9 +227,12 @@ pub(crate) fn wrong_answer() -> StoreError {
 /// The answer of a follower to [`Rpc::Append`]. Openraft has no encoding for it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Appended {
-    Success,
-    /// The log matches that of the leader only up to this entry.
-    PartialSuccess(Option<LogId>),
+    Success {
+        /// The log matches that of the leader up to this entry.
+        matching: Option<LogId>,
+        /// Whether its disk is [fast](crate::fitness::Pace::Fast).
+        is_fast: bool,
+    },
     /// The log lacks the entry that precedes the request.
     Conflict,
     HigherVote(Vote),
@@ -319,6 +324,9 @@ pub struct ReplicaStatus {
     pub id: Option<u64>,
     /// How many committed entries it lacks.
     pub lag: u64,
+    /// Whether it has lost entries that it had confirmed to this leader, within the last hour. The
+    /// leader sends them again.
+    pub has_reverted: bool,
 }
 
 /// The state of a replica.

@@ -2,25 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::AppendError;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::{AsyncRuntime, BasicNode, Config, RaftMetrics, ReadPolicy, SnapshotPolicy};
 use ordu::config::Runtime;
 use ordu::store::{Commit, StoreError};
 use ordu::{NodeId, Time};
 
+use crate::fitness::{Conduct, Pace, Standing};
 use crate::locks::lock;
 use crate::log::Log;
 use crate::machine::{Machine, Snapshot};
 use crate::network::Network;
 use crate::protocol::{
-    Answer, Appended, Command, Identity, Names, Operation, Rpc, TransferProgress, Types,
+    Answer, Appended, Command, Identity, LogId, Names, Operation, Rpc, TransferProgress, Types,
+    Vote,
 };
 use crate::replica_set::ReplicaSet;
-use crate::runtime::{NodeRuntime, Scope, sleep};
+use crate::runtime::{Instant, NodeRuntime, Scope, sleep};
 use crate::wire::Wire;
 
 /// How long the snapshot of a backup waits for the request of its next page.
@@ -46,6 +49,11 @@ pub(crate) struct Replica {
     staged: tokio::sync::Mutex<Option<TransferProgress>>,
     /// The backups in progress, by the number that their reader has chosen.
     backups: Mutex<BTreeMap<u64, OpenBackup>>,
+    /// The vote and the last contact with a leader, at the last look at the standing.
+    last_news: Mutex<Option<(Vote, Option<Instant>)>>,
+    is_leaving: AtomicBool,
+    /// Whether a later leader lacks an entry that this replica knows to be committed.
+    has_diverged: AtomicBool,
 }
 
 struct OpenBackup {
@@ -69,9 +77,9 @@ pub(crate) fn engine_error(error: impl Error + Send + Sync + 'static) -> StoreEr
 }
 
 /// A follower waits for the longest election timeout, and then for its own: 1.0 to 1.2 s in all.
+/// A leader needs two round trips within the longest election timeout.
 fn config() -> Config {
     Config {
-        // Openraft ignores an answer that takes longer.
         heartbeat_interval: 100,
         election_timeout_min: 400,
         election_timeout_max: 600,
@@ -79,7 +87,7 @@ fn config() -> Config {
         enable_pre_vote: Some(true),
         // The state machine of a restarted leader lacks what it had applied.
         enable_leader_restore: Some(false),
-        // Otherwise an old copy of a directory would stop the leader.
+        // The leader refills a follower that has lost entries, and `Followers` reports it.
         allow_log_reversion: Some(true),
         // `compact` shortens the log, by its bytes.
         snapshot_policy: SnapshotPolicy::Never,
@@ -87,6 +95,11 @@ fn config() -> Config {
         api_channel_size: Some(1_024),
         ..Config::default()
     }
+}
+
+/// Returns whether one log can have both entries. Its terms never fall.
+fn can_share_log(one: LogId, other: LogId) -> bool {
+    one.index.cmp(&other.index) == one.cmp(&other)
 }
 
 impl Replica {
@@ -98,7 +111,7 @@ impl Replica {
         scope: Arc<Scope>,
     ) -> Result<Arc<Self>, StoreError> {
         let ReplicaSetup { node, identity, named, log, machine } = setup;
-        let network = Network::new(wire);
+        let network = Network::new(wire, Arc::clone(&runtime));
         let config = Arc::new(config());
         let start = async {
             let engine = Engine::new(
@@ -127,6 +140,9 @@ impl Replica {
             network,
             staged: None.into(),
             backups: Mutex::default(),
+            last_news: Mutex::default(),
+            is_leaving: false.into(),
+            has_diverged: false.into(),
         }))
     }
 
@@ -142,8 +158,39 @@ impl Replica {
         &self.machine
     }
 
-    pub(crate) fn network(&self) -> &Network {
-        &self.network
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.has_diverged.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn pace(&self) -> Pace {
+        self.network.conduct().pace
+    }
+
+    /// The caller must be in the scope, and asks once in each tick.
+    pub(crate) fn standing(&self) -> Standing {
+        let news =
+            self.with_metrics(|metrics| (metrics.vote, metrics.last_leader_contact.map(|at| *at)));
+        if lock(&self.last_news).replace(news) != Some(news) {
+            Standing::Follows
+        } else if self.is_confirmed() {
+            Standing::Leads
+        } else if self.with_metrics(|metrics| metrics.state.is_leader()) {
+            Standing::LacksMajority
+        } else {
+            Standing::Waits
+        }
+    }
+
+    pub(crate) fn set_conduct(&self, conduct: Conduct) {
+        self.network.set_conduct(conduct);
+        let holds_back = conduct.holds_back || self.is_leaving.load(Ordering::Relaxed);
+        self.engine.runtime_config().elect(!holds_back);
+    }
+
+    /// Does not wait, because a slow disk can hold openraft up. The caller must be in the scope.
+    pub(crate) fn pass_lead_to(&self, successor: u64) {
+        let engine = self.engine.clone();
+        drop(NodeRuntime::spawn(async move { engine.trigger().transfer_leader(successor).await }));
     }
 
     pub(crate) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> T {
@@ -161,13 +208,16 @@ impl Replica {
             let age = metrics.last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
             metrics.state.is_leader() && (is_alone || age.is_some_and(|age| age < CONFIRMATION))
         };
-        !self.network.is_muted() && self.with_metrics(is_confirmed)
+        !self.network.conduct().is_muted && self.with_metrics(is_confirmed)
     }
 
     /// Returns the replicas as a leader sees them. The caller must be in the scope.
     pub(crate) fn replica_set(&self) -> Option<ReplicaSet> {
         let wanted = self.machine.with_head(|head| head.wanted.clone());
-        self.with_metrics(|metrics| ReplicaSet::new(metrics, wanted, &self.named))
+        self.with_metrics(|metrics| {
+            let follower = |id| self.network.follower(metrics.vote, id);
+            ReplicaSet::new(metrics, wanted, &self.named, follower, self.runtime.now())
+        })
     }
 
     pub(crate) fn expire_backups(&self) {
@@ -248,7 +298,7 @@ impl Replica {
 
     /// Waits until the machine has each command that was answered before. Relies on no clock.
     async fn catch_up(&self) -> Option<()> {
-        // The first way gives the followers only one heartbeat interval to answer.
+        // The first way gives the followers only one election timeout to answer.
         if self.engine.ensure_linearizable(ReadPolicy::ReadIndex).await.is_err() {
             self.engine.write_blank().await.ok()?;
         }
@@ -256,7 +306,7 @@ impl Replica {
     }
 
     pub(crate) async fn follow(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
-        if self.network.is_muted() {
+        if self.network.conduct().is_muted || self.has_diverged() {
             return None;
         }
         Arc::clone(&self.scope).enter(self.follow_in_scope(rpc)).await
@@ -276,22 +326,45 @@ impl Replica {
         Some(())
     }
 
+    /// Fails if the leader with `vote` has `entries` that contradict a committed one. Then a
+    /// majority has lost that entry. Openraft would skip the entries of the leader without a look.
+    async fn check_history(&self, vote: Vote, entries: Vec<LogId>) -> Option<()> {
+        let agrees = move |committed: Option<LogId>| {
+            committed.is_none_or(|own| entries.iter().all(|entry| can_share_log(*entry, own)))
+        };
+        if self.with_metrics(|metrics| metrics.vote == vote && agrees(metrics.local_committed)) {
+            return Some(());
+        }
+        // The metrics can lag. After this request, no earlier leader commits anything here.
+        let greeting =
+            AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
+        let _: Result<_, _> = self.engine.append_entries(greeting).await.ok()?;
+        let differs = self.engine.with_raft_state(move |state| {
+            *state.vote_ref() == vote && !agrees(state.local_committed().copied())
+        });
+        let differs = differs.await.ok()?;
+        self.has_diverged.fetch_or(differs, Ordering::Relaxed);
+        (!differs).then_some(())
+    }
+
+    async fn append(&self, request: AppendEntriesRequest<Types>) -> Option<Appended> {
+        if !request.entries.is_empty() {
+            self.wait_for_machine().await?;
+        }
+        let entries = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
+        self.check_history(request.vote, entries.collect()).await?;
+        Some(match self.engine.append_entries(request).await.ok()? {
+            Ok(matching) => Appended::Success { matching, is_fast: self.pace() == Pace::Fast },
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+        })
+    }
+
     async fn follow_in_scope(self: Arc<Self>, rpc: Rpc) -> Option<Answer> {
         let engine = &self.engine;
         let own = self.with_metrics(|metrics| metrics.vote);
         match rpc {
-            Rpc::Append(request) => {
-                if !request.entries.is_empty() {
-                    self.wait_for_machine().await?;
-                }
-                let end = request.last_log_id();
-                Some(Answer::Appended(match engine.append_entries(request).await.ok()? {
-                    Ok(matching) if matching == end => Appended::Success,
-                    Ok(matching) => Appended::PartialSuccess(matching),
-                    Err(AppendError::Conflict { .. }) => Appended::Conflict,
-                    Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
-                }))
-            }
+            Rpc::Append(request) => self.append(request).await.map(Answer::Appended),
             Rpc::Vote(candidacy) => {
                 engine.vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
             }
@@ -314,6 +387,7 @@ impl Replica {
             }
             // The task keeps the lock also after the deadline of the request.
             Rpc::Install(progress, vote, head) => {
+                self.check_history(vote, Vec::from_iter(head.applied)).await?;
                 let install = async move {
                     let mut staged = self.staged.lock().await;
                     staged.take_if(|staged| *staged == progress)?;
@@ -328,6 +402,7 @@ impl Replica {
     /// Gives up the lead, and seeks it no more. Waits up to a second for the successor.
     pub(crate) async fn hand_over(&self) {
         let hand_over = async {
+            self.is_leaving.store(true, Ordering::Relaxed);
             self.engine.runtime_config().elect(false);
             self.engine.trigger().transfer_leader(self.replica_set()?.successor()?).await.ok()?;
             let is_over = |metrics: &RaftMetrics<Types>| {

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::{Instant, RaftMetrics};
-use ordu::NodeId;
+use ordu::{NodeId, Time};
 
+use crate::followers::Follower;
 use crate::protocol::{Names, ReplicaState, ReplicaStatus, Status, Types, list};
 
 /// A replica is missing after this time without an answer.
@@ -40,6 +41,9 @@ struct ReplicaProgress {
     is_present: bool,
     /// The index of the last entry that it has confirmed.
     matched: Option<u64>,
+    /// Whether it is a follower with a [fast](crate::fitness::Pace::Fast) disk.
+    is_fast: bool,
+    has_reverted: bool,
 }
 
 /// One step towards the wanted replicas.
@@ -56,7 +60,13 @@ pub(crate) enum Change {
 impl ReplicaSet {
     /// Returns `None` unless the metrics are those of a leader that has applied an entry of its own
     /// term. Before that, `wanted` can be outdated.
-    pub(crate) fn new(metrics: &RaftMetrics<Types>, wanted: Names, named: &Names) -> Option<Self> {
+    pub(crate) fn new(
+        metrics: &RaftMetrics<Types>,
+        wanted: Names,
+        named: &Names,
+        follower: impl Fn(u64) -> Follower,
+        now: Time,
+    ) -> Option<Self> {
         let replication = metrics.replication.as_ref()?;
         let answers = metrics.heartbeat.as_ref()?;
         let applied =
@@ -69,6 +79,8 @@ impl ReplicaSet {
                 votes: voters.last()?.contains(id),
                 is_present: *id == metrics.id || answered.is_some_and(|at| at.elapsed() < SILENCE),
                 matched: replication.get(id).copied().flatten().map(|matched| matched.index),
+                is_fast: follower(*id).is_fast(),
+                has_reverted: follower(*id).has_reverted(now),
             };
             Some((*id, replica))
         };
@@ -180,11 +192,17 @@ impl ReplicaSet {
         Err(format!("it would have no majority without {node}; first start or remove {missing}"))
     }
 
-    /// Returns the other voter with the longest log.
+    /// Returns the other voter with the longest log, among the fast ones if there are any.
     pub(crate) fn successor(&self) -> Option<u64> {
         let others = self.replicas.iter().filter(|(id, _)| **id != self.leader);
         let fit = others.filter(|(_, replica)| replica.votes && replica.is_present);
-        fit.max_by_key(|(_, replica)| replica.matched).map(|(id, _)| *id)
+        fit.max_by_key(|(_, replica)| (replica.is_fast, replica.matched)).map(|(id, _)| *id)
+    }
+
+    /// Returns whether the followers can commit without any slow disk.
+    pub(crate) fn has_fast_majority(&self) -> bool {
+        let fast = self.ids(|replica| replica.votes && replica.is_present && replica.is_fast);
+        self.ids(|replica| replica.votes).len() < 2 * fast.len()
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -202,7 +220,8 @@ impl ReplicaSet {
             let matched = best.and_then(|(_, replica)| replica.matched).unwrap_or(0);
             let id = best.map(|(id, _)| *id);
             let lag = self.committed.saturating_sub(matched);
-            ReplicaStatus { node: node.clone(), state, id, lag }
+            let has_reverted = best.is_some_and(|(_, replica)| replica.has_reverted);
+            ReplicaStatus { node: node.clone(), state, id, lag, has_reverted }
         };
         let all = self.replicas.values().map(|replica| &replica.node).filter(|_| !self.is_settled);
         let nodes = BTreeSet::from_iter(self.wanted.iter().chain(voters).chain(all));

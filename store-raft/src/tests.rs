@@ -64,7 +64,7 @@ async fn log_and_reads_wait_for_no_checkpoint_and_no_merge() {
         disk.submit(worker, move |_| blocked.recv().or(Ok(())));
         block
     });
-    log.save_vote(&Vote::new(1, 1)).await.unwrap();
+    log.save_vote(&Vote::new(1.into(), 1)).await.unwrap();
     let found = machine.query(Query::Export { after: None, limit: 9 }).await;
     assert!(matches!(found, Ok(Answer::Rows(rows)) if rows.len() == 1));
 }
@@ -94,10 +94,12 @@ async fn sweep_waits_for_room_and_survives_a_restart() {
 
 #[test]
 fn late_transfer_spares_a_later_leader() {
-    let leadership_transfer_from = Some(Vote::new_committed(4, 1));
+    let leadership_transfer_from = Some(Vote::new_committed(4.into(), 1));
     let request =
-        VoteRequest { vote: Vote::new(5, 2), last_log_id: None, leadership_transfer_from };
-    for (own, yields) in [(Vote::new_committed(4, 1), true), (Vote::new_committed(5, 1), false)] {
+        VoteRequest { vote: Vote::new(5.into(), 2), last_log_id: None, leadership_transfer_from };
+    for (own, yields) in
+        [(Vote::new_committed(4.into(), 1), true), (Vote::new_committed(5.into(), 1), false)]
+    {
         let seen = Candidacy::new(&request).for_voter(own);
         assert_eq!(seen.leadership_transfer_from, yields.then_some(own));
     }

@@ -149,7 +149,12 @@ async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
     let Status { leader, committed, replicas, .. } = raft.status().await?;
     let mut report = format!("{leader} leads, at entry {committed}\n");
     for replica in replicas {
-        writeln!(report, "{}: {:?}, {} entries behind", replica.node, replica.state, replica.lag)?;
+        let loss = if replica.has_reverted { ", has lost confirmed entries" } else { "" };
+        writeln!(
+            report,
+            "{}: {:?}, {} entries behind{loss}",
+            replica.node, replica.state, replica.lag
+        )?;
     }
     Ok(report)
 }

@@ -16,6 +16,9 @@ const LOCK: &str = "lock";
 /// Ends the name of a small file until it is whole.
 const DRAFT: &str = ".partial";
 
+/// Begins the name of a directory beside the store, which holds an earlier replica.
+const SET_ASIDE: &str = "set-aside-";
+
 pub(super) struct Folder {
     path: PathBuf,
     shared: Arc<Shared>,
@@ -88,6 +91,13 @@ impl Volume for Folder {
     #[cfg(not(unix))]
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+
+    fn find_set_aside(&self) -> Option<String> {
+        let mut entries = fs::read_dir(self.path.parent()?).ok()?.flatten();
+        let found =
+            entries.find(|entry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE));
+        Some(found?.path().display().to_string())
     }
 
     fn interrupt(&self) {
@@ -169,6 +179,13 @@ fn sync_name(path: &Path) -> io::Result<()> {
 pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
     fs::rename(partial, path)?;
     sync_name(path)
+}
+
+/// Moves a closed store into a new directory beside it, from which a backup can be recovered.
+pub(super) fn set_aside(path: &Path, number: u64) -> io::Result<()> {
+    let directory = path.with_file_name(format!("{SET_ASIDE}{number:016x}"));
+    create_private(&directory)?;
+    publish(path, &directory.join(path.file_name().expect("a store has a name")))
 }
 
 /// Copies a directory that no program writes, and needs no right to write it. Syncs nothing.

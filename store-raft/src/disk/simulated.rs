@@ -21,7 +21,7 @@ pub struct SimulatedDisk(Arc<Mutex<Device>>);
 
 type Content = RedBlackTreeMapSync<Vec<u8>, Vec<u8>>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Device {
     files: BTreeMap<String, StoredFile>,
     trees: BTreeMap<String, Content>,
@@ -29,11 +29,12 @@ struct Device {
     user: u64,
     delay: Duration,
     hangs: bool,
+    has_set_aside: bool,
     /// How many further writes and syncs succeed; `None` for all.
     writes_left: Option<u32>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct StoredFile {
     synced: Vec<u8>,
     /// The offset and the bytes of each write since the last sync, oldest first.
@@ -76,6 +77,36 @@ impl SimulatedDisk {
         let device = lock(&self.0);
         let files: usize = device.files.values().map(|file| file.synced.len()).sum();
         files + device.trees.values().map(content_size).sum::<usize>()
+    }
+
+    /// Returns a separate disk with the present content and faults.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(lock(&self.0).clone())))
+    }
+
+    /// Flips a bit of `bytes` in the synced part of the log. Returns whether it has found them.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `bytes` is empty.
+    pub fn damage(&self, bytes: &[u8]) -> bool {
+        for StoredFile { synced, .. } in lock(&self.0).files.values_mut() {
+            if let Some(offset) = synced.windows(bytes.len()).position(|part| part == bytes) {
+                synced[offset] ^= 1;
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The model keeps nothing of the old files.
+    pub(super) fn set_aside(&self) {
+        self.crash();
+        let mut device = lock(&self.0);
+        device.files.clear();
+        device.trees.clear();
+        device.has_set_aside = true;
     }
 
     /// Loses what was not synced, and fails all further operations of the running node.
@@ -194,6 +225,10 @@ impl Volume for Attachment {
 
     fn free_bytes(&self) -> Option<u64> {
         lock(&self.disk.0).writes_left.map(|_| 0)
+    }
+
+    fn find_set_aside(&self) -> Option<String> {
+        lock(&self.disk.0).has_set_aside.then(|| "the simulated disk".into())
     }
 
     fn interrupt(&self) {}

@@ -14,7 +14,14 @@ fn any_node() -> impl Strategy<Value = NodeId> {
 fn any_replica() -> impl Strategy<Value = ReplicaProgress> {
     let matched = prop::option::weighted(0.9, RECENT - 1..=RECENT + 1);
     (any_node(), any::<bool>(), prop::bool::weighted(0.7), matched).prop_map(
-        |(node, votes, is_present, matched)| ReplicaProgress { node, votes, is_present, matched },
+        |(node, votes, is_present, matched)| ReplicaProgress {
+            node,
+            votes,
+            is_present,
+            matched,
+            is_fast: true,
+            has_reverted: false,
+        },
     )
 }
 

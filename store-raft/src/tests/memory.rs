@@ -21,7 +21,7 @@ use crate::runtime::Scope;
 use crate::wire::Wire;
 
 fn log_id(index: u64) -> LogId {
-    LogId::new(Vote::new(1, 1).leader_id, index)
+    LogId::new(Vote::new(1.into(), 1).leader_id, index)
 }
 
 /// Entry 0 opens the shard. Each other one gives `rows` so many `bytes`, or removes them.
@@ -134,14 +134,14 @@ async fn follower_takes_few_entries_while_its_checkpoint_hangs() {
     let replica = Replica::start(setup, wire, runtime, scope).await.unwrap();
     let takes_mib = async |index: u64| {
         let request = AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
+            vote: Vote::new_committed(1.into(), 1),
             prev_log_id: index.checked_sub(1).map(log_id),
             entries: vec![entry(index, 0..1, Some(1 << 20))],
             leader_commit: Some(log_id(index)),
         };
         let answer = Arc::clone(&replica).follow(Rpc::Append(request));
         let answer = timeout(Duration::from_secs(5), answer).await;
-        matches!(answer, Ok(Some(Answer::Appended(Appended::Success))))
+        matches!(answer, Ok(Some(Answer::Appended(Appended::Success { .. }))))
     };
 
     rows.set_hanging(true);

@@ -13,6 +13,8 @@ use ordu_transport_tcp::TokioNet;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use crate::raw::persist;
+
 pub(crate) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 pub(crate) const KEYS: u64 = 6;
 
@@ -192,10 +194,14 @@ impl Cluster {
         &self.running[index].as_ref().unwrap().1
     }
 
+    pub(crate) async fn leader_seen_by(&self, index: usize) -> usize {
+        let leader = persist(async || self.raft(index).status().await).await.leader;
+        NAMES.iter().position(|name| *name == leader.as_str()).unwrap()
+    }
+
     /// Returns the three replicas, the leader first.
     pub(crate) async fn roles(&self) -> [usize; 3] {
-        let leader = self.raft(0).status().await.unwrap().leader;
-        let first = NAMES.iter().position(|name| *name == leader.as_str()).unwrap();
+        let first = self.leader_seen_by(0).await;
         [0, 1, 2].map(|offset| (first + offset) % 3)
     }
 

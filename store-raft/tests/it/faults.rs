@@ -251,19 +251,3 @@ async fn replica_with_a_failed_disk_stays_stopped_until_its_node_restarts() {
     cluster.crash(follower).await;
     add(cluster.node(leader), 3).await;
 }
-
-#[tokio::test(start_paused = true)]
-async fn store_elects_and_keeps_a_leader_at_the_longest_round_trip() {
-    let mut cluster = Cluster::formed().await;
-    for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
-        let from = cluster.node(from).id();
-        let to = cluster.node(to).id();
-        cluster.network.hub.delay(from, to, Duration::from_millis(48));
-    }
-    let [leader, follower, _] = cluster.roles().await;
-    pass(30).await;
-    add(cluster.node(follower), 2).await;
-    assert_eq!(cluster.roles().await[0], leader);
-    cluster.crash(leader).await;
-    add(cluster.node(follower), 3).await;
-}

@@ -8,4 +8,6 @@ mod erasure;
 mod faults;
 mod files;
 mod kills;
+mod losses;
 mod raw;
+mod sickness;

@@ -11,7 +11,7 @@ use crate::protocol::{Command, Identity};
 
 /// Has about `bytes` bytes. The term tells entries with one index apart.
 fn entry(term: u64, index: u64, bytes: usize) -> Entry {
-    let log_id = LogId::new(Vote::new(term, 1).leader_id, index);
+    let log_id = LogId::new(Vote::new(term.into(), 1).leader_id, index);
     let command = Command::Open(vec![Shard::new(&"k".repeat(bytes), 0, 1)]);
     Entry { log_id, payload: EntryPayload::Normal(command) }
 }
@@ -76,7 +76,7 @@ fn take(
             content.entries.extend(entries.iter().map(|entry| entry.log_id));
             log.append(volume, &entries)
         }
-        Step::Vote => log.save_vote(volume, *content.vote.insert(Vote::new(term, 1))),
+        Step::Vote => log.save_vote(volume, *content.vote.insert(Vote::new(term.into(), 1))),
         Step::Truncate(count) => {
             content.entries.truncate(content.entries.len().saturating_sub(*count));
             log.truncate(volume, content.next_index())
@@ -139,7 +139,7 @@ fn small_log() -> Arc<dyn Volume> {
     let mut log = Segments::open(&directory).unwrap();
     let identity = Some(Identity { group_id: 1, replica: 1 });
     directory.relabel(|label| label.identity = identity).unwrap();
-    log.save_vote(&*volume, Vote::new(3, 1)).unwrap();
+    log.save_vote(&*volume, Vote::new(3.into(), 1)).unwrap();
     log.append(&*volume, &[entry(1, 0, 3), entry(1, 1, 3)]).unwrap();
     log.close_segment(&*volume).unwrap();
     log.append(&*volume, &[entry(2, 2, 3), entry(3, 3, 3)]).unwrap();

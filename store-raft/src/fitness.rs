@@ -1,0 +1,148 @@
+//! Decides what a replica does about a slow disk, or as a leader without a majority. It does no
+//! I/O. It counts ticks of 100 ms, and a frozen node misses its ticks.
+
+use std::collections::VecDeque;
+
+/// A job of the log that so many ticks have seen is a **stall**.
+const STALL_TICKS: u64 = 4;
+
+/// A stall counts for so long after its end.
+const MEMORY_TICKS: u64 = 80;
+
+/// A disk is slow if several stalls add up to this.
+const SLOW_TICKS: u64 = 20;
+
+/// A disk hangs if one job takes so long.
+const HANG_TICKS: u64 = 15;
+const CHECKPOINT_HANG_TICKS: u64 = 300;
+
+/// An election, and the beginning of a segment, each take up to so many stalls in a row.
+const STALLS_IN_A_ROW: u64 = 4;
+
+/// A replica hands the lead over at most once in this time.
+const HAND_OVER_TICKS: u64 = 300;
+
+/// A leader without a majority goes on for this time. Then it is quiet and calls by turns, each
+/// for longer than a follower waits before an election.
+const GRACE_TICKS: u64 = 10;
+const QUIET_TICKS: u64 = 15;
+
+/// How long the jobs of the log have taken lately.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Pace {
+    /// It has had no stall. Only such a replica takes the lead from a slow one.
+    #[default]
+    Fast,
+    Uneven,
+    Slow,
+}
+
+/// The number of the job that each worker runs.
+#[derive(Clone, Copy)]
+pub(crate) struct Jobs {
+    pub(crate) log: Option<u64>,
+    pub(crate) read: Option<u64>,
+    pub(crate) write: Option<u64>,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Standing {
+    Leads,
+    LacksMajority,
+    /// It has heard a leader or changed its vote since the last tick.
+    Follows,
+    Waits,
+}
+
+/// What a replica does until the next tick.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Conduct {
+    pub(crate) pace: Pace,
+    /// Its disk hangs. It sends and answers nothing, so that the others elect a new leader.
+    pub(crate) is_muted: bool,
+    /// It sends no entries and no heartbeats. A follower that hears it would vote for no other.
+    pub(crate) is_quiet: bool,
+    /// It begins no election. So a faster replica wins, and an election among slow ones can end.
+    pub(crate) holds_back: bool,
+}
+
+/// Counts the ticks that have seen the same job.
+#[derive(Default)]
+struct JobWatch {
+    job: Option<u64>,
+    ticks: u64,
+}
+
+impl JobWatch {
+    /// Returns the ticks of a job that has ended.
+    fn tick(&mut self, job: Option<u64>) -> Option<u64> {
+        let has_changed = std::mem::replace(&mut self.job, job) != job;
+        let ended = has_changed.then(|| std::mem::take(&mut self.ticks));
+        self.ticks += u64::from(job.is_some());
+        ended
+    }
+}
+
+struct Stall {
+    ticks: u64,
+    ended_at: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Fitness {
+    now: u64,
+    log: JobWatch,
+    read: JobWatch,
+    write: JobWatch,
+    /// The oldest comes first.
+    stalls: VecDeque<Stall>,
+    /// For how long the replica has waited for an election, with its log at rest.
+    waiting_ticks: u64,
+    /// For how long it has led without a majority.
+    lonely_ticks: u64,
+    handed_over_at: Option<u64>,
+}
+
+impl Fitness {
+    pub(crate) fn tick(&mut self, jobs: Jobs, standing: Standing) -> Conduct {
+        self.now += 1;
+        self.read.tick(jobs.read);
+        self.write.tick(jobs.write);
+        if let Some(ticks) = self.log.tick(jobs.log).filter(|ticks| STALL_TICKS <= *ticks) {
+            self.stalls.push_back(Stall { ticks, ended_at: self.now });
+        }
+        self.stalls.retain(|stall| self.now < stall.ended_at + MEMORY_TICKS);
+        let current = Some(self.log.ticks).filter(|ticks| STALL_TICKS <= *ticks);
+        let is_waiting = current.is_none() && standing != Standing::Follows;
+        self.waiting_ticks = if is_waiting { self.waiting_ticks + 1 } else { 0 };
+        let is_lonely = standing == Standing::LacksMajority;
+        self.lonely_ticks = if is_lonely { self.lonely_ticks + 1 } else { 0 };
+
+        let mut stalls = Vec::from_iter(self.stalls.iter().map(|stall| stall.ticks).chain(current));
+        stalls.sort_unstable();
+        let pace = match stalls[..] {
+            [] => Pace::Fast,
+            [_, _, ..] if SLOW_TICKS <= stalls.iter().sum::<u64>() => Pace::Slow,
+            [_, ..] => Pace::Uneven,
+        };
+        // The longest stall can be a hang, which says nothing about the next job.
+        let patience = stalls.iter().nth_back(1).map_or(0, |ticks| STALLS_IN_A_ROW * ticks);
+        let overtime = self.lonely_ticks.checked_sub(GRACE_TICKS + patience);
+        Conduct {
+            pace,
+            is_muted: HANG_TICKS + patience < self.log.ticks.max(self.read.ticks)
+                || CHECKPOINT_HANG_TICKS < self.write.ticks,
+            is_quiet: overtime.is_some_and(|ticks| (ticks / QUIET_TICKS).is_multiple_of(2)),
+            holds_back: self.waiting_ticks < patience,
+        }
+    }
+
+    /// Returns `false` if the last one is too recent.
+    pub(crate) fn begin_hand_over(&mut self) -> bool {
+        let is_allowed = self.handed_over_at.is_none_or(|at| at + HAND_OVER_TICKS <= self.now);
+        if is_allowed {
+            self.handed_over_at = Some(self.now);
+        }
+        is_allowed
+    }
+}

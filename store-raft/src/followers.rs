@@ -1,0 +1,64 @@
+//! What the answers of its followers tell a leader, beyond what openraft keeps. It does no I/O.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ordu::Time;
+
+use crate::protocol::Vote;
+
+/// How long the status shows that a replica has lost entries.
+const REPORT_TIME: Duration = Duration::from_secs(3_600);
+
+#[derive(Default)]
+pub(crate) struct Followers {
+    /// The latest vote with which this replica has led.
+    vote: Option<Vote>,
+    by_id: BTreeMap<u64, Follower>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Follower {
+    /// The highest index that it has confirmed.
+    confirmed: Option<u64>,
+    is_fast: bool,
+    reverted_at: Option<Time>,
+}
+
+impl Followers {
+    /// Returns `None` for the vote of an earlier term.
+    pub(crate) fn get_mut(&mut self, vote: Vote, id: u64) -> Option<&mut Follower> {
+        if self.vote < Some(vote) {
+            *self = Self { vote: Some(vote), by_id: BTreeMap::new() };
+        }
+        (self.vote == Some(vote)).then(|| self.by_id.entry(id).or_default())
+    }
+
+    pub(crate) fn get(&self, vote: Vote, id: u64) -> Follower {
+        self.by_id.get(&id).filter(|_| self.vote == Some(vote)).copied().unwrap_or_default()
+    }
+}
+
+impl Follower {
+    pub(crate) fn confirm(&mut self, index: Option<u64>, is_fast: bool) {
+        self.confirmed = self.confirmed.max(index);
+        self.is_fast = is_fast;
+    }
+
+    pub(crate) fn revert(&mut self, now: Time) {
+        self.confirmed = None;
+        self.reverted_at = Some(now);
+    }
+
+    pub(crate) fn has_confirmed(&self, index: u64) -> bool {
+        Some(index) <= self.confirmed
+    }
+
+    pub(crate) fn is_fast(&self) -> bool {
+        self.is_fast
+    }
+
+    pub(crate) fn has_reverted(&self, now: Time) -> bool {
+        self.reverted_at.is_some_and(|at| now < at + REPORT_TIME)
+    }
+}
