@@ -249,7 +249,10 @@ pub enum CallError {
     #[error(transparent)]
     NotStarted(Box<StartChildError>),
     /// No node has run the shard of the entity before the deadline. Nothing was delivered.
-    #[error("no node runs this entity of kind {kind:?}; check `NodeBuilder::entity`, and health")]
+    #[error(
+        "no node runs this entity of kind {kind:?} yet; try again, and if this lasts, check \
+         `NodeBuilder::entity` and health"
+    )]
     NoShard {
         /// The kind of the entity.
         kind: String,
@@ -332,6 +335,16 @@ pub enum CallError {
     /// The call has not run, and the node drops the attempt.
     #[error("the entity does not wait for this attempt of its job any more")]
     JobSuperseded,
+    /// The store has lost writes that it had confirmed, for example in a failover to a standby that
+    /// lagged. The call has not run. The shard serves again once an operator accepts the loss.
+    #[error(
+        "the store has lost answered writes of {shard}, so that shard has halted; bring the \
+         writes back, or accept the loss with `ordu accept-lost-writes`"
+    )]
+    WritesLost {
+        /// The name of the shard of the entity.
+        shard: String,
+    },
 }
 
 impl CallError {
@@ -361,6 +374,7 @@ impl CallError {
             | Self::WriteInTurn { .. }
             | Self::WriteWithoutKey { .. }
             | Self::JobSuperseded
+            | Self::WritesLost { .. }
             | Self::Refused { .. }
             | Self::Discarded { .. }
             | Self::Unreachable { .. }

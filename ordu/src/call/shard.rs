@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Request, Response};
-use ordu_core::{CallError, Name};
+use ordu_core::entity::{Next, Request, Response, Retries};
+use ordu_core::{CallError, Name, RequestError};
 use serde::{Deserialize, Serialize};
 
 use crate::call::options::CallOptions;
@@ -12,14 +12,16 @@ use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::message::Message;
 use crate::encoding::{EncodingError, decode_own};
+use crate::instance::delivery::ReplyCell;
 use crate::node::Node;
 use crate::node::decoder::take_with;
-use crate::store::{Key, Shard};
+use crate::node::seen_commits::SeenCommit;
+use crate::store::{CommitId, Key, Shard};
 
 /// The supervisor of all shards.
 pub(crate) const SHARDS: &str = "shards";
 
-/// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`Response`].
+/// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`ShardReply`].
 pub(crate) const SHARD_METHOD: &str = "entity";
 
 /// After this time, the shard has found the messages of a hint by itself.
@@ -43,28 +45,100 @@ pub(crate) enum ShardRequest {
     Hint(Vec<Key>),
     /// Asks for which entities the turn of this one waits.
     AwaitedReads(Name),
+    /// The sender has seen this commit of the shard.
+    Seen {
+        store_id: u64,
+        commit: CommitId,
+    },
+    AcceptLoss,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShardReply {
+    pub(crate) response: Response,
+    /// The response reveals no later commit.
+    pub(crate) seen: CommitId,
+}
+
+/// The way to answer a [`ShardRequest`].
+pub(crate) struct ShardCaller {
+    cell: ReplyCell,
+    /// `None` unless the caller uses the store of the shard.
+    seen: Option<SeenCommit>,
+}
+
+impl ShardCaller {
+    pub(crate) fn new(cell: ReplyCell, seen: Option<SeenCommit>) -> Self {
+        Self { cell, seen }
+    }
+
+    pub(crate) fn respond(self, response: Response) {
+        // A refusal must not replace the caller's evidence of a lost commit by a later one.
+        let is_answer = matches!(response, Response::Reply(_) | Response::Exists(_));
+        let seen = self.seen.filter(|_| is_answer).map(|seen| seen.get()).unwrap_or_default();
+        self.cell.reply(Box::new(ShardReply { response, seen }));
+    }
 }
 
 pub(super) async fn attempt(
-    route: &Route,
+    node: &Node,
+    shard: &Shard,
     request: ShardRequest,
     options: &CallOptions,
 ) -> Result<Response, CallError> {
     let mut message = Some(Message::Moved(&("", SHARD_METHOD), Box::new(request)));
-    let response = route.transmit(&mut message, options).await.map_err(|error| *error)?;
-    take_with(route.node(), response, decode_own).map_err(malformed)
+    let reply = route(node, shard).transmit(&mut message, options).await.map_err(|error| *error)?;
+    let ShardReply { response, seen } = take_with(node, reply, decode_own).map_err(malformed)?;
+    if seen != CommitId::default() {
+        node.entity_store().seen_commits().raise(shard, seen);
+    }
+    Ok(response)
 }
 
 /// Tells the owner of `shard` that these entities have new messages. A failure only delays them.
 pub(crate) async fn hint(node: &Node, shard: &Shard, keys: Vec<Key>) {
-    let options = CallOptions::new(node.runtime().now(), HINT_TIMEOUT);
-    let options = CallOptions { is_admitted: true, delays_leave: false, ..options };
-    attempt(&route(node, shard), ShardRequest::Hint(keys), &options).await.ok();
+    notify(node, shard, ShardRequest::Hint(keys)).await;
 }
 
-pub(super) fn route_of(node: &Node, kind: &str, key: &Key) -> Arc<Route> {
+/// Tells the owner of `shard` the highest commit that this node has seen. Returns whether that has
+/// arrived.
+pub(crate) async fn tell_seen(node: &Node, shard: &Shard, store_id: u64) -> bool {
+    let commit = node.entity_store().seen_commits().get(shard);
+    notify(node, shard, ShardRequest::Seen { store_id, commit }).await
+}
+
+async fn notify(node: &Node, shard: &Shard, request: ShardRequest) -> bool {
+    let options = CallOptions::new(node.runtime().now(), HINT_TIMEOUT);
+    let options = CallOptions { is_admitted: true, delays_leave: false, ..options };
+    attempt(node, shard, request, &options).await.is_ok()
+}
+
+/// Lets `shard` serve again, and returns whether it was halted.
+pub(crate) async fn accept_loss(
+    node: &Node,
+    shard: &Shard,
+    options: &CallOptions,
+) -> Result<bool, CallError> {
+    let runtime = node.runtime();
+    let name = Name::new(shard.to_string()).map_err(RequestError::from)?;
+    let kind = shard.kind().to_owned().into();
+    let mut retries = Retries::new(kind, name, options.began, options.deadline, 0);
+    loop {
+        let response = attempt(node, shard, ShardRequest::AcceptLoss, options).await;
+        match retries.handle(runtime.now(), response) {
+            Next::Exists(was_halted) => return Ok(was_halted),
+            Next::Reply(_) => {
+                return Err(CallError::MalformedReply { reason: "a reply of a shard".into() });
+            }
+            Next::Fail(error) => return Err(error),
+            Next::Repeat { at, .. } => runtime.sleep_until(at).await,
+        }
+    }
+}
+
+pub(super) fn of(node: &Node, kind: &str, key: &Key) -> Shard {
     let count = node.entity_store().shards();
-    route(node, &Shard::new(kind, key.shard(count), count))
+    Shard::new(kind, key.shard(count), count)
 }
 
 fn route(node: &Node, shard: &Shard) -> Arc<Route> {

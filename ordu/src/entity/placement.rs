@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::placement::Placement;
-use ordu_core::{Map, MemberStatus, Scope, Set, Time};
+use ordu_core::placement::{Fitness, Placement};
+use ordu_core::{ChildView, Map, MemberId, MemberStatus, MemberView, Scope, Set, Time};
 
 use crate::call::shard::SHARDS;
+use crate::encoding::decode_own;
 use crate::node::Node;
+use crate::node::entity_store::SHARD_SUFFIX;
 use crate::process::supervisor::Supervisor;
 use crate::store::Shard;
 
@@ -23,14 +25,12 @@ const RETIRE_PERIOD: Duration = Duration::from_secs(10);
 /// How long no member must have had a kind, so that a restart of its only node keeps the shards.
 const RETIRE_AFTER: Duration = Duration::from_secs(60);
 
-const KIND_SUFFIX: &str = "/shard";
-
 /// A shard sets the deadlines of its stop itself, so its supervisor must not cut it off.
 const GRACE: Duration = Duration::from_secs(24 * 3_600);
 
 /// Returns the kind of the children that run the entities of `kind`.
 pub(crate) fn shard_kind(kind: &str) -> String {
-    format!("{kind}{KIND_SUFFIX}")
+    format!("{kind}{SHARD_SUFFIX}")
 }
 
 /// Starts the task that retires shards. Each node runs it, because the last node with an entity or
@@ -43,12 +43,19 @@ pub(crate) fn start_retirement(node: &Node) {
 /// Waits until this node has created its missing shards for the first time, so that the first call
 /// does not wait behind thousands of starts. Ends by `deadline`, and after [`FIRST_ROUND_WAIT`].
 pub(crate) async fn wait_for_first_round(node: &Node, deadline: Time) {
-    let own = node.view().read().members.get(node.id()).cloned();
-    if own.is_some_and(|own| own.kinds.iter().any(|kind| kind.ends_with(KIND_SUFFIX))) {
+    if runs_shards(node) {
         let deadline = deadline.min(node.runtime().now() + FIRST_ROUND_WAIT);
         let created = node.until_stopped(node.lifecycle().shards_created());
         node.scheduler().until(deadline, created).await;
     }
+}
+
+/// Returns whether this node has a kind of entity, and a role that runs children.
+pub(super) fn runs_shards(node: &Node) -> bool {
+    let members = &node.view().read().members;
+    members
+        .get(node.id())
+        .is_some_and(|own| own.kinds.iter().any(|kind| kind.ends_with(SHARD_SUFFIX)))
 }
 
 /// Returns whether a member has the kind of entity `kind`. One that is down counts too.
@@ -57,15 +64,64 @@ pub(crate) fn has_kind(node: &Node, kind: &str) -> bool {
     node.view().read().members.values().any(|member| member.kinds.contains(&shards))
 }
 
+/// Returns the shards of the kinds that members have. It needs no store on this node.
+pub(super) fn all_shards(node: &Node) -> Vec<Shard> {
+    let mut counts = Map::<String, u32>::new();
+    for child in Supervisor::new(node, SHARDS).children() {
+        *counts.get_or_default(child.kind) += 1;
+    }
+    let mut shards = Vec::new();
+    for (kind, count) in counts {
+        if let Some(kind) = kind.strip_suffix(SHARD_SUFFIX).filter(|kind| has_kind(node, kind)) {
+            shards.extend((0..count).map(|number| Shard::new(kind, number, count)));
+        }
+    }
+    shards
+}
+
 /// Returns whether other members can take all shards of this node.
 pub(crate) fn has_heir(node: &Node) -> bool {
+    has_heirs_with(node, |_| true)
+}
+
+/// Like [`has_heir`], for members that are fit.
+pub(super) fn has_fit_heir(node: &Node) -> bool {
+    has_heirs_with(node, |fitness| fitness == Fitness::Fit)
+}
+
+fn has_heirs_with(node: &Node, is_enough: fn(Fitness) -> bool) -> bool {
     let members = &node.view().read().members;
     let is_taken = |kind: &String| {
         let mut others = members.values().filter(|member| member.node != *node.id());
-        others.any(|member| member.status == MemberStatus::Alive && member.kinds.contains(kind))
+        others.any(|member| {
+            member.status == MemberStatus::Alive && member.fitness_for(kind).is_some_and(is_enough)
+        })
     };
     let own = members.get(node.id()).into_iter().flat_map(|own| &own.kinds);
-    own.filter(|kind| kind.ends_with(KIND_SUFFIX)).all(is_taken)
+    own.filter(|kind| kind.ends_with(SHARD_SUFFIX)).all(is_taken)
+}
+
+/// Returns the members that are not down, as the machines of entities identify them.
+pub(super) fn members_up(node: &Node) -> Vec<u64> {
+    let key = |member: &MemberView| MemberId::new(member.node.clone(), member.incarnation).key().0;
+    let members = &node.view().read().members;
+    members.values().filter(|member| member.status != MemberStatus::Down).map(key).collect()
+}
+
+/// Returns whether the cluster uses the store of this node, and records that. One shard tells.
+pub(super) async fn check_store(node: &Node) -> bool {
+    let store = node.entity_store();
+    let is_right = store_of_a_shard(node).await.is_none_or(|id| store.meet(id).is_ok());
+    store.standing().set_wrong_store(!is_right);
+    is_right
+}
+
+async fn store_of_a_shard(node: &Node) -> Option<u64> {
+    let scope = Scope::named(SHARDS);
+    let is_shard = |child: &ChildView| child.kind.ends_with(SHARD_SUFFIX);
+    let shard = node.view().read().scope(scope).children.views().find(is_shard)?;
+    let spec = node.requests().inspect(move |machine| machine.spec(scope, shard.id)).await??;
+    decode_own::<(u32, u64)>(&spec.args).ok().map(|(_, store_id)| store_id)
 }
 
 /// Keeps `count` shards of each of `kinds` running, because a shard without callers must still fire
@@ -76,6 +132,10 @@ pub(super) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
     loop {
         while node.lifecycle().ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
             runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
+        }
+        if !kinds.is_empty() && !check_store(node).await {
+            runtime.sleep_until(runtime.now() + ENSURE_PERIOD).await;
+            continue;
         }
         let mut starts = Vec::new();
         for kind in kinds {
@@ -123,7 +183,7 @@ fn abandoned_kinds(node: &Node) -> Set<String> {
     let tables = node.view().read();
     let mut waiting = Set::new();
     for (kind, runs) in tables.scope(Scope::named(SHARDS)).children.kinds() {
-        if !runs && kind.ends_with(KIND_SUFFIX) {
+        if !runs && kind.ends_with(SHARD_SUFFIX) {
             waiting.insert(kind);
         }
     }

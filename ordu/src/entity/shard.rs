@@ -10,17 +10,19 @@ use tokio::select;
 use tokio::sync::Semaphore;
 
 use crate::call::deadlock::VISITS_MAX;
-use crate::call::shard::{KeysQuery, ShardRequest};
+use crate::call::shard::{KeysQuery, ShardCaller, ShardRequest};
 use crate::encoding::decode_own;
+use crate::entity::clock_rounds::wait_until_settled;
 use crate::entity::driver::{Ownership, ShardDriver};
 use crate::entity::kind::EntityKind;
-use crate::entity::store_calls;
 use crate::entity::turn::encode_reply;
+use crate::entity::{heartbeats, store_calls};
 use crate::instance::Incoming;
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::node::decoder::take_with;
 use crate::node::local::LocalProcess;
+use crate::node::seen_commits::SeenCommit;
 use crate::process::runner::ProcessFn;
 use crate::store::{Key, Shard};
 
@@ -61,6 +63,7 @@ struct ShardChild {
     /// The store for which the shard was created.
     store_id: u64,
     scans: Arc<Semaphore>,
+    seen: SeenCommit,
 }
 
 impl ShardChild {
@@ -77,9 +80,10 @@ impl ShardChild {
             |(number, id): &(u32, u64)| number < count && store.id().is_none_or(|own| own == *id);
         let Some((number, store_id)) = decode_own(&local.instance().args()).ok().filter(is_ours)
         else {
-            return Err(store.gauges().meet_other_store());
+            return Err(store.standing().meet_other_store());
         };
         let shard = Shard::new(kind.name(), number, *count);
+        let seen = store.seen_commits().entry(&shard);
         Ok(Self {
             local,
             kind: Arc::clone(kind),
@@ -87,49 +91,73 @@ impl ShardChild {
             shard,
             store_id,
             scans: Arc::clone(scans),
+            seen,
         })
     }
 
     async fn run(self) -> ProcessEvent {
         self.local.report_started().await;
-        if let Err(end) = self.wait_for_store().await {
-            return end;
+        loop {
+            if let Err(end) = self.wait_for_store().await {
+                return end;
+            }
+            if let Some(end) = self.serve().await {
+                return end;
+            }
         }
+    }
+
+    /// Owns the shard until its release. Returns `None` if the node has yielded it to a rival.
+    async fn serve(&self) -> Option<ProcessEvent> {
+        let standing = self.local.node().entity_store().standing();
         let ownership = self.driver.own(&self.local, &self.kind, self.shard.clone(), self.store_id);
         let mut released = pin!(ownership.released());
-        let mut end = ProcessEvent::Exited { failure: None };
+        let mut end = None;
         loop {
             select! {
                 biased;
-                () = &mut released => return end,
+                () = &mut released => {
+                    let exit = ProcessEvent::Exited { failure: None };
+                    return end.or(standing.may_own().then_some(exit));
+                }
                 next = self.local.instance().next() => match next {
                     Ok(Incoming::Message(delivery)) => self.receive(&ownership, delivery),
                     Ok(Incoming::Stop(reason)) => {
-                        end = STOPPED;
+                        end = Some(STOPPED);
                         let grace = self.grace(&reason);
+                        let must_hurry = heartbeats::must_hurry(self.local.node());
+                        let grace = if must_hurry { Duration::ZERO } else { grace };
                         self.driver.handle(Input::Release { id: ownership.id(), grace });
                     }
                     Ok(Incoming::Question(_) | Incoming::Merge(_)) => (),
-                    Err(end) => return end,
+                    Err(end) => return Some(end),
                 },
             }
         }
     }
 
-    /// Waits until an embedded store is there, and sends callers away meanwhile.
+    /// Waits until the node may open shards in its store, and sends callers away meanwhile.
     async fn wait_for_store(&self) -> Result<(), ProcessEvent> {
         let store = self.local.node().entity_store();
+        let mut admitted = pin!(async {
+            let id = store.wait_for_id().await;
+            wait_until_settled(self.local.node()).await;
+            store.standing().wait_until_may_own().await;
+            id
+        });
         let id = loop {
             select! {
                 biased;
-                id = store.wait_for_id() => break id,
+                id = &mut admitted => break id,
                 next = self.local.instance().next() => if let Incoming::Stop(_) = next? {
                     return Err(STOPPED);
                 },
             }
         };
         if id != self.store_id {
-            return Err(ProcessEvent::Exited { failure: Some(store.gauges().meet_other_store()) });
+            return Err(ProcessEvent::Exited {
+                failure: Some(store.standing().meet_other_store()),
+            });
         }
         Ok(())
     }
@@ -164,24 +192,37 @@ impl ShardChild {
             }
             Ok(ShardRequest::Hint(keys)) => {
                 self.driver.handle(Input::Hint(ownership.id(), keys));
-                return caller.reply(Box::new(Response::Reply(Blob::default())));
+                return respond(caller, Response::Reply(Blob::default()));
             }
             Ok(ShardRequest::AwaitedReads(key)) => {
                 let reader = entity_entry(self.kind.name(), &key);
                 let awaited = node.entity_store().awaited_reads().of(reader, VISITS_MAX);
                 let reply =
                     encode_reply(&awaited).map_or_else(Response::Discarded, Response::Reply);
-                return caller.reply(Box::new(reply));
+                return respond(caller, reply);
+            }
+            Ok(ShardRequest::Seen { store_id, commit }) => {
+                if store_id == self.store_id {
+                    self.driver.handle(Input::Seen(ownership.id(), commit));
+                }
+                return respond(caller, Response::Reply(Blob::default()));
+            }
+            Ok(ShardRequest::AcceptLoss) => {
+                let deadline = caller.deadline().unwrap_or_default();
+                let caller = ShardCaller::new(caller, None);
+                let id = ownership.id();
+                return self.driver.handle(Input::AcceptLoss { id, caller, deadline });
             }
             Err(error) => return caller.fail(CallFailure::Malformed { reason: error.to_string() }),
         };
         let context = caller.begin().expect("the call has not begun");
+        let seen = (request.store_id == Some(self.store_id)).then(|| self.seen.clone());
         let arrival = Arrival {
             method: self.kind.method_of(&request.action).unwrap_or(u16::MAX),
             request,
             at: since.unwrap_or_else(|| node.runtime().now()),
             deadline: context.until,
-            caller,
+            caller: ShardCaller::new(caller, seen),
             context,
         };
         self.driver.handle(Input::Request(ownership.id(), arrival));
@@ -190,10 +231,10 @@ impl ShardChild {
     /// Reads keys of all shards of the kind. That needs no epoch.
     fn list(&self, store_id: Option<u64>, query: KeysQuery, caller: ReplyCell) {
         if store_id != Some(self.store_id) {
-            return caller.reply(Box::new(Response::WrongStore(self.store_id)));
+            return respond(caller, Response::WrongStore(self.store_id));
         }
         let Ok(permit) = Arc::clone(&self.scans).try_acquire_owned() else {
-            return caller.reply(Box::new(Response::MailboxFull));
+            return respond(caller, Response::MailboxFull);
         };
         let node = self.local.node().clone();
         let store = Arc::clone(self.driver.store());
@@ -211,7 +252,12 @@ impl ShardChild {
                 Err(failure) => Response::StoreUnavailable(failure.to_string()),
             };
             drop(permit);
-            caller.reply(Box::new(response));
+            respond(caller, response);
         }));
     }
+}
+
+/// Sends a response that reveals no commit.
+fn respond(caller: ReplyCell, response: Response) {
+    ShardCaller::new(caller, None).respond(response);
 }

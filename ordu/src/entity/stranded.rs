@@ -15,7 +15,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// Keeps the first such message of each kind in the health of `node`. Never completes.
 pub(super) async fn watch(node: &Node, store: &dyn Store) {
     let runtime = node.runtime();
-    loop {
+    'rounds: loop {
         runtime.sleep_until(runtime.now() + PERIOD).await;
         let mut stranded = Vec::new();
         for kind in node.entity_store().receivers() {
@@ -23,8 +23,11 @@ pub(super) async fn watch(node: &Node, store: &dyn Store) {
                 continue;
             }
             let first = first_message(node, store, &kind);
-            let found = store_calls::limited(node, runtime.now() + PERIOD, first).await;
-            stranded.extend(found.ok().flatten());
+            match store_calls::limited(node, runtime.now() + PERIOD, first).await {
+                Ok(found) => stranded.extend(found),
+                // Health keeps the last complete result.
+                Err(_) => continue 'rounds,
+            }
         }
         node.entity_store().gauges().set_stranded(stranded);
     }
@@ -46,7 +49,7 @@ pub(crate) async fn discard(
         if !FailedMessage::is_id(&id) || pages.iter().all(|page| page.rows.is_empty()) {
             return Ok(false);
         }
-        let epoch = store.open(std::slice::from_ref(&shard)).await?.pop().unwrap_or_default();
+        let epoch = store.open(std::slice::from_ref(&shard), 1).await?.pop().unwrap_or_default();
         let writes = vec![(shard.row_id(key, id), None)];
         match store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?[..] {
             [true] => Ok(true),
@@ -72,5 +75,5 @@ async fn first_message(
     let read = Read { shard, key: first.key, rows: Selection::One(first.row) };
     let bytes = store.read(&[read]).await?.pop().and_then(|page| page.into_bytes());
     let cause = "no member has this kind; start a node with it".to_owned();
-    Ok(bytes.map(|bytes| FailedMessage::from_row(id, &bytes, node.runtime().wall(), cause)))
+    Ok(bytes.map(|bytes| FailedMessage::from_row(id, &bytes, node.cluster_time(), cause)))
 }

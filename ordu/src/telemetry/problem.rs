@@ -122,6 +122,19 @@ pub enum Problem {
         /// Why the session was refused, as text for people.
         reason: String,
     },
+    /// A member is up, but the direct link to it does not work. The nodes keep dialling.
+    #[error(
+        "the link to node {peer} is broken, and {}; check the network and the firewall between \
+         the two nodes",
+        detour(.via)
+    )]
+    BrokenLink {
+        /// The node at the other end.
+        peer: NodeId,
+        /// The members that carry the session meanwhile, the nearest first. If there are none,
+        /// calls to `peer` fail.
+        via: Vec<NodeId>,
+    },
     /// The connection for messages to a peer does not open. Messages still arrive, but share the
     /// connection and the thread of the heartbeats. The nodes keep trying.
     #[error(
@@ -273,6 +286,38 @@ pub enum Problem {
         /// The text of the last error.
         reason: String,
     },
+    /// Nodes that this one cannot reach use its store: the other side of a split, or another
+    /// program. The larger side keeps the shards, and of equal sides the older one.
+    #[error(
+        "nodes that this one cannot reach use its store: {}; {}; repair the network or the seeds, \
+         or give each cluster its own store",
+        .nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "),
+        if *.keeps_shards { "this side keeps the shards" } else { "this node runs no shard" }
+    )]
+    StoreShared {
+        /// The other nodes, sorted by name.
+        nodes: Vec<NodeId>,
+        /// Whether the side of this node keeps the shards. If not, the node is not ready.
+        keeps_shards: bool,
+    },
+    /// At its start, the node could not decode eight entities of a sample, or most of a small one.
+    /// It is not ready, and leaves their shards to other members.
+    #[error(
+        "this release cannot decode {failed} of {sampled} sampled entities of kind {kind:?}, such \
+         as {key}: {reason}; roll it back, or delete these entities"
+    )]
+    KindUnreadable {
+        /// The kind of the entities.
+        kind: String,
+        /// How many entities of the sample do not decode.
+        failed: usize,
+        /// The size of the sample, up to 32.
+        sampled: usize,
+        /// The key of the first entity that does not decode.
+        key: String,
+        /// Why it does not decode.
+        reason: String,
+    },
     /// This node is a restarted voter, and waits until the leases that it granted have expired.
     #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
     Abstaining,
@@ -281,6 +326,17 @@ pub enum Problem {
     StoreDegraded {
         /// What is missing, and what to do.
         reason: String,
+    },
+    /// The store has lost writes that it had confirmed. These shards serve nothing until
+    /// [`Admin::accept_lost_writes`](crate::admin::Admin::accept_lost_writes).
+    #[error(
+        "the store has lost answered writes, so shards have halted ({} in all): {}; bring the \
+         writes back, or accept the loss with `ordu accept-lost-writes`",
+        .shards.len(), .shards[..shards.len().min(8)].join(", ")
+    )]
+    WritesLost {
+        /// The names of the halted shards on this node. The text has the first 8.
+        shards: Vec<String>,
     },
     /// Timers of entities on this node keep failing, or are more than 10 s late.
     #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
@@ -346,6 +402,19 @@ pub enum Problem {
         /// How far the clock of the peer is at least ahead. Negative if that clock is behind.
         ahead_ms: i64,
     },
+    /// A wall clock differs from the time of the cluster by more than
+    /// [`Config::clock_tolerance`](crate::Config::clock_tolerance). A node that uses entities
+    /// checks its own clock and those of up to four peers.
+    #[error(
+        "the clock of node {node} is wrong by {ahead_ms:+} ms, so entities ignore it; set that \
+         clock before a second one goes wrong"
+    )]
+    WrongClock {
+        /// The node with that clock, which can be this one.
+        node: NodeId,
+        /// How far the clock is at least ahead. Negative if it is behind.
+        ahead_ms: i64,
+    },
     /// The journal of this node is full, so the node refuses new children, names and metadata.
     #[error("the journal of this node is full, with {max} bytes; raise journal_bytes_max")]
     JournalFull {
@@ -361,6 +430,14 @@ pub enum Problem {
         /// The members, sorted by name.
         nodes: Vec<NodeId>,
     },
+}
+
+fn detour(via: &[NodeId]) -> String {
+    if via.is_empty() {
+        return "no other member carries its messages".into();
+    }
+    let names = Vec::from_iter(via.iter().map(ToString::to_string));
+    format!("its messages pass through node {}", names.join(" and node "))
 }
 
 impl Problem {
@@ -382,6 +459,7 @@ impl Problem {
             Self::DuplicateName { .. } => "duplicate-name",
             Self::Incompatible { .. } => "incompatible",
             Self::HandshakeFailed { .. } => "handshake-failed",
+            Self::BrokenLink { .. } => "broken-link",
             Self::SharedConnection { .. } => "shared-connection",
             Self::NoQuorum { .. } => "no-quorum",
             Self::Stranded { .. } => "stranded",
@@ -393,14 +471,18 @@ impl Problem {
             Self::UnknownFields { .. } => "unknown-fields",
             Self::Panicked { .. } => "panicked",
             Self::StoreUnavailable { .. } => "store-unavailable",
+            Self::StoreShared { .. } => "store-shared",
+            Self::KindUnreadable { .. } => "kind-unreadable",
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
+            Self::WritesLost { .. } => "writes-lost",
             Self::TimersOverdue { .. } => "timers-overdue",
             Self::MessagesFail { .. } => "messages-fail",
             Self::JobsFail { .. } => "jobs-fail",
             Self::EntityNearLimit { .. } => "entity-near-limit",
             Self::SlowQueues { .. } => "slow-queues",
             Self::ClocksApart { .. } => "clocks-apart",
+            Self::WrongClock { .. } => "wrong-clock",
             Self::JournalFull { .. } => "journal-full",
             Self::MembersDown { .. } => "members-down",
         }

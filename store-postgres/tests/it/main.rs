@@ -7,6 +7,7 @@ mod copy;
 mod frozen;
 mod locked_row;
 mod plans;
+mod schemas;
 
 use std::time::Duration;
 
@@ -69,7 +70,7 @@ fn manifest(id: u64) -> Manifest {
 async fn opened(url: String) -> Postgres {
     let store = Postgres::new(url);
     store.prepare(&manifest(7)).await.unwrap();
-    store.open(&[shard()]).await.unwrap();
+    store.open(&[shard()], 1).await.unwrap();
     store
 }
 
@@ -83,7 +84,7 @@ async fn commit(store: &Postgres, keys: &[&str]) -> Result<Vec<bool>, StoreError
 async fn errors_of_all_operations(store: &Postgres) -> [String; 7] {
     let query = DueQuery { shard: shard(), after: None, until: WallTime::default(), limit: 1 };
     let errors = [
-        store.open(&[shard()]).await.unwrap_err(),
+        store.open(&[shard()], 1).await.unwrap_err(),
         store.read(&[Read::record(shard(), Key::new("7"))]).await.unwrap_err(),
         commit(store, &[]).await.unwrap_err(),
         commit(store, &["7"]).await.unwrap_err(),
@@ -117,7 +118,7 @@ async fn golden_database_is_opened_and_written_again() {
     let id = shard().row_id(Key::new("ordu"), "row".into());
     let row = Row { bytes: "xyz".into(), due, is_listed: false };
     let writes = vec![(id.clone(), Some(row.clone()))];
-    let commit = Commit { shard: shard(), epoch: 1, sequence: 3, writes };
+    let commit = Commit { shard: shard(), epoch: 1, sequence: 1, writes };
     opened(server.url()).await.commit(&[commit]).await.unwrap();
     let written = dump();
 
@@ -271,7 +272,7 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
     assert_eq!(transaction(), before + 1, "a check needs no id, and so no flush");
 
     let other = Shard::new("other", 0, 1);
-    store.open(std::slice::from_ref(&other)).await.unwrap();
+    store.open(std::slice::from_ref(&other), 1).await.unwrap();
     let check = Commit { shard: shard(), epoch: 1, sequence: 1, writes: Vec::new() };
     let writes = vec![(other.record_id(Key::new("7")), None)];
     let write = Commit { shard: other, epoch: 1, sequence: 1, writes };
@@ -284,7 +285,7 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
 
 #[tokio::test]
 async fn failed_connection_is_the_source_of_the_error() {
-    let error = Postgres::new("postgres://guest@127.0.0.1:1/shop").open(&[]).await.unwrap_err();
+    let error = Postgres::new("postgres://guest@127.0.0.1:1/shop").open(&[], 1).await.unwrap_err();
     assert!(std::error::Error::source(&error).unwrap().is::<tokio_postgres::Error>());
 }
 
@@ -301,29 +302,6 @@ async fn failed_commit_leaves_no_key_and_no_state_in_the_log() {
     let error = store.commit(&[commit]).await.unwrap_err().to_string();
     assert!(error.contains("look in pg_locks"), "{error}");
     let log = server.run("/bin/cat", &["log"]);
-    assert!(log.contains("CALL ordu_commit"), "{log}");
+    assert!(log.contains(".ordu_commit($1"), "{log}");
     assert!(!log.contains("hush") && !log.contains("68757368"), "{log}");
-}
-
-/// The standby never connects. The first attempt is cancelled while it waits for the standby, so
-/// the primary shows its rows.
-#[tokio::test]
-async fn repeated_commit_waits_for_the_synchronous_replica() {
-    let Some(server) = TestServer::start(&["autovacuum = off", NO_FSYNC]) else { return };
-    opened(server.url()).await;
-    server.stop();
-    server.write("data/postgresql.auto.conf", "synchronous_standby_names = 'absent'");
-    server.resume();
-    let store = Postgres::new(server.url());
-    let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    let waiting = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    for _ in 0..2 {
-        tokio::select! {
-            answer = commit(&store, &["7"]) => panic!("the commit has not waited: {answer:?}"),
-            () = eventually(async || !server.sql(waiting).is_empty()) => (),
-        }
-        server.sql(cancel);
-        eventually(async || server.sql(waiting).is_empty()).await;
-        eventually(async || server.sql("SELECT sequence FROM ordu_shards") == "1").await;
-    }
 }

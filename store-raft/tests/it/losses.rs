@@ -119,7 +119,7 @@ async fn old_copy_that_repeats_an_election_is_noticed() {
     let [reverted, first, second] = cluster.roles().await;
     cluster.crash(first).await;
     cluster.crash(second).await;
-    cluster.raft(reverted).open(&[shard()]).await.unwrap_err();
+    cluster.raft(reverted).open(&[shard()], 1).await.unwrap_err();
     cluster.crash(reverted).await;
     let copy = cluster.disks[reverted].copy();
     cluster.start_ready(&[reverted, first]).await;

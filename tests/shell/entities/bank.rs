@@ -1,12 +1,11 @@
 //! The bank keeps its total and settles all, through each fault and each move of its store.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
 use ordu::admin::copy_store;
-use ordu::store::{Commit, Manifest, MemoryStore, Read, Row, RowId, Shard, Store};
+use ordu::store::{MemoryStore, Row, RowId, Store};
 use ordu_sim::seeds;
 use ordu_sim::shell::{Lab, Log, simulate};
 
@@ -18,7 +17,7 @@ use crate::entities::world::{self, below, host, now, up_to};
 type World = world::World<Event>;
 
 const SECOND: Duration = Duration::from_secs(1);
-const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// What happens between two phases of faults, while messages wait in the store.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,6 +25,8 @@ enum Interlude {
     None,
     /// All nodes are down for a week.
     Outage,
+    /// All nodes are frozen for a week, and then go on with what they have in memory.
+    Freeze,
     /// The store goes back to a backup that was taken while the nodes ran.
     Restore,
     Copy,
@@ -34,14 +35,14 @@ enum Interlude {
 
 #[test]
 fn bank_settles_all_under_random_faults() {
-    use Interlude::{Copy, CopyToOtherShards, Outage, Restore};
-    check(32, false, &[Interlude::None, Outage, Restore, CopyToOtherShards, Copy]);
+    use Interlude::{Copy, CopyToOtherShards, Freeze, Outage, Restore};
+    check(32, false, &[Freeze, Outage, Restore, CopyToOtherShards, Copy, Interlude::None]);
 }
 
 /// A crash loses what was not synced.
 #[test]
 fn bank_settles_all_on_its_own_disks() {
-    check(8, true, &[Interlude::None, Interlude::Outage]);
+    check(8, true, &[Interlude::None, Interlude::Outage, Interlude::Freeze]);
 }
 
 fn check(count: u64, has_disks: bool, interludes: &[Interlude]) {
@@ -106,8 +107,13 @@ async fn interrupt(world: &Arc<World>, lab: &Lab, interlude: Interlude) {
         begin_rush(world, 50).await;
     }
     world.log.note(format_args!("{interlude:?}"));
+    if interlude == Interlude::Freeze {
+        world.hosts().for_each(|index| lab.pause(host(index)));
+        sleep(WEEK).await;
+        return world.hosts().for_each(|index| lab.thaw(host(index)));
+    }
     if interlude == Interlude::Restore {
-        let backup = back_up(&old).await;
+        let backup = old.backup();
         let recorded = world.entries().len();
         sleep(up_to(2_000)).await;
         world.hosts().for_each(|index| world.kill(lab, index));
@@ -119,9 +125,7 @@ async fn interrupt(world: &Arc<World>, lab: &Lab, interlude: Interlude) {
         sleep(5 * SECOND).await;
     }
     if interlude == Interlude::Outage {
-        // A node that is down has no monotonic clock, so the week passes only on the wall clocks.
-        world.outage_ms.store(WEEK_MS, Ordering::Relaxed);
-        world.hosts().for_each(|index| world.set_clock_ahead(index, 0));
+        sleep(WEEK).await;
     }
     if matches!(interlude, Interlude::Copy | Interlude::CopyToOtherShards) {
         let step = if interlude == Interlude::Copy { 0 } else { 1 + below(3) as u32 };
@@ -141,28 +145,6 @@ async fn all_rows(store: &MemoryStore) -> Vec<(RowId, Row)> {
 async fn stored_calls(store: &MemoryStore) -> Vec<RowId> {
     let rows = all_rows(store).await.into_iter();
     rows.filter(|(id, row)| row.due.is_some() && !id.is_record()).map(|(id, _)| id).collect()
-}
-
-/// Copies the rows and the epochs of one moment, as the backup of a database does.
-async fn back_up(store: &MemoryStore) -> MemoryStore {
-    let unused = Manifest { cluster: String::new(), shards: 1, id: 0 };
-    let manifest = store.prepare(&unused).await.expect("it has no faults");
-    let backup = MemoryStore::new();
-    backup.prepare(&manifest).await.expect("it has no faults");
-    for kind in ["account", "archive"] {
-        for number in 0..manifest.shards {
-            let shard = Shard::new(kind, number, manifest.shards);
-            let read = Read::record(shard.clone(), shard.own_key());
-            for _ in 0..store.read(&[read]).await.expect("it has no faults")[0].epoch {
-                backup.open(std::slice::from_ref(&shard)).await.expect("it has no faults");
-            }
-        }
-    }
-    let shard = Shard::new("backup", 0, manifest.shards);
-    let epoch = backup.open(std::slice::from_ref(&shard)).await.expect("it has no faults")[0];
-    let writes = all_rows(store).await.into_iter().map(|(id, row)| (id, Some(row))).collect();
-    backup.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.expect("it has no faults");
-    backup
 }
 
 /// Two lives of Ann have sent three payments to the shop, and an outsider has sent one.

@@ -3,8 +3,10 @@
 mod backlogs;
 mod callers;
 mod cleanup;
+mod clocks;
 mod faults;
 mod jobs;
+mod lost_commits;
 mod messages;
 mod model;
 mod moves;
@@ -16,4 +18,5 @@ mod stored_calls;
 mod stores;
 mod timers;
 mod turns;
+mod watches;
 mod world;

@@ -15,7 +15,7 @@ use ordu_core::entity::{
     AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Report, Response,
     ShardId, Shards, TurnId,
 };
-use ordu_core::{Map, MemberId, MemberStatus, MemberView, Name, Set, Time};
+use ordu_core::{Map, Name, Set, Time};
 use tokio::select;
 use tokio::sync::{Notify, Semaphore, SetOnce};
 
@@ -24,6 +24,7 @@ use crate::engine::mail::Mail;
 use crate::entity::driver::job_task::{JobSignals, JobTask};
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
 use crate::entity::kind::EntityKind;
+use crate::entity::placement::members_up;
 use crate::entity::turn::NodeShell;
 use crate::entity::{events, store_calls};
 use crate::instance::gate::Effect;
@@ -152,6 +153,7 @@ impl ShardDriver {
         // The shard may come from a member that has just gone down.
         self.tell_members();
         self.handle(Input::Own { id, shard, store_id });
+        self.handle(Input::Seen(id, self.node.entity_store().seen_commits().get(&process.shard)));
         Ownership { driver: Arc::clone(self), id, process }
     }
 
@@ -160,15 +162,15 @@ impl ShardDriver {
         if !self.node.is_ready() {
             return;
         }
-        let up = {
-            let key = |member: &MemberView| {
-                MemberId::new(member.node.clone(), member.incarnation).key().0
-            };
-            let view = self.node.view().read();
-            let up = view.members.values().filter(|member| member.status != MemberStatus::Down);
-            up.map(key).collect()
-        };
-        self.handle(Input::Members { own, up });
+        self.handle(Input::Members { own, up: members_up(&self.node) });
+    }
+
+    /// Ends the epochs of all shards at once. Their children stay.
+    pub(super) fn release_all(self: &Arc<Self>) {
+        let ids = Vec::from_iter(lock(&self.state).shards.keys().copied());
+        for id in ids {
+            self.handle(Input::Release { id, grace: Duration::ZERO });
+        }
     }
 
     /// Passes on the flushes and the ticks. Never completes.
@@ -263,7 +265,7 @@ impl ShardDriver {
                 if matches!(response, Response::MailboxFull | Response::TooLate) {
                     self.node.reporter().counters().count_overloaded_call();
                 }
-                caller.reply(Box::new(response));
+                caller.respond(response);
             }
             Output::Send(entity, effect) => self.send(entity, effect),
             Output::Hint(shard, keys) => self.hint(shard, keys),
@@ -280,6 +282,7 @@ impl ShardDriver {
             | Output::AwaitReply(_)
             | Output::Cancel(_)
             | Output::Job(..)
+            | Output::Confirmed(..)
             | Output::Released(_) => unreachable!("`prepare` has handled this output"),
         }
     }
@@ -381,6 +384,9 @@ impl DriverState {
             }
             Output::Job(id, JobStep::Stop) => self.jobs.get(&id)?.stop(),
             Output::Job(id, JobStep::Check) => self.jobs.get(&id)?.check(),
+            Output::Confirmed(shard, commit) => {
+                driver.node.entity_store().seen_commits().raise(&shard, commit);
+            }
             Output::Released(id) => {
                 self.releasing.remove(&id);
                 return self.shards.remove(&id).map(Duty::Released);
@@ -485,6 +491,5 @@ impl Drop for Ownership {
 }
 
 fn read_clocks(node: &Node) -> Now {
-    let runtime = node.runtime();
-    Now::new(runtime.now().since(Time::ZERO), Duration::from_millis(runtime.wall().as_millis()))
+    node.entity_store().clock().now(&**node.runtime())
 }

@@ -115,7 +115,9 @@ impl<E: Entity> Turn<E> {
         self.clock().now()
     }
 
-    /// Returns the date and time by the clock of this node. It can jump, and differs between nodes.
+    /// Returns the date and time of the cluster, which timers follow. That is the wall clock of
+    /// this node, unless the other nodes show it to be wrong. It jumps if most clocks do. Nodes can
+    /// differ from it by [`clock_tolerance`](crate::Config::clock_tolerance).
     pub fn wall_time(&self) -> WallTime {
         self.clock().wall_time()
     }
@@ -243,7 +245,7 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Cancels the job `name` with the commit of this turn, unless it has ended. No further attempt
-    /// begins. One that runs [is told](crate::Job::is_stopping), and is dropped after its
+    /// begins. One that runs [is told](crate::Job::is_cancelled), and is dropped after its
     /// [grace](JobCall::grace). The [outcome](crate::JobOutcome) then says whether the job never
     /// began, has finished, or may have had an effect.
     pub fn cancel_job(&mut self, name: &str) {

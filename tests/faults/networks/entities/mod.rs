@@ -4,15 +4,22 @@
 
 #[path = "../../../shell/entities/accounts.rs"]
 mod accounts;
+mod alarm_node;
+#[path = "../../../shell/entities/alarms.rs"]
+mod alarms;
 mod bank;
 #[path = "../../../shell/entities/books.rs"]
 mod books;
+mod clocks;
 #[path = "../../../shell/entities/history.rs"]
 mod history;
+mod lagging_standby;
+mod links;
 #[path = "../../../shell/entities/load.rs"]
 mod load;
 mod node;
 mod proxy;
+mod standing;
 #[path = "../../../shell/entities/workload.rs"]
 mod workload;
 
@@ -30,7 +37,7 @@ use serde::de::DeserializeOwned;
 
 use crate::common::now;
 use crate::networks::entities::history::{Action, Call, History, KEYS, Outcome};
-use crate::networks::entities::node::{Request, Setup};
+use crate::networks::entities::node::{Condition, Request, Setup};
 use crate::networks::entities::proxy::Proxy;
 use crate::networks::entities::workload::{Entry, RECOVERY};
 use crate::networks::network::Network;
@@ -139,6 +146,10 @@ impl Run<'_> {
         self.folder.join(host.to_string())
     }
 
+    fn health(&self, host: usize) -> Condition {
+        self.nodes.lock().unwrap()[host].ask(&Request::Health).wait(RECOVERY)
+    }
+
     /// Cuts the links from `group` to the other hosts, and those back.
     fn cut(&self, group: &[usize], outwards: bool, inwards: bool) {
         for other in (0..self.network.ips.len()).filter(|other| !group.contains(other)) {
@@ -147,11 +158,15 @@ impl Run<'_> {
         }
     }
 
-    fn start_node(&self, host: usize) -> NodeProcess {
-        let url = match self.server {
+    fn url(&self, host: usize) -> String {
+        match self.server {
             Some(server) => server.url_at(&self.folder.to_str().unwrap().replace('/', "%2F")),
             None => self.disk(host).display().to_string(),
-        };
+        }
+    }
+
+    fn start_node(&self, host: usize) -> NodeProcess {
+        let url = self.url(host);
         let ips = self.network.ips.clone();
         let shards = *self.shards.lock().unwrap();
         let setup = Setup { host, ips, url, shards, history: self.folder.join("history") };
@@ -331,6 +346,15 @@ impl<'a> Run<'a> {
     /// Runs the nodes through `fault`. The first node gets the request `prelude` just before it.
     fn record<E: DeserializeOwned>(&self, fault: Fault, prelude: &Request) -> Record<E> {
         println!("{fault:?} runs in {}", self.folder.display());
+        self.record_with(prelude, |host| self.inject(fault, host))
+    }
+
+    /// Like [`record`](Self::record), for a fault that `inject` begins at a random host, and ends.
+    fn record_with<E: DeserializeOwned>(
+        &self,
+        prelude: &Request,
+        inject: impl FnOnce(usize),
+    ) -> Record<E> {
         let size = self.network.ips.len();
         let _listener = self.server.map(|server| self.proxy.listen(&self.folder, server.port()));
         let nodes = || self.nodes.lock().unwrap();
@@ -340,7 +364,7 @@ impl<'a> Run<'a> {
         tell(nodes().first(), prelude);
         let began = now();
         let host = self.draw(0..size);
-        self.inject(fault, host);
+        inject(host);
         let span = began..now();
         self.pass(2_000..3_000);
         tell(nodes().iter(), &Request::Check);
@@ -367,9 +391,9 @@ fn check_lists(run: &Run<'_>, fault: Fault, seed: u64) -> Vec<Call> {
     let is_affected = |call: &&Call| call.end.as_ref().is_some_and(|(at, _)| span.start < *at);
     let calls: Vec<_> = history.calls().iter().filter(is_affected).cloned().collect();
     if fault == Fault::Split && run.server.is_some() {
-        // The margins leave out the commands that cut and heal.
-        let margin = Duration::from_secs(1);
-        check_both_sides_progress(&calls, host, span.start + margin..span.end - margin);
+        // The last second has the commands that heal.
+        let settled = span.start + Duration::from_secs(5)..span.end - Duration::from_secs(1);
+        check_majority_keeps_the_shards(&calls, host, settled);
     }
     if matches!(fault, Fault::KillOne | Fault::RollingRestart | Fault::CutCommits) {
         let failed: Vec<_> = calls.iter().filter(|call| has_failed(call)).collect();
@@ -378,15 +402,15 @@ fn check_lists(run: &Run<'_>, fault: Fault, seed: u64) -> Vec<Call> {
     calls
 }
 
-/// Each answer needs the current epoch, so the sides must take turns in each shard.
-fn check_both_sides_progress(calls: &[Call], alone: usize, split: Range<Duration>) {
+fn check_majority_keeps_the_shards(calls: &[Call], alone: usize, split: Range<Duration>) {
     let mut answers = [[0; KEYS as usize]; 2];
     for call in calls.iter().filter(|call| call.is_answered()) {
         let is_within = split.contains(&(call.began + wait_of(call)));
         answers[usize::from(call.host == alone)][call.request.key as usize] += u32::from(is_within);
     }
     println!("answers of each entity to the majority and to the minority: {answers:?}");
-    assert!(!answers.as_flattened().contains(&0), "one side starves");
+    assert!(!answers[0].contains(&0), "the majority starves");
+    assert_eq!(answers[1], [0; KEYS as usize], "the minority takes shards");
 }
 
 /// A turn that panics on demand does not count, even if the call was repeated.
@@ -459,17 +483,22 @@ fn run_all<T: Send>(
 fn check(count: u64, has_server: bool) {
     let runs = run_all("run_lists", count, has_server, faults(has_server), check_lists);
     for ((fault, size), runs) in &runs {
-        let mut calls: Vec<_> = runs.iter().flatten().flatten().collect();
-        calls.sort_by_key(|call| wait_of(call));
-        let Some(longest) = calls.last().copied().map(wait_of) else { continue };
-        let count = calls.len();
-        let failed = calls.iter().filter(|call| has_failed(call)).count();
-        let runs = runs.iter().flatten().count();
-        let p99 = wait_of(calls[count * 99 / 100]);
-        let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
-        println!("{fault:?}, {size} nodes: {runs} runs, {failed} of {count} calls fail, {waits}");
+        let title = format!("{fault:?}, {size} nodes, {} runs", runs.iter().flatten().count());
+        print_waits(&title, runs.iter().flatten().flatten());
     }
     assert_passed(runs);
+}
+
+/// Prints the share of the `calls` that have failed, and their waits. Each must have ended.
+fn print_waits<'a>(title: &str, calls: impl IntoIterator<Item = &'a Call>) {
+    let mut calls = Vec::from_iter(calls);
+    calls.sort_by_key(|call| wait_of(call));
+    let Some(longest) = calls.last().copied().map(wait_of) else { return };
+    let count = calls.len();
+    let failed = calls.iter().filter(|call| has_failed(call)).count();
+    let p99 = wait_of(calls[count * 99 / 100]);
+    let waits = format!("99 % wait up to {p99:.2?}, all up to {longest:.2?}");
+    println!("{title}: {failed} of {count} calls fail, {waits}");
 }
 
 fn assert_passed<T>(runs: Runs<T>) {

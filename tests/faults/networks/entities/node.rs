@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use ordu::StartNodeError;
-use ordu::inspect::MemberStatus;
+use ordu::inspect::{MemberStatus, Problem};
 use ordu_launcher::wait_for;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
@@ -27,6 +27,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Deserialize, Serialize)]
 pub(super) enum Request {
     Ready,
+    /// The answer is a [`Condition`].
+    Health,
+    /// The answer is the host that leads the replicas.
+    Leader,
     AddReplica(String),
     RemoveReplica(String),
     /// Gives the shop of the bank a backlog of 10 s.
@@ -34,6 +38,31 @@ pub(super) enum Request {
     BackUp(PathBuf),
     Leave,
     Check,
+}
+
+/// What the health of a node says.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Condition {
+    pub(super) is_ready: bool,
+    /// The code and the text of each problem.
+    pub(super) problems: Vec<(String, String)>,
+    pub(super) fences: u64,
+}
+
+impl Condition {
+    pub(super) async fn read(node: &ordu::Node) -> Self {
+        let health = node.health().await;
+        let describe = |problem: &Problem| (problem.code().to_owned(), problem.to_string());
+        Self {
+            is_ready: health.is_ready,
+            problems: health.problems.iter().map(describe).collect(),
+            fences: node.stats().entities.fences,
+        }
+    }
+
+    pub(super) fn has(&self, code: &str) -> bool {
+        self.problems.iter().any(|(own, _)| own == code)
+    }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -56,6 +85,12 @@ fn run_lists() {
 #[test]
 fn run_bank() {
     run::<books::Event>();
+}
+
+/// Like [`run_lists`].
+#[test]
+fn run_alarms() {
+    super::alarm_node::run();
 }
 
 fn run<E: Serialize + 'static>()
@@ -102,6 +137,15 @@ where
         }
         match request {
             Request::Ready => (),
+            Request::Health => {
+                caller.answer(runtime.block_on(Condition::read(&node)));
+                continue;
+            }
+            Request::Leader => {
+                let leader = runtime.block_on(raft.status()).unwrap().leader;
+                caller.answer(leader.as_str().parse::<usize>().unwrap());
+                continue;
+            }
             Request::AddReplica(host) => runtime.block_on(raft.add_replica(&host)).unwrap(),
             Request::RemoveReplica(host) => runtime.block_on(raft.remove_replica(&host)).unwrap(),
             Request::Rush => {
