@@ -299,8 +299,9 @@ impl NodeBuilder {
     /// Sets whether the node starts a new cluster if no seed answers within the failure timeout.
     /// Default: `true`, so that the first node of a cluster can start.
     ///
-    /// With `false`, the node keeps dialling its seeds until it meets a member. Use `false` on all
-    /// nodes except the first, so that nodes that cannot reach the cluster run no child twice.
+    /// With `false`, the node keeps dialling its seeds until it meets a member. So a node that
+    /// cannot reach the cluster runs no child twice. But after a crash of all nodes, it waits for
+    /// one that has `true`. Entities need no `false`, because their store keeps one history.
     pub fn may_create_cluster(self, may_create_cluster: bool) -> Self {
         self.configure(|config| config.may_create_cluster = may_create_cluster)
     }

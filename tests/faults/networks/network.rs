@@ -129,14 +129,15 @@ impl Network {
             return;
         }
         // switch ── near ══ wirefilter ══ far ── remote ── port of the host
-        run(&format!("ip -n {hub} link add name remote up type bridge"));
-        for (tap, bridge) in [("near", "switch"), ("far", "remote")] {
-            run(&format!("ip -n {hub} tuntap add dev {tap} mode tap"));
-            run(&format!("ip -n {hub} link set dev {tap} master {bridge} up"));
+        run(&format!("ip -n {hub} link add name remote{host} up type bridge"));
+        for (tap, bridge) in [("near", "switch"), ("far", &format!("remote{host}"))] {
+            run(&format!("ip -n {hub} tuntap add dev {tap}{host} mode tap"));
+            run(&format!("ip -n {hub} link set dev {tap}{host} master {bridge} up"));
         }
         // Each program reads the output of the one before it, and the first that of the last.
         let filter = format!("wirefilter -d {ms}");
-        let ring = ["vde_plug tap://near", &filter, "vde_plug tap://far", &filter];
+        let plug = |tap| format!("vde_plug tap://{tap}{host}");
+        let ring = [&plug("near"), &filter, &plug("far"), &filter];
         let (inputs, mut outputs): (Vec<_>, Vec<_>) = ring.iter().map(|_| pipe().unwrap()).unzip();
         outputs.rotate_left(1);
         for (program, (input, output)) in iter::zip(ring, iter::zip(inputs, outputs)) {
@@ -144,7 +145,7 @@ impl Network {
             program.stdin(input).stdout(output).stderr(Stdio::null());
             self.wire.push(Process::spawn(&mut program).unwrap());
         }
-        run(&format!("ip -n {hub} link set port{host} master remote"));
+        run(&format!("ip -n {hub} link set port{host} master remote{host}"));
     }
 }
 

@@ -19,6 +19,7 @@ mod links;
 mod load;
 mod node;
 mod proxy;
+mod replicas;
 mod standing;
 #[path = "../../../shell/entities/workload.rs"]
 mod workload;

@@ -33,6 +33,8 @@ pub(super) enum Request {
     Leader,
     AddReplica(String),
     RemoveReplica(String),
+    /// The answer is the [`Status`](ordu_store_raft::Status) of the store, if it has a leader.
+    Status,
     /// Gives the shop of the bank a backlog of 10 s.
     Rush,
     BackUp(PathBuf),
@@ -148,6 +150,10 @@ where
             }
             Request::AddReplica(host) => runtime.block_on(raft.add_replica(&host)).unwrap(),
             Request::RemoveReplica(host) => runtime.block_on(raft.remove_replica(&host)).unwrap(),
+            Request::Status => {
+                caller.answer(runtime.block_on(raft.status()).ok());
+                continue;
+            }
             Request::Rush => {
                 let rush = || runtime.block_on(accounts::rush(&node, 200)).ok();
                 wait_for("the rush", RECOVERY, rush);
