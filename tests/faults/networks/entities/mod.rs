@@ -19,6 +19,7 @@ mod links;
 mod load;
 mod node;
 mod proxy;
+mod replicas;
 mod standing;
 mod synchronous_standby;
 #[path = "../../../shell/entities/workload.rs"]
