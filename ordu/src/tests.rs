@@ -144,6 +144,7 @@ fn requests_to_shards_match_their_golden_file() {
         JobReport::Refused("why".into()),
         JobReport::Withdrawn,
         JobReport::Broken("why".into()),
+        JobReport::Lasted(SECOND),
     ];
     let reports = reports.map(|report| Action::Report(attempt, report));
     let others = [

@@ -58,11 +58,17 @@ pub(crate) struct Call<'a> {
     schema: &'a Schema,
     procedure: &'static str,
     arguments: Vec<(Box<dyn ToSql + Send + Sync + 'a>, Type)>,
+    is_urgent: bool,
 }
 
 impl<'a> Call<'a> {
     pub(crate) fn new(pool: &'a Pool, schema: &'a Schema, procedure: &'static str) -> Self {
-        Self { pool, schema, procedure, arguments: Vec::new() }
+        Self { pool, schema, procedure, arguments: Vec::new(), is_urgent: false }
+    }
+
+    /// Lets the call pass operations that hang and fill the pool.
+    pub(crate) fn urgent(self) -> Self {
+        Self { is_urgent: true, ..self }
     }
 
     pub(crate) fn value<T: Parameter + 'a>(mut self, value: T) -> Self {
@@ -94,7 +100,12 @@ impl<'a> Call<'a> {
             parameters.push((&**value, sql_type.clone()));
         }
         let call = async |client: &Client| client.query_typed_one(&statement, &parameters).await;
-        self.pool.run(call).await.map(Outputs)
+        let row = if self.is_urgent {
+            self.pool.run_at_once(call).await
+        } else {
+            self.pool.run(call).await
+        };
+        row.map(Outputs)
     }
 }
 

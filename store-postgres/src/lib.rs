@@ -85,7 +85,8 @@ impl Postgres {
         self.configure(|pool| pool.connector_mut().trust(pem.as_ref()))
     }
 
-    /// Sets how many connections this node keeps at most, at least 1. Each operation needs one, and
+    /// Sets how many connections this node keeps at most, at least 1. Its heartbeats can take two
+    /// more. Each operation needs one, and
     /// waits until one is free. Default: 6.
     #[must_use]
     pub fn max_connections(self, count: usize) -> Self {

@@ -47,6 +47,14 @@ impl Pool {
         operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
     ) -> Result<T, StoreError> {
         let _permit = self.permits.acquire().await;
+        self.run_at_once(operation).await
+    }
+
+    /// Like [`run`](Self::run), beyond the size of the pool.
+    pub(crate) async fn run_at_once<T>(
+        &self,
+        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+    ) -> Result<T, StoreError> {
         let mut connection = match self.reuse() {
             Some(connection) => connection,
             None => self.connector.connect().boxed().await?,

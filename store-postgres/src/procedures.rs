@@ -196,6 +196,7 @@ impl<'a> Procedures<'a> {
     ) -> Result<Vec<(u64, Blob)>, StoreError> {
         let call = self
             .call("ordu_heartbeat")
+            .urgent()
             .value(note.as_ref().map(|(member, _)| member.cast_signed()))
             .value(note.as_ref().map(|(_, note)| note.as_bytes()))
             .array(removed, |member| member.cast_signed());
