@@ -368,6 +368,12 @@ where
                 return Ok(());
             }
         }
-        Err("the nodes do not form one cluster after the faults".into())
+        let mut reason = "the nodes do not form one cluster after the faults".to_owned();
+        for node in self.hosts().filter_map(|index| self.node(index)) {
+            let members = node.members().into_iter().map(|member| (member.node, member.status));
+            let members = Vec::from_iter(members);
+            reason += &format!("\n{}: {members:?}, {:?}", node.id(), node.health().await);
+        }
+        Err(reason)
     }
 }
