@@ -51,6 +51,8 @@ pub(crate) struct Replica {
     backups: Mutex<BTreeMap<u64, OpenBackup>>,
     /// The vote and the last contact with a leader, at the last look at the standing.
     last_news: Mutex<Option<(Vote, Option<Instant>)>>,
+    /// Each request for a vote shares this lock until it has its answer.
+    voting: tokio::sync::RwLock<()>,
     is_leaving: AtomicBool,
     /// Whether a later leader lacks an entry that this replica knows to be committed.
     has_diverged: AtomicBool,
@@ -141,6 +143,7 @@ impl Replica {
             staged: None.into(),
             backups: Mutex::default(),
             last_news: Mutex::default(),
+            voting: tokio::sync::RwLock::new(()),
             is_leaving: false.into(),
             has_diverged: false.into(),
         }))
@@ -366,9 +369,13 @@ impl Replica {
         match rpc {
             Rpc::Append(request) => self.append(request).await.map(Answer::Appended),
             Rpc::Vote(candidacy) => {
+                let _voting = self.voting.read().await;
                 engine.vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
             }
             Rpc::PreVote(candidacy) => {
+                // On a slow disk, this answer would overtake a pending vote. Its candidate would then
+                // begin the next election, again and again.
+                drop(self.voting.try_write().ok()?);
                 engine.pre_vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
             }
             Rpc::Transfer(request) => {

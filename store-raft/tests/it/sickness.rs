@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Cluster, Counter, KEYS, add, degradation, pass};
 use crate::raw::{Writer, id};
@@ -74,9 +74,8 @@ async fn lead_does_not_circle_among_slow_disks_and_their_election_ends() {
         }
 
         cluster.crash(leader).await;
-        let began = Instant::now();
-        writer.commit(vec![(id(0, "row"), None)]).await;
-        assert!(began.elapsed() < 25 * SLOW, "{:?}", began.elapsed());
+        let commit = timeout(25 * SLOW, writer.commit(vec![(id(0, "row"), None)]));
+        assert!(commit.await.is_ok(), "no leader is elected with {count} slow disks");
     }
 }
 
