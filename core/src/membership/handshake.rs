@@ -176,9 +176,10 @@ impl Membership {
     }
 
     pub(crate) fn handle_welcome(&mut self, from: &NodeId, welcome: &Welcome) {
-        // To join through a peer that is joining too would start a cluster.
+        // To join through a peer that is joining too would start a cluster. To a member, a welcome
+        // is a refusal of its incarnation, and lists no members.
         let has_joined = welcome.members.iter().any(|(node, _)| node == from);
-        if !self.settings.may_create_cluster && !has_joined {
+        if !self.is_joined() && !self.settings.may_create_cluster && !has_joined {
             return;
         }
         let session = self.peers.session_mut(from).filter(|session| session.is_verified());

@@ -237,6 +237,17 @@ fn forgotten_member_is_not_learned_again() {
     }
 }
 
+/// A client may create no cluster either.
+#[test]
+fn forgotten_node_takes_a_new_incarnation_although_it_may_create_no_cluster() {
+    let mut cluster = TestCluster::converged(1, 2);
+    let counter = cluster.member_id(2).incarnation().counter + 1;
+    let forgotten = cluster.of_mut(2);
+    forgotten.settings.may_create_cluster = false;
+    forgotten.handle_welcome(&id(1), &Welcome { counter, ..Welcome::default() });
+    assert!(counter < forgotten.table().incarnation().counter);
+}
+
 /// That journal can contain the only copy of a child's specification.
 #[test]
 fn journal_of_earlier_incarnation_is_kept() {
