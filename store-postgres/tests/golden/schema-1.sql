@@ -26,6 +26,9 @@ CREATE TABLE "public".ordu_shards (
     PRIMARY KEY (shard, kind)
 ) WITH (fillfactor = 20);
 
+-- The heartbeats of the nodes. They need no log, because each node writes its own again.
+CREATE UNLOGGED TABLE "public".ordu_notes (member bigint PRIMARY KEY, note bytea NOT NULL);
+
 -- The free space lets an update stay in its page, and leave the indexes alone. By default, a
 -- vacuum would wait until a fifth of the table is dead.
 CREATE TABLE "public".ordu_rows (
@@ -353,6 +356,27 @@ BEGIN
         ) AS page
     ) AS sized
     WHERE size - length(bytes) < 8000000;
+    COMMIT;
+END $$;
+
+-- Waits for no note but its own, so two nodes that remove each other's do not deadlock.
+CREATE OR REPLACE PROCEDURE "public".ordu_heartbeat(
+    store bigint, own bigint, own_note bytea, removed bigint[],
+    OUT members bigint[], OUT notes bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := "public".ordu_begin(store);
+BEGIN
+    IF own IS NOT NULL THEN
+        INSERT INTO "public".ordu_notes VALUES (own, own_note)
+        ON CONFLICT (member) DO UPDATE SET note = excluded.note;
+    END IF;
+    DELETE FROM "public".ordu_notes WHERE member = ANY (ARRAY(
+        SELECT member FROM "public".ordu_notes WHERE member = ANY (removed) FOR UPDATE SKIP LOCKED
+    ));
+    -- Of two nodes that start at the same moment, at least one sees the other.
+    COMMIT;
+    SELECT array_agg(member), array_agg(note) INTO members, notes FROM "public".ordu_notes;
     COMMIT;
 END $$;
 
