@@ -373,8 +373,8 @@ impl Replica {
                 engine.vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
             }
             Rpc::PreVote(candidacy) => {
-                // On a slow disk, this answer would overtake a pending vote. Its candidate would then
-                // begin the next election, again and again.
+                // On a slow disk, this answer would overtake a pending vote. Its candidate would
+                // then begin the next election, again and again.
                 drop(self.voting.try_write().ok()?);
                 engine.pre_vote(candidacy.for_voter(own)).await.ok().map(Answer::Voted)
             }
