@@ -156,7 +156,7 @@ impl Connector {
                 Ok(connection) => return Ok(connection),
                 Err(error) => error,
             };
-            let is_final = !can_depend_on_tls(&error);
+            let is_final = !can_depend_on_tls(&error, *mode);
             errors.push(explain(error));
             if is_final {
                 break;
@@ -167,7 +167,11 @@ impl Connector {
 }
 
 /// A wrong password is not sent again without encryption.
-fn can_depend_on_tls(error: &Error) -> bool {
+fn can_depend_on_tls(error: &Error, mode: SslMode) -> bool {
+    if let Some(refusal) = error.as_db_error().filter(|_| mode != SslMode::Disable) {
+        // This routine applies pg_hba.conf. A failed login by LDAP has the same code.
+        return refusal.routine() == Some("ClientAuthentication");
+    }
     if let Some(code) = error.code() {
         // pg_hba.conf causes the first, and PgBouncer reports the second.
         let refusals =

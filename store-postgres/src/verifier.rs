@@ -12,8 +12,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 use webpki::RawPublicKeyEntity;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::der::{Decode, Encode};
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{NameConstraints, SubjectAltName};
 use x509_cert::{Certificate, TbsCertificate};
 
 /// What must be right in a certificate, with the trusted roots.
@@ -64,7 +64,10 @@ impl ServerCertVerifier for Verifier {
                 self.algorithms.all,
             )?;
         }
-        if matches!(self.check, Check::IssuerAndName(_)) && !has_common_name(&fields, host) {
+        // rustls applies the constraints of an issuer only to the alternative names.
+        let is_named = has_common_name(&fields, host)
+            && !roots.iter().chain(intermediates).any(|issuer| constrains_names(issuer));
+        if matches!(self.check, Check::IssuerAndName(_)) && !is_named {
             verify_server_name(&ParsedCertificate::try_from(certificate)?, host)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -105,6 +108,10 @@ impl ServerCertVerifier for Verifier {
 fn parse(certificate: &[u8]) -> Result<TbsCertificate, CertificateError> {
     let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
     Ok(parsed.tbs_certificate)
+}
+
+fn constrains_names(issuer: &[u8]) -> bool {
+    !parse(issuer).is_ok_and(|fields| matches!(fields.get::<NameConstraints>(), Ok(None)))
 }
 
 /// rustls itself reads no key from a certificate of version 1.

@@ -148,7 +148,7 @@ impl Host {
         let Some(place) = self.place.clone() else { return Ok(()) };
         let disk = Disk::open(place, Some(&self.runtime)).await?;
         let own = (self.proposed.cluster.clone(), self.node.clone());
-        let Label { owner, identity, .. } =
+        let Label { owner, identity, has_diverged, .. } =
             disk.run(Worker::Log, |directory| Ok(directory.label())).await?;
         if let Some((cluster, node)) = owner.filter(|owner| *owner != own) {
             let owner = format!("node {node} of cluster {cluster:?}");
@@ -157,6 +157,9 @@ impl Host {
         }
         if let Some(identity) = identity {
             lock(&self.state).group_id = Some(identity.group_id);
+        }
+        if has_diverged {
+            return Err(StoreError::with_kind(StoreErrorKind::Damaged, DIVERGENCE));
         }
         let log = Log::open(disk.clone()).await?;
         let machine = Machine::open(disk.clone()).await?;
@@ -242,6 +245,12 @@ impl Host {
                 Err(error) = self.serve(&file, wire, &guard.scope) => error,
             };
             let has_diverged = self.replica().is_some_and(|replica| replica.has_diverged());
+            if has_diverged {
+                // A restart forgets what was committed, and would drop the last copy of it.
+                guard.scope.end();
+                let mark = |label: &mut Label| label.has_diverged = true;
+                file.disk.run(Worker::Log, move |directory| directory.relabel(mark)).await.ok();
+            }
             drop(guard);
             let failure = file.disk.failure().cloned();
             drop(file);
@@ -423,7 +432,9 @@ impl Host {
         if *node != self.node {
             return wire.call(node, &request, timeout).await;
         }
-        within(&*self.runtime, timeout, self.answer(request)).await.unwrap_or(Answer::Unavailable)
+        // Without the box, the futures of callers exceed the compiler's limit of depth.
+        let answer = Box::pin(self.answer(request));
+        within(&*self.runtime, timeout, answer).await.unwrap_or(Answer::Unavailable)
     }
 
     pub(crate) async fn answer(&self, request: Request) -> Answer {

@@ -33,7 +33,7 @@ async fn probes_fail_while_the_state_machine_hangs() {
     thread::spawn(move || runtime.block_on(hanging.admin().with_machine(hang).into_future()));
     entered.await.unwrap();
 
-    let cordons = node.admin().cordons().timeout(std::time::Duration::from_millis(1));
+    let cordons = node.admin().cordons().timeout(Duration::from_millis(1));
     assert_eq!(timeout(TIMEOUT, cordons).await, Ok(Err(ordu::inspect::QueryError::TimedOut)));
 
     pause();

@@ -22,6 +22,8 @@ pub(crate) struct Label {
     pub(crate) identity: Option<Identity>,
     /// The number of the tree with the rows; `None` until one exists.
     pub(crate) tree: Option<u64>,
+    /// Whether the replica has committed entries that contradict a leader.
+    pub(crate) has_diverged: bool,
 }
 
 /// What the jobs of a disk work on.

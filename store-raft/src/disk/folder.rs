@@ -185,7 +185,9 @@ pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
 pub(super) fn set_aside(path: &Path, number: u64) -> io::Result<()> {
     let directory = path.with_file_name(format!("{SET_ASIDE}{number:016x}"));
     create_private(&directory)?;
-    publish(path, &directory.join(path.file_name().expect("a store has a name")))
+    let target = directory.join(path.file_name().expect("a store has a name"));
+    // An earlier attempt can have failed after its rename.
+    if target.exists() { sync_name(&target) } else { publish(path, &target) }
 }
 
 /// Copies a directory that no program writes, and needs no right to write it. Syncs nothing.

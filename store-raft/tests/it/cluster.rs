@@ -1,5 +1,7 @@
 //! Nodes with counters, on a network in memory.
 
+use std::cell::Cell;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -76,7 +78,8 @@ struct Clock {
     /// The wall time at `began`, in milliseconds.
     wall_ms: u64,
     skipped: Mutex<Duration>,
-    random: TokioNet,
+    /// `None` draws the same numbers in each run of a test.
+    random: Option<TokioNet>,
 }
 
 impl Runtime for Clock {
@@ -97,7 +100,13 @@ impl Runtime for Clock {
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
-        self.random.fill_random(bytes);
+        thread_local!(static DRAWS: Cell<u64> = const { Cell::new(0) });
+        if let Some(random) = &self.random {
+            return random.fill_random(bytes);
+        }
+        let seed = std::env::var("ORDU_SEED_BASE").ok();
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        bytes.fill_with(|| hasher.hash_one((&seed, DRAWS.replace(DRAWS.get() + 1))) as u8);
     }
 }
 
@@ -109,11 +118,15 @@ pub(crate) struct Network {
 impl Network {
     /// The wall clock begins at `hours` after 1970.
     pub(crate) fn at(hours: u64) -> Self {
+        Self::new(hours, Some(TokioNet::current()))
+    }
+
+    fn new(hours: u64, random: Option<TokioNet>) -> Self {
         let clock = Clock {
             began: Instant::now(),
             wall_ms: hours * 3_600_000,
             skipped: Mutex::default(),
-            random: TokioNet::current(),
+            random,
         };
         Self { hub: Hub::new(1), clock: Arc::new(clock) }
     }
@@ -150,7 +163,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new(named: usize) -> Self {
         Self {
-            network: Network::at(1),
+            network: Network::new(1, None),
             disks: Default::default(),
             named,
             running: Default::default(),

@@ -57,6 +57,7 @@ impl Alarm {
         if job.attempt() == 1 { Err("on demand".into()) } else { Ok(()) }
     }
 
+    #[ordu(reply)]
     fn ended(&mut self, _outcome: JobOutcome<()>) {
         self.rung.push("job".into());
     }
