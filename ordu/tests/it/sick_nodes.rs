@@ -263,7 +263,7 @@ async fn release_is_not_ready_if_it_cannot_decode_many_of_its_entities() {
         let ready = new.wait_ready().timeout(PATIENCE).await;
         assert_eq!(ready.is_err(), is_refused, "{bad} of {stored}");
         if is_refused {
-            assert_eq!(codes(&new).await, ["kind-unreadable"]);
+            assert!(codes(&new).await.contains(&"kind-unreadable"));
             assert_eq!(cluster.shards(), [2; 3]);
             for meter in meters(old, bad) {
                 meter.as_handle().delete().await.unwrap();

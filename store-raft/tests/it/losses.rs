@@ -1,7 +1,10 @@
 //! A replica loses what it has confirmed. Afterwards all replicas are equal, and health says so.
 
+use std::time::Duration;
+
 use ordu::store::{Row, Store};
 use ordu_store_raft::ReplicaState;
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, NAMES, degradation, pass};
 use crate::raw::{Writer, export, id, persist, shard};
@@ -110,6 +113,23 @@ async fn old_copy_in_a_majority_is_noticed_with_a_shorter_and_a_longer_log() {
         assert_reports(&cluster, leader, "has set aside").await;
         assert_rows(&cluster, leader, &[LATER]).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_with_lost_writes_is_set_aside_although_it_restarts_first() {
+    let (mut cluster, [leader, _, behind]) = flip_bit(0).await;
+    write(&cluster, behind, LATER, 1).await;
+    cluster.network.hub.heal();
+    let stopped = async {
+        while !degradation(cluster.node(leader)).await.contains("a majority has lost") {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(Duration::from_secs(20), stopped).await.unwrap();
+    cluster.crash(leader).await;
+    cluster.start(leader).await;
+    heal(&cluster).await;
+    assert_reports(&cluster, leader, "has set aside").await;
 }
 
 /// The replica has the longest log, so it wins the same election with each of the others.

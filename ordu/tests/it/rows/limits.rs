@@ -25,8 +25,8 @@ async fn wake_and_append_cost_the_same_at_any_size() {
     let before = world.rows().await;
 
     let node = started(world.node::<Room>("b")).await;
-    // The shard polls for messages at each full second.
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    // The shard polls for messages at each full second, and the node beats at each half.
+    tokio::time::sleep(Duration::from_millis(1_250)).await;
     let operations = world.operations();
     node.entity::<Room>("7").post("one more".into()).await.unwrap();
     assert_eq!(world.operations() - operations, 2, "one read and one commit");

@@ -7,7 +7,7 @@ use ordu::{CallError, DiscardCause, Entity, Node, Upgrade};
 use ordu_core::entity::ENTITY_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{Network, cluster, pass, started};
+use crate::harness::{Network, cluster, pass};
 
 #[derive(Default, Serialize, Deserialize)]
 struct First {
@@ -118,9 +118,22 @@ impl Deploys {
     }
 
     pub(super) async fn next<E: Entity<Env = ()>>(&mut self) -> Node {
+        let node = self.start::<E>().await;
+        node.wait_ready().await.unwrap();
+        node
+    }
+
+    /// Starts a release that cannot decode its entities.
+    async fn next_unready<E: Entity<Env = ()>>(&mut self) -> Node {
+        let node = self.start::<E>().await;
+        node.wait_ready().timeout(std::time::Duration::from_secs(1)).await.unwrap_err();
+        node
+    }
+
+    async fn start<E: Entity<Env = ()>>(&mut self) -> Node {
         self.stop().await;
         let builder = self.network.node("a").store(self.store.clone()).shards(16);
-        self.running.insert(started(builder.entity::<E>(())).await).clone()
+        self.running.insert(builder.entity::<E>(()).start().await.unwrap()).clone()
     }
 
     async fn stop(&mut self) {
@@ -206,7 +219,7 @@ async fn removed_field_goes_for_good_and_blocks_no_upgrade() {
     for key in ["0", "1"] {
         node.entity::<WithToken>(key).log_in().await.unwrap();
     }
-    let node = deploys.next::<Second>().await;
+    let node = deploys.next_unready::<Second>().await;
     let text = cause(node.entity::<Second>("0").length().await).to_string();
     assert!(text.contains("`token`") && text.contains("`removed`"), "{text}");
     assert_eq!(deploys.next::<Third>().await.entity::<Third>("0").length().await, Ok(0));
@@ -236,7 +249,7 @@ async fn count_changes_nothing_and_leaves_only_the_used_entities_awake() {
 #[tokio::test(start_paused = true)]
 async fn rewrite_lets_a_release_drop_old_versions() {
     let mut deploys = Deploys::with_pages(1_002, 5).await;
-    let node = deploys.next::<ThirdSinceSecond>().await;
+    let node = deploys.next_unready::<ThirdSinceSecond>().await;
     let report = node.admin().rewrite_entities("page").await.unwrap();
     assert_eq!((report.states.len(), report.failed, report.failures.len()), (0, 1_002, 1_000));
     let (key, error) = &report.failures[0];
