@@ -140,7 +140,7 @@ struct Brittle(u64);
 #[ordu::process(kind = "brittle")]
 impl Brittle {
     async fn fail(&self, context: &mut Context<Self>) {
-        while context.node().admin().cordons().await.unwrap().is_empty() {
+        while context.node().admin().cordons().await.expect("the node runs").is_empty() {
             context.sleep(Duration::from_millis(20)).await;
         }
         context.sleep(Duration::from_secs(3)).await;

@@ -122,7 +122,7 @@ pub(crate) async fn quarantine(node: &Node) -> ChildId {
     let child = start(child).await;
     child.add(0).deliver_at_most_once().await.expect("the child runs");
     wait_until("the quarantine", async || {
-        !node.supervisor("default").quarantined().await.unwrap().is_empty()
+        !node.supervisor("default").quarantined().await.expect("the node runs").is_empty()
     })
     .await;
     child.as_handle().child_id().expect("the handle is for a child")

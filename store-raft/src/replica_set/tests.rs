@@ -104,8 +104,14 @@ fn heal(set: &mut ReplicaSet) -> BTreeSet<u64> {
         replica.matched = Some(RECENT);
     }
     for (id, node) in (100..).zip(Vec::from_iter(set.absent().cloned())) {
-        let new_disk =
-            ReplicaProgress { node, votes: false, is_present: true, matched: Some(RECENT) };
+        let new_disk = ReplicaProgress {
+            has_reverted: false,
+            is_fast: true,
+            node,
+            votes: false,
+            is_present: true,
+            matched: Some(RECENT),
+        };
         set.replicas.insert(id, new_disk);
     }
     set.ids(|replica| replica.is_present && set.wanted.contains(&replica.node))

@@ -23,7 +23,7 @@ pub(super) struct Alarm {
 #[ordu::entity(kind = "alarm")]
 impl Alarm {
     pub(super) fn arm(&mut self, cx: &mut Turn<Self>) {
-        let each_second = Schedule::cron("* * * * * *", "UTC").unwrap();
+        let each_second = Schedule::cron("* * * * * *", "UTC").expect("the expression is valid");
         cx.set_periodic_timer("period", SECOND, cx.handle().tick(0));
         cx.set_schedule("schedule", &each_second, cx.handle().tick(1));
         cx.set_timer("chain", SECOND, cx.handle().tick(2));
@@ -67,7 +67,7 @@ impl Alarm {
         self.count
     }
 
-    fn state(&self) -> Alarm {
+    fn state(&self) -> Self {
         self.clone()
     }
 }
@@ -78,14 +78,14 @@ pub(super) fn alarm(node: &Node, key: usize) -> AlarmHandle {
 
 pub(super) async fn arm_all(node: &Node) {
     for key in 0..ALARMS {
-        alarm(node, key).arm().await.unwrap();
+        alarm(node, key).arm().await.expect("the alarm answers");
     }
 }
 
 pub(super) async fn read_all(node: &Node) -> Vec<Alarm> {
     let mut states = Vec::new();
     for key in 0..ALARMS {
-        states.push(alarm(node, key).state().await.unwrap());
+        states.push(alarm(node, key).state().await.expect("the alarm answers"));
     }
     states
 }

@@ -32,9 +32,8 @@ async fn check(cluster: &Cluster, wrong: Option<Host>) {
     assert_punctual(&before, &read_all(&node).await);
     for host in cluster.up() {
         let problems = cluster.node(host).health().await.problems.into_iter();
-        let named = problems.filter_map(|problem| match problem {
-            Problem::WrongClock { node, .. } => Some(node),
-            _ => None,
+        let named = problems.filter_map(|problem| {
+            if let Problem::WrongClock { node, .. } = problem { Some(node) } else { None }
         });
         assert_eq!(Vec::from_iter(named), Vec::from_iter(wrong.map(Host::id)));
     }
