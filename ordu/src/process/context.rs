@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Aborted, abortable};
+use ordu_core::entity::PackedState;
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
@@ -71,6 +72,10 @@ impl<P: Process> Context<P> {
     pub(crate) fn merge(&mut self, state: &mut P, loser: &[u8]) -> bool {
         let Some(codec) = P::STATE else { return false };
         let Some(merge) = codec.merge else { return false };
+        // Processes of two kinds can claim one name. That loses a state, but no type is wrong.
+        if PackedState::decode(loser).is_ok_and(|packed| packed.kind() != P::KIND) {
+            return false;
+        }
         let report = |error| self.report_undecodable("a state to merge", &error);
         let Ok((other, unknown)) = codec.unpack(self.node(), loser).map_err(report) else {
             return false;
