@@ -40,7 +40,7 @@ fn sorted_names(scopes: &ScopeNames, wanted: BTreeSet<Scope>) -> Vec<String> {
 }
 
 /// Returns whether `node` hands over its children. Its state machine is still ready then.
-pub(crate) fn is_leaving(members: &[MemberView], node: &NodeId) -> bool {
+fn is_leaving(members: &[MemberView], node: &NodeId) -> bool {
     members.iter().any(|view| view.node == *node && view.status == MemberStatus::Leaving)
 }
 

@@ -16,7 +16,7 @@ use crate::convert::text::{name_text, to_hex};
 use crate::model::{Action, ApiError, ErrorCode, NameEntry, NameQuery, Names, Plan, PlannedMove};
 
 pub use self::cluster::snapshot;
-pub(crate) use self::cluster::{ChildTable, Facts, SeenChildren, is_leaving, seen_children};
+pub(crate) use self::cluster::{ChildTable, Facts, SeenChildren, seen_children};
 pub use self::detail::child;
 pub use self::scopes::ScopeNames;
 pub use self::text::{child_id, node_id};

@@ -10,12 +10,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ordu::admin::DrainError;
 use ordu::inspect::Events;
-use ordu::{ChildId, ExitReason, Name, Node, NodeId, RequestError, Supervisor};
+use ordu::{ChildId, ExitReason, Name, Node, NodeId, Supervisor};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::convert::text::millis;
-use crate::convert::{self, child_id, is_leaving, node_id};
+use crate::convert::{self, child_id, node_id};
 use crate::live::entities::Readings;
 use crate::live::recording::{Recording, read, scope_names};
 use crate::model::{
@@ -331,8 +331,10 @@ impl Source for Live {
                 let text = format!("the node has {received} of {total} writes of its cluster");
                 return Err(ApiError::new(ErrorCode::Unavailable, text));
             }
-            let stays = !is_leaving(&self.node.members(), self.node.id());
-            if is_ready && stays { Ok(()) } else { Err(RequestError::NotReady.into()) }
+            if is_ready && self.node.is_in_service() {
+                return Ok(());
+            }
+            Err(ApiError::new(ErrorCode::Unavailable, "the node is not ready; its health says why"))
         })
         .await
     }

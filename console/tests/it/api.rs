@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use ordu::NodeId;
+use ordu::store::MemoryStore;
 use ordu_console::Console;
 use ordu_console::convert::{self, ScopeNames};
 use ordu_console::model::{
@@ -11,7 +12,7 @@ use ordu_console::model::{
 use serde_json::json;
 
 use crate::cluster::{
-    Blocker, Counter, IS_UNBLOCKED, TIMEOUT, builder, converge, pair, quarantine,
+    Blocker, Counter, IS_UNBLOCKED, Room, TIMEOUT, builder, converge, pair, quarantine,
     register_children, serve, start, started, wait_until,
 };
 use crate::http::{Http, JSON};
@@ -259,4 +260,20 @@ async fn node_is_not_ready_while_it_joins_or_leaves() {
     drop(leave.await.unwrap());
     assert_eq!(probes(&http).await, (200, 503, false));
     assert_eq!(http.get("api/snapshot").await.error(), "503 unavailable");
+}
+
+#[tokio::test]
+async fn node_with_another_store_is_not_ready() {
+    let node = |id| builder(id).store(MemoryStore::new()).shards(2).entity::<Room>(());
+    let a = started(node("a")).await;
+    a.entity::<Room>("1").book("Ann".into()).timeout(TIMEOUT).await.unwrap();
+    let b = node("b").seeds([a.local_addr()]).start().await.unwrap();
+    let http = serve(Console::new(b.clone())).await;
+    wait_until("the report", async || {
+        let health: Health = http.get("api/health").await.json();
+        b.is_ready() && health.problems.iter().any(|found| found.text.contains("another store"))
+    })
+    .await;
+    assert_eq!(http.get("readyz").await.error(), "503 unavailable");
+    assert!(http.get("metrics").await.body.contains("ordu_ready{node=\"b\"} 0"));
 }

@@ -335,8 +335,9 @@ impl Node {
         reason
     }
 
-    /// Returns whether the node is [ready](Node::wait_ready), and does not leave.
-    pub(crate) fn is_in_service(&self) -> bool {
+    /// Returns whether the node is [ready](Node::wait_ready), can serve its entities, and does not
+    /// leave. This is the answer for a readiness probe, and [`Node::health`] has the reason.
+    pub fn is_in_service(&self) -> bool {
         self.is_ready() && !self.view().is_leaving(self.id()) && self.readiness_delay().is_none()
     }
 
