@@ -8,7 +8,7 @@ use crate::networks::entities::history::{Call, History};
 use crate::networks::entities::node::Request;
 use crate::networks::entities::workload::RECOVERY;
 use crate::networks::entities::{
-    Fault, Record, Run, assert_passed, has_failed, print_waits, run_all,
+    Fault, LISTS_AND_BANK, Record, Run, assert_passed, has_failed, print_waits, run_all,
 };
 use crate::networks::network::Network;
 
@@ -58,7 +58,7 @@ fn check(run: &Run<'_>, seed: u64) {
 fn check_own_disks(size: usize) {
     let Some(prefix) = Network::prefix() else { return };
     for seed in ordu_sim::seeds(3) {
-        let run = Run::new("run_lists", Network::new(&prefix, size), None, seed);
+        let run = Run::new(LISTS_AND_BANK, Network::new(&prefix, size), None, seed);
         check(&run, seed);
         std::fs::remove_dir_all(&run.folder).unwrap();
     }
@@ -66,7 +66,9 @@ fn check_own_disks(size: usize) {
 
 #[test]
 fn sick_link_with_postgres() {
-    assert_passed(run_all("run_lists", 3, true, &[Fault::Split], |run, _, seed| check(run, seed)));
+    assert_passed(run_all(LISTS_AND_BANK, 3, true, &[Fault::Split], |run, _, seed| {
+        check(run, seed)
+    }));
 }
 
 #[test]

@@ -49,6 +49,9 @@ const LANES: usize = 4;
 
 const SHARDS: u32 = 6;
 
+/// The program of the nodes under partial faults. Each of its records audits the bank.
+const LISTS_AND_BANK: &str = "run_lists_and_bank";
+
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Fault {
     KillOne,
@@ -372,12 +375,18 @@ impl<'a> Run<'a> {
         tell(nodes().iter(), &Request::Check);
         nodes().clear();
 
-        let lines = fs::read_to_string(self.folder.join("history")).unwrap();
+        if self.program == LISTS_AND_BANK {
+            assert_eq!(books::violations(&self.read("books")), [""; 0]);
+        }
+        Record { entries: self.read("history"), host, span }
+    }
+
+    fn read<E: DeserializeOwned>(&self, file: &str) -> Vec<Entry<E>> {
+        let lines = fs::read_to_string(self.folder.join(file)).unwrap();
         let entries = lines.lines().map(serde_json::from_str::<Entry<E>>);
         let entries = entries.filter(|entry| !entry.as_ref().is_err_and(serde_json::Error::is_eof));
         let undone = self.undone.lock().unwrap().clone();
-        let entries = entries.map(Result::unwrap).filter(|(at, ..)| !undone.contains(at));
-        Record { entries: entries.collect(), host, span }
+        entries.map(Result::unwrap).filter(|(at, ..)| !undone.contains(at)).collect()
     }
 }
 

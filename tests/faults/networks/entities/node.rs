@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{process, thread};
 
+use futures_util::future::OptionFuture;
 use ordu::StartNodeError;
 use ordu::inspect::{MemberStatus, Problem};
 use ordu_launcher::wait_for;
@@ -15,6 +16,7 @@ use ordu_store_postgres::Postgres;
 use ordu_store_raft::Raft;
 use ordu_transport_tcp::TokioNet;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Runtime;
 
 use crate::common::{builder, now, runtime};
 use crate::networks::entities::workload::{Load, RECOVERY, Workload};
@@ -80,13 +82,19 @@ pub(super) struct Setup {
 /// The entry point of a node. It does nothing when it runs as an ordinary test.
 #[test]
 fn run_lists() {
-    run::<history::Event>();
+    run::<history::Event>(false);
 }
 
 /// Like [`run_lists`].
 #[test]
 fn run_bank() {
-    run::<books::Event>();
+    run::<books::Event>(false);
+}
+
+/// Like [`run_lists`]. The bank writes its events to the file `books`, beside the history.
+#[test]
+fn run_lists_and_bank() {
+    run::<history::Event>(true);
 }
 
 /// Like [`run_lists`].
@@ -95,7 +103,17 @@ fn run_alarms() {
     super::alarm_node::run();
 }
 
-fn run<E: Serialize + 'static>()
+fn new_load<E: Serialize + 'static>(host: usize, runtime: &Runtime, file: &Path) -> Arc<Load<E>> {
+    let file = File::options().create(true).append(true).open(file).unwrap();
+    let sink = move |entry| {
+        // A kill can cut a line off, so each entry begins a new one.
+        let line = format!("\n{}", serde_json::to_string(&entry).unwrap());
+        (&file).write_all(line.as_bytes()).unwrap();
+    };
+    Load::new(host, Arc::new(TokioNet::new(runtime.handle().clone())), now, sink)
+}
+
+fn run<E: Serialize + 'static>(adds_bank: bool)
 where
     Load<E>: Workload,
 {
@@ -104,13 +122,9 @@ where
     // The test does not wait for the start, which can need the other nodes.
     let requests = ordu_launcher::requests(&seeds[host]);
     let runtime = runtime(2);
-    let history = File::options().append(true).open(history).unwrap();
-    let sink = move |entry| {
-        // A kill can cut a line off, so each entry begins a new one.
-        let line = format!("\n{}", serde_json::to_string(&entry).unwrap());
-        (&history).write_all(line.as_bytes()).unwrap();
-    };
-    let load = Load::<E>::new(host, Arc::new(TokioNet::new(runtime.handle().clone())), now, sink);
+    let load = new_load::<E>(host, &runtime, &history);
+    let books = history.with_file_name("books");
+    let bank = adds_bank.then(|| new_load::<books::Event>(host, &runtime, &books));
     let raft = Raft::new(&url).replicas((0..ips.len()).map(|host| host.to_string()));
     let node = loop {
         let builder = builder(&host.to_string(), &seeds)
@@ -122,6 +136,10 @@ where
             true => builder.store(Postgres::new(&url)),
             false => builder.store(raft.clone()),
         };
+        let builder = match &bank {
+            Some(bank) => bank.add_entities(builder),
+            None => builder,
+        };
         match runtime.block_on(load.add_entities(builder).start()) {
             Err(StartNodeError::Store { source }) => eprintln!("{source}"),
             started => break started.unwrap(),
@@ -131,10 +149,15 @@ where
     runtime.block_on(async { node.wait_ready().await }).unwrap();
     let callers = Arc::clone(&load);
     let own = node.clone();
-    let mut callers = runtime.spawn(async move { callers.run(&own, 4 * PAUSE).await });
+    let customers = bank.clone();
+    let mut callers = runtime.spawn(async move {
+        let customers = customers.as_ref().map(|bank| bank.run(&own, 4 * PAUSE));
+        tokio::join!(callers.run(&own, 4 * PAUSE), OptionFuture::from(customers));
+    });
     for (request, caller) in requests {
         if matches!(request, Request::Leave | Request::Check) {
             load.stop();
+            bank.iter().for_each(|bank| bank.stop());
             runtime.block_on(&mut callers).unwrap();
         }
         match request {
@@ -166,6 +189,9 @@ where
                     || node.members().into_iter().filter(|of| of.status == MemberStatus::Alive);
                 wait_for("all members", RECOVERY, || (alive().count() == ips.len()).then_some(()));
                 runtime.block_on(load.check_recovery(&node)).unwrap();
+                if let Some(bank) = &bank {
+                    runtime.block_on(bank.check_recovery(&node)).unwrap();
+                }
             }
         }
         caller.answer(());

@@ -12,7 +12,7 @@ use crate::common::now;
 use crate::networks::entities::history::{Call, Event, History};
 use crate::networks::entities::node::Request;
 use crate::networks::entities::workload::{Entry, RECOVERY};
-use crate::networks::entities::{Record, Run, has_failed, print_waits, tell};
+use crate::networks::entities::{LISTS_AND_BANK, Record, Run, has_failed, print_waits, tell};
 use crate::networks::network::Network;
 
 /// Calls succeed again so long after a fault has begun.
@@ -27,7 +27,8 @@ fn each_run(size: usize, test: impl Fn(&mut Run<'_>)) {
     // The folder of a run has the seed in its name, and tests run at the same time.
     let name = thread::current().name().unwrap().bytes().map(u64::from).sum::<u64>();
     for seed in ordu_sim::seeds(3) {
-        let mut run = Run::new("run_lists", Network::new(&prefix, size), None, seed ^ (name << 32));
+        let mut run =
+            Run::new(LISTS_AND_BANK, Network::new(&prefix, size), None, seed ^ (name << 32));
         test(&mut run);
         fs::remove_dir_all(&run.folder).unwrap();
     }

@@ -14,7 +14,7 @@ use crate::networks::entities::history::{Call, History};
 use crate::networks::entities::node::{Condition, Request};
 use crate::networks::entities::workload::RECOVERY;
 use crate::networks::entities::{
-    Fault, Record, Run, SHARDS, assert_passed, has_failed, print_waits, run_all,
+    Fault, LISTS_AND_BANK, Record, Run, SHARDS, assert_passed, has_failed, print_waits, run_all,
 };
 use crate::networks::node::PORT;
 
@@ -129,7 +129,7 @@ fn check(
     has_server: bool,
     inject: impl Fn(&Run<'_>, usize) -> (Vec<usize>, Duration) + Sync,
 ) {
-    let runs = run_all("run_lists", 3, has_server, &[Fault::Split], |run, _, seed| {
+    let runs = run_all(LISTS_AND_BANK, 3, has_server, &[Fault::Split], |run, _, seed| {
         let mut observed = None;
         let Record { entries, span, .. } =
             run.record_with(&Request::Ready, |host| observed = Some(inject(run, host)));

@@ -8,7 +8,7 @@ use ordu_store_postgres::TestServer;
 use crate::common::now;
 use crate::networks::entities::history::{Call, History};
 use crate::networks::entities::node::Request;
-use crate::networks::entities::{Record, Run, print_waits, wait_of};
+use crate::networks::entities::{LISTS_AND_BANK, Record, Run, print_waits, wait_of};
 use crate::networks::network::Network;
 
 const CANCEL: &str =
@@ -25,7 +25,7 @@ fn sick_synchronous_standby_has_each_answered_write_despite_cancelled_waits() {
         primary.write("data/pg_hba.conf", "host all,replication all all trust");
         let standby = primary.start_standby();
         primary.make_synchronous();
-        let run = Run::new("run_lists", Network::new(&prefix, 3), Some(&primary), seed);
+        let run = Run::new(LISTS_AND_BANK, Network::new(&prefix, 3), Some(&primary), seed);
         let mut listener = None;
         let mut cut = Duration::ZERO..Duration::ZERO;
         let Record { entries, span, .. } = run.record_with(&Request::Ready, |host| {
