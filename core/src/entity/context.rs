@@ -75,9 +75,9 @@ impl<S: Shell> Outputs<S> {
         self.queue.extend(effects.into_iter().map(Output::DropEffect));
     }
 
-    /// Lets the effect of a committed turn leave, after the earlier ones of its entity.
+    /// Lets the effect of a committed turn leave, after the earlier ones for its receiver.
     pub(super) fn send(&mut self, entity: EntityId, effect: S::Effect) {
-        if let Some(effect) = self.outboxes.push(&entity, effect) {
+        if let Some(effect) = self.outboxes.push(&entity, S::receiver(&effect), effect) {
             self.push(Output::Send(entity, effect));
         }
     }

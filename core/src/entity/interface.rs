@@ -28,7 +28,17 @@ pub trait Shell {
     type Value;
     /// What a turn does once it has committed, at most once, such as a message to a child.
     type Effect;
+
+    /// Returns where an effect goes. By default, all have one receiver.
+    fn receiver(_effect: &Self::Effect) -> Receiver {
+        Receiver(0)
+    }
 }
+
+/// The effects of an entity keep their order if they have the same receiver. Otherwise none of them
+/// waits for another.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Receiver(pub u64);
 
 /// The settings of [`Shards`](super::Shards).
 #[derive(Clone, Debug)]
@@ -207,7 +217,7 @@ pub enum Input<S: Shell> {
         reply: Result<Blob, String>,
     },
     /// Answers [`Output::Send`], also after a failure.
-    Sent(EntityId),
+    Sent(EntityId, Receiver),
     /// Answers [`Output::Store`].
     Stored {
         /// The id of the [`Attempt`].
@@ -262,7 +272,7 @@ pub enum Output<S: Shell> {
     /// Answer a request.
     Respond(S::Caller, Response),
     /// Carry out an effect of a committed turn, and report [`Input::Sent`]. The next effect of the
-    /// entity waits for that.
+    /// entity for that receiver waits until then.
     Send(EntityId, S::Effect),
     /// These entities have new messages. Pass that to the owner of their shard as [`Input::Hint`].
     /// The loss of a hint delays the messages by a second, and beside a backlog by up to ten.
@@ -381,7 +391,7 @@ pub struct Finished<S: Shell> {
     /// Counts for a call, for an inspection, and for a message that wants a reply. That one must
     /// get [`Reply::Now`].
     pub reply: Reply,
-    /// These leave in their order after the commit.
+    /// These leave after the commit, in their order for each [`Receiver`].
     pub effects: Vec<S::Effect>,
     /// Whether the entity wants to go to sleep.
     pub sleeps: bool,

@@ -128,7 +128,7 @@ pub use crate::entity::event::{
 };
 pub use crate::entity::interface::{
     Arrival, Change, Config, EntityId, Feed, Finished, Input, JobStep, KindConfig, Outcome, Output,
-    Reply, ShardId, Shell, Turn, TurnId, Work,
+    Receiver, Reply, ShardId, Shell, Turn, TurnId, Work,
 };
 pub use crate::entity::job_outcome::{JobEnd, JobId, UnfinishedJob};
 pub use crate::entity::jobs::{

@@ -131,8 +131,8 @@ impl<S: Shell> Shards<S> {
             Input::Replied { turn, reply } => {
                 self.with_epoch(turn.shard, |epoch, _| epoch.handle_replied(turn, reply));
             }
-            Input::Sent(entity) => {
-                if let Some(next) = self.outputs.outboxes().handle_sent(&entity) {
+            Input::Sent(entity, receiver) => {
+                if let Some(next) = self.outputs.outboxes().handle_sent(&entity, receiver) {
                     self.outputs.push(Output::Send(entity, next));
                 }
             }

@@ -127,7 +127,7 @@ impl Call<()> {
             // A one-way message must be able to move with its child.
             call.message = Message::Encoded(call.message.encode()?);
             if let Some(gate) = current_gate() {
-                gate.hold(call.send_output());
+                gate.hold(call.route.to().receiver(), call.send_output());
                 return Ok(());
             }
             let options = call.options(until);

@@ -1,6 +1,7 @@
 //! The address of a process.
 
-use ordu_core::{ChildId, Name, ProcessId, RequestError, Scope, WriteError};
+use ordu_core::entity::Receiver;
+use ordu_core::{ChildId, Name, ProcessId, RequestError, Scope, WriteError, hash64, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
@@ -70,6 +71,12 @@ impl To {
             Self::NamedChild(scope, name) => Some((*scope, ChildId::of_name(name))),
             Self::Process(_) | Self::Holder(..) | Self::Invalid(_) => None,
         }
+    }
+
+    /// A child is one receiver under its name and under its id.
+    pub(crate) fn receiver(&self) -> Receiver {
+        let child = self.child().map(|(scope, child)| Self::Child(scope, child));
+        Receiver(hash64(&wire::encode(child.as_ref().unwrap_or(self))))
     }
 
     /// Looks up the process in the node's local view.

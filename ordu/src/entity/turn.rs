@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::{self, Either};
 use ordu_core::entity::{
     self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobOrder, JobView,
-    Outcome, Reply, RowChanges, Shell, Work,
+    Outcome, Receiver, Reply, RowChanges, Shell, Work,
 };
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, NodeId, WallTime, hash64};
@@ -45,6 +45,10 @@ impl Shell for NodeShell {
     /// An [`Awake`].
     type Value = Box<dyn Any + Send>;
     type Effect = Effect;
+
+    fn receiver(effect: &Effect) -> Receiver {
+        effect.receiver()
+    }
 }
 
 /// An entity as operators see it, from

@@ -2,13 +2,31 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
+use ordu_core::entity::Receiver;
 use ordu_core::transport::BoxFuture;
 
 use crate::links::publications::Author;
 use crate::util::locks::lock;
 
-/// A message to a child, or a publication. Its error says why it is lost.
-pub(crate) type Effect = BoxFuture<Result<(), String>>;
+/// A message to a child, or a publication.
+pub(crate) struct Effect {
+    receiver: Receiver,
+    delivery: BoxFuture<Result<(), String>>,
+}
+
+impl Effect {
+    /// No publication waits, so all of them can keep their order.
+    pub(crate) const GROUPS: Receiver = Receiver(0);
+
+    pub(crate) fn receiver(&self) -> Receiver {
+        self.receiver
+    }
+
+    /// The error says why the effect is lost.
+    pub(crate) fn deliver(self) -> BoxFuture<Result<(), String>> {
+        self.delivery
+    }
+}
 
 /// The shard in which a turn runs.
 pub(crate) trait Barrier: Send + Sync {
@@ -30,9 +48,13 @@ impl Gate {
         Arc::new(Self { barrier, held: Mutex::default(), failure: OnceLock::new() })
     }
 
-    /// Runs `effect` after the commit of the turn, and after the entity's earlier effects.
-    pub(crate) fn hold(&self, effect: impl Future<Output = Result<(), String>> + Send + 'static) {
-        lock(&self.held).push(Box::pin(effect));
+    /// Runs `delivery` after the commit, and after the entity's earlier ones to `receiver`.
+    pub(crate) fn hold(
+        &self,
+        receiver: Receiver,
+        delivery: impl Future<Output = Result<(), String>> + Send + 'static,
+    ) {
+        lock(&self.held).push(Effect { receiver, delivery: Box::pin(delivery) });
     }
 
     pub(crate) fn take(&self) -> Vec<Effect> {

@@ -55,6 +55,10 @@ impl Customer {
         clerk.hang().send_at_most_once().await.unwrap();
     }
 
+    async fn tip_clerk(&mut self, clerk: CounterHandle) {
+        clerk.add(1).send_at_most_once().await.unwrap();
+    }
+
     fn charge_at_stop(&mut self, takes: Duration) {
         self.stop_takes = takes;
     }
@@ -239,6 +243,21 @@ async fn leave_keeps_the_messages_to_entities() {
     assert_eq!((leaving.leave().await, leaving.dropped_messages()), (Ok(()), 0));
     pass(100).await;
     assert_eq!((shop.charges(), customer(&staying, 2).payments().await), (10, Ok(10)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stuck_child_delays_no_message_to_another() {
+    let shop = Shop::new(1);
+    let owner = started(shop.node("a")).await;
+    let other = started(shop.network.node("b").mailbox_capacity(1).seeds(["a"])).await;
+    let stuck = other.spawn::<Counter>((), ()).await.unwrap();
+    let free = owner.spawn::<Counter>((), ()).await.unwrap();
+    for _ in 0..10 {
+        customer(&owner, 1).call_clerk(stuck.clone()).await.unwrap();
+        customer(&owner, 1).tip_clerk(free.clone()).await.unwrap();
+    }
+    pass(1).await;
+    assert_eq!(free.add(0).await, Ok(10));
 }
 
 #[tokio::test(start_paused = true)]

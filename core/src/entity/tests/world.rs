@@ -561,7 +561,10 @@ impl World {
                 assert!(self.store.has_had(&entity, 0, &tokens), "a send reveals {tokens:?}");
                 self.alive -= 1;
                 self.sent.push(tokens);
-                self.schedule(self.send_ms, Step::Input(node, Input::Sent(entity)));
+                self.schedule(
+                    self.send_ms,
+                    Step::Input(node, Input::Sent(entity, crate::entity::Receiver(0))),
+                );
             }
             Output::Store(attempt) => self.call_store(node, attempt),
             Output::DropValue(_) | Output::DropEffect(_) => self.alive -= 1,

@@ -22,6 +22,7 @@ use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES, check_length};
 use crate::encoding::{Data, EncodingError, encode_onto};
 use crate::instance::current::{current_gate, current_process};
 use crate::instance::delivery::Delivery;
+use crate::instance::gate::Effect;
 use crate::instance::kind::Kind;
 use crate::links::publications::Author;
 use crate::node::Node;
@@ -243,7 +244,7 @@ impl Groups {
                     return Ok(this.send_to_members(&group, author, message));
                 };
                 let author = gate.author();
-                gate.hold(async move {
+                gate.hold(Effect::GROUPS, async move {
                     this.send_to_members(&group, author, message);
                     Ok(())
                 });

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use ordu_core::entity::store::{Attempt, Key, Shard};
 use ordu_core::entity::{
-    AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Report, Response,
-    ShardId, Shards, TurnId,
+    AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Receiver, Report,
+    Response, ShardId, Shards, TurnId,
 };
 use ordu_core::{Map, Name, Set, Time};
 use tokio::select;
@@ -68,8 +68,8 @@ struct DriverState {
     orphans: Vec<ShardId>,
     turns: Map<TurnId, Arc<TurnSignals>>,
     jobs: Map<AttemptId, Arc<JobSignals>>,
-    /// The entities with an effect that is being carried out.
-    sending: Set<EntityId>,
+    /// The sender and the receiver of each effect that is being carried out.
+    sending: Set<(EntityId, Receiver)>,
     /// When [`ShardDriver::run`] wakes; `None` while it is awake.
     wakes_at: Option<Time>,
 }
@@ -292,13 +292,14 @@ impl ShardDriver {
         // The task outlives its shard, and a leave waits for it.
         let open = self.node.open_calls().open_anyway();
         self.node.runtime().spawn(Box::pin(async move {
-            let result = catch_future(effect).await.and_then(|result| result);
+            let receiver = effect.receiver();
+            let result = catch_future(effect.deliver()).await.and_then(|result| result);
             // Otherwise the stop of the node has reported it.
-            let is_open = lock(&driver.state).sending.remove(&entity);
+            let is_open = lock(&driver.state).sending.remove(&(entity.clone(), receiver));
             if is_open && let Err(cause) = result {
                 driver.report_lost_effect(&entity, &cause);
             }
-            driver.handle(Input::Sent(entity));
+            driver.handle(Input::Sent(entity, receiver));
             drop(open);
         }));
     }
@@ -391,8 +392,8 @@ impl DriverState {
                 self.releasing.remove(&id);
                 return self.shards.remove(&id).map(Duty::Released);
             }
-            Output::Send(ref entity, _) => {
-                self.sending.insert(entity.clone());
+            Output::Send(ref entity, ref effect) => {
+                self.sending.insert((entity.clone(), effect.receiver()));
                 return Some(Duty::Plain(output));
             }
             Output::Respond(..)
@@ -464,7 +465,7 @@ impl LocalShards for ShardDriver {
         self.handle(Input::Stop);
         // The program can end before the tasks of these effects notice the stop.
         let sending = mem::take(&mut lock(&self.state).sending);
-        for entity in sending {
+        for (entity, _) in sending {
             self.report_lost_effect(&entity, "its node has stopped before the receiver answered");
         }
     }
