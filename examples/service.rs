@@ -58,11 +58,6 @@ impl DurableCart {
     fn add(&mut self, items: u64) -> u64 {
         self.0.add(items)
     }
-
-    #[ordu(inspect)]
-    fn show(&self) -> Option<String> {
-        self.0.show()
-    }
 }
 
 #[tokio::main]

@@ -166,22 +166,106 @@ describe("live", () => {
   });
 });
 
-test("the page counts entities, and finds one by its key", async (t) => {
-  t.after(stopAll);
-  await page.goto(await addressOf(start("examples/lamps", [])));
-  await sees("#panel", /64 shards\s+\d awake\s+1 with overdue timers[^]* ms, [\d.]+ record/);
-  for (const [key, shown] of [
-    ["hall", /awake[^]*"blinks": [1-9]/],
-    ["broken", /blink\s*late by/],
-    ["a/b&c", /b&c of kind "lamp" has no stored state/],
-  ]) {
-    await page.getByLabel("Key").pressSequentially(key);
-    await press("Enter");
-    await sees("#panel", shown);
-    await focuses("#panel-title", `lamp ${key}`);
-    await press("Escape");
-    await focuses("#panel-title", "Cluster");
+describe("entities", () => {
+  const sheet = page.locator("#sheet");
+  const editor = page.locator("#editor");
+  const field = editor.getByLabel("JSON", { exact: true });
+  let program, url;
+
+  async function call(key, method, body) {
+    const query = new URLSearchParams({ kind: "order", key, method });
+    const headers = { "content-type": "application/json" };
+    const options = { method: "POST", headers, body: JSON.stringify(body) };
+    assert.ok((await fetch(`${url}api/call?${query}`, options)).ok);
   }
+
+  async function submit(verb, json) {
+    await field.fill(json);
+    await button(verb, editor).click();
+  }
+
+  async function openEditor() {
+    await button("Edit state").click();
+    await field.waitFor();
+    return field.inputValue();
+  }
+
+  before(async () => {
+    program = start("examples/orders", []);
+    url = await addressOf(program);
+    await page.goto(url);
+  });
+  after(stopAll);
+
+  test("the kinds lead to the order whose payment fails", async () => {
+    await sees("#panel", /0 children/);
+    await shows("a", "64 shards");
+    await sees("#health .error", "EURO");
+    await button("order").click();
+    await sees("#sheet", "place(cents: u64, currency: String)");
+    await button("7", sheet.getByRole("table", { name: "Failing" })).click();
+    await focuses("#sheet-title", "order 7");
+    await sees("#sheet table", /charge[^]*but not "EURO"/);
+    await button("Retry job", sheet).waitFor();
+  });
+
+  test("a bad or stale edit says why, and keeps its text", async () => {
+    const json = await openEditor();
+    await submit("Save", json.slice(0, -3));
+    await sees("#editor .error", "at line");
+    await submit("Save", json.replace("3150", '"many"'));
+    await sees("#editor .error", "cents");
+    await call("7", "note", { text: "the customer has called" });
+    await submit("Save", json.replace("EURO", "USD"));
+    await sees("#editor .error", "has changed meanwhile");
+    assert.match(await field.inputValue(), /USD/);
+    await button("Close", editor).click();
+  });
+
+  test("the corrected order finishes, and its log follows", async () => {
+    await submit("Save", (await openEditor()).replace("EURO", "EUR"));
+    await sees("#sheet pre", '"status": "Paid"');
+    await sees("#sheet table", /has called[^]*now Paid/);
+    await sees("#health", "The cluster reports no problems");
+    await sees("#timeline", "an operator replaced the state of order 7");
+    assert.match(program.output, /ordu::audit: the change is made operation="replace".*key="7"/);
+    assert.doesNotMatch(program.output, /has called|many/);
+  });
+
+  test("a call shows its reply, and a timer goes after a confirmation", async () => {
+    await button("Call price").click();
+    await submit("Call", "{}");
+    await sees("#editor pre", /3150,\s+"EUR"/);
+    await button("Close", editor).click();
+    await button("Cancel timer", sheet).click();
+    await button("Cancel timer", page.locator("#confirm")).click();
+    await sheet.getByRole("table", { name: "Timers" }).waitFor({ state: "detached" });
+  });
+
+  test("the search finds a key, and markup in keys and states stays text", async () => {
+    const markup = "</textarea><img src=x><b id=injected>&a/b";
+    await call(markup, "place", { cents: 1, currency: markup });
+    await page.getByRole("searchbox").fill(markup);
+    await button(`order ${markup}`).click();
+    await focuses("#sheet-title", markup);
+    for (const part of ["#sheet pre", "#sheet td", "#sheet .error", "#health"]) {
+      await sees(part, markup);
+    }
+    assert.ok((await openEditor()).includes(markup));
+    assert.equal(await page.locator("main img, dialog img, #injected").count(), 0);
+    await button("Close", editor).click();
+  });
+
+  test("a deleted entity is gone, and the ring returns", async () => {
+    await page.getByRole("searchbox").fill("order 3");
+    await button("order 3").click();
+    await button("Delete", sheet).click();
+    await button("Delete", page.locator("#confirm")).click();
+    await sees("#sheet", "order 3 has no stored state");
+    await press("Escape");
+    await member("a").waitFor();
+    await until("dots on a", () => ink("a"));
+  });
 });
 
 describe("recorded", () => {

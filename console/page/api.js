@@ -39,9 +39,21 @@ export async function get(path, query) {
   return (await send(`${path}?${new URLSearchParams(query)}`)).json();
 }
 
-export async function post(path, body) {
-  const headers = { "content-type": "application/json" };
-  return (await send(path, { method: "POST", headers, body: JSON.stringify(body) })).json();
+export function post(path, body) {
+  return postText(path, {}, JSON.stringify(body));
+}
+
+/** Sends JSON as a person has written it. A parser would round numbers, and reorder keys. */
+export async function postText(path, query, body) {
+  const options = { method: "POST", headers: { "content-type": "application/json" }, body };
+  const parameters = new URLSearchParams(query).toString();
+  return (await send(parameters ? `${path}?${parameters}` : path, options)).json();
+}
+
+/** Returns the state of an entity as text, with its tag. */
+export async function getState(entity) {
+  const response = await send(`state?${new URLSearchParams(entity)}`);
+  return { text: await response.text(), tag: response.headers.get("etag") };
 }
 
 /** Yields the name and the data of each server-sent event. Calls `onBytes` for each chunk. */

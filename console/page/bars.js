@@ -20,8 +20,8 @@ export function header() {
     <h1>${cluster?.cluster ?? "Ordu"}</h1>
     ${cluster ? html`<span class="source">${lost ? badge("stale") : cluster.source}</span>` : ""}
     ${cluster ? observer(cluster) : ""}
-    <input id="search" type="search" placeholder="Search by name  ( / )" aria-label="Search by name"
-      autocomplete="off" spellcheck="false" .value=${query}
+    <input id="search" type="search" placeholder="Search by key or name  ( / )"
+      aria-label="Search" autocomplete="off" spellcheck="false" .value=${query}
       @input=${(event) => search(event.target.value)} @keydown=${enter}>`;
 }
 
@@ -47,12 +47,13 @@ export function health() {
   const { ready, problems } = cluster.health;
   const down = cluster.members.filter(({ status }) => status === "down").map(({ id }) => id);
   if (ready && problems.length === 0) {
-    const healthy = `${cluster.observer} reports no problems.`;
+    const subject = cluster.source === "live" ? "The cluster" : cluster.observer;
+    const healthy = `${subject} reports no problems.`;
     if (down.length === 0) {
       return html`<p class="problem"><i class="mark good"></i><span>${healthy}</span></p>`;
     }
     const verb = down.length === 1 ? "is" : "are";
-    return line("info", `${down.join(", ")} ${verb} down. Otherwise, ${healthy}`);
+    return line("info", `${down.join(", ")} ${verb} down. ${subject} reports nothing else.`);
   }
   return [
     ready ? nothing : line("warning", `${cluster.observer || "The node"} is not ready.`),
@@ -65,7 +66,8 @@ export function legend() {
     html`<button class="plain" @click=${() => search(`state:${word}`)}>
       ${badge(word, `${number(state.counts[word] ?? 0)} ${word}`)}
     </button>`;
-  return STATES.map(entry);
+  const subject = html`<span class="quiet">Children and shards:</span>`;
+  return [state.shards.size > 0 ? subject : nothing, STATES.map(entry)];
 }
 
 export function controls() {

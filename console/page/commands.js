@@ -14,7 +14,7 @@ const NAMES_MAX = 20;
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Returns a function that runs `task`. Calls during a run or its pause cause one more run. */
-function coalesce(task, pauseMs) {
+export function coalesce(task, pauseMs) {
   let isRunning = false;
   let isWanted = false;
   return async () => {
@@ -35,12 +35,11 @@ let detailRequests = 0;
 async function loadDetail() {
   const { selected } = state;
   if (!selected || selected.member) return;
-  const { child: id, entity } = selected;
+  const id = selected.child;
   const request = ++detailRequests;
   const read = (path, query) => get(path, query).catch((error) => ({ error: error.message }));
   let detail = { error: "This child does not exist at this moment" };
-  if (entity) detail = await read("entity", entity);
-  else if (state.cluster.children.has(id)) detail = await read("child", { id });
+  if (state.cluster.children.has(id)) detail = await read("child", { id });
   if (request === detailRequests && selected === state.selected) changed({ detail });
 }
 
@@ -48,7 +47,7 @@ export const refreshDetail = coalesce(loadDetail, DETAIL_PAUSE_MS);
 
 let opener = null;
 
-/** Shows a child, an entity or a member, and moves the focus there. `null` returns the focus. */
+/** Shows a child or a member, and moves the focus there. `null` returns the focus. */
 export function select(selected) {
   if (!document.activeElement.closest("#panel")) opener = document.activeElement;
   changed({ selected, detail: null });
@@ -69,8 +68,27 @@ const loadNames = coalesce(async () => {
   if (prefix === state.query.trim()) changed({ names });
 }, NAMES_PAUSE_MS);
 
+/** Takes the query as a key, and also as a kind and a key. */
+const findEntities = coalesce(async () => {
+  const query = state.query.trim();
+  const kinds = state.cluster?.entities.kinds ?? [];
+  if (!query || kinds.length === 0) return;
+  const find = async (key) => (await get("find", { key })).map((kind) => ({ kind, key }));
+  const [, first, rest] = /^(.+?)[ /](.+)$/.exec(query) ?? [];
+  const searches = [find(query)];
+  if (kinds.some(({ name }) => name === first)) {
+    searches.push(find(rest).then((all) => all.filter(({ kind }) => kind === first)));
+  }
+  const found = await Promise.all(searches).then(
+    (lists) => ({ entities: lists.flat() }),
+    (error) => ({ entities: [], error: `Entities were not searched: ${error.message}` }),
+  );
+  if (query === state.query.trim()) changed({ found });
+}, NAMES_PAUSE_MS);
+
 export function search(query) {
-  changed({ query, names: [], selected: null });
+  changed({ query, names: [], found: { entities: [] }, selected: null });
+  findEntities();
   loadNames();
 }
 

@@ -40,6 +40,45 @@ export function confirm({ title, text, verb }) {
   });
 }
 
+/**
+ * Lets the operator edit `json`, and passes it to `submit`. A failure shows below the text, which
+ * stays. The dialog shows the result of `submit`, and closes if there is none.
+ */
+export function edit({ title, text, verb, json, submit }) {
+  const dialog = document.getElementById("editor");
+  const draw = ({ isBusy = false, error, result } = {}) =>
+    render(
+      html`<form @submit=${send}>
+        <h2 id="editor-title">${title}</h2>
+        <p>${text}</p>
+        <textarea name="json" aria-label="JSON" spellcheck="false" autofocus></textarea>
+        <div role="alert">${error ? html`<p class="problem error">${error}</p>` : result}</div>
+        <div class="buttons">
+          <button type="button" @click=${() => dialog.close()}>Close</button>
+          <button class="primary" ?disabled=${isBusy}>${verb}</button>
+        </div>
+      </form>`,
+      dialog,
+    );
+  const send = async (event) => {
+    event.preventDefault();
+    draw({ isBusy: true });
+    const outcome = await submit(field.value).then(
+      (result) => ({ result }),
+      (error) => ({ error: error.message }),
+    );
+    if (!field.isConnected || !dialog.open) return outcome.error && notify(outcome.error, true);
+    if (outcome.result || outcome.error) draw(outcome);
+    else dialog.close();
+  };
+  render(nothing, dialog);
+  draw();
+  const field = dialog.querySelector("textarea");
+  field.value = json;
+  field.rows = Math.min(json.split("\n").length + 1, 22);
+  dialog.showModal();
+}
+
 export function askToken(wasWrong) {
   const dialog = document.getElementById("login");
   return new Promise((resolve) => {

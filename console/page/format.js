@@ -15,6 +15,16 @@ export function seconds(ms) {
   return `${(ms / 1000).toFixed(1)} s`;
 }
 
+export function duration(ms) {
+  const units = [[86_400_000, "d"], [3_600_000, "h"], [60_000, "min"], [1_000, "s"]];
+  const [length, unit] = units.find(([length]) => 2 * length <= ms) ?? [1, "ms"];
+  return `${number(ms < 10 ? ms : Math.round(ms / length))} ${unit}`;
+}
+
+export function moment(atMs, nowMs) {
+  return atMs < nowMs ? `${duration(nowMs - atMs)} ago` : `in ${duration(atMs - nowMs)}`;
+}
+
 export function time(ms) {
   return ms < WALL_CLOCK_MS ? seconds(ms) : new Date(ms).toTimeString().slice(0, 8);
 }

@@ -1,12 +1,15 @@
 // Connects the stream to the state, and the state to the parts of the page.
 
-import { render } from "./vendor/lit-html.js";
+import { nothing, render } from "./vendor/lit-html.js";
 import { follow, setToken } from "./api.js";
 import { controls, header, health, legend, timeline } from "./bars.js";
 import { refreshDetail, search, select } from "./commands.js";
 import { askToken } from "./dialogs.js";
+import { entitySheet } from "./entity.js";
+import { kindSheet } from "./kinds.js";
 import { panel } from "./panel.js";
 import { drawRing } from "./ring.js";
+import { openSheet, refreshSheet } from "./sheet.js";
 import { apply, changed, onChange, state } from "./state.js";
 
 /** Takes the token out of the address, so that no bookmark or reload has it. */
@@ -17,8 +20,13 @@ function readAddress() {
   history.replaceState(null, "", location.pathname + location.search);
 }
 
+function sheet() {
+  if (!state.sheet) return nothing;
+  return state.sheet.key ? entitySheet() : kindSheet();
+}
+
 onChange(() => {
-  const parts = state.cluster ? { legend, controls, panel, timeline } : {};
+  const parts = state.cluster ? { legend, controls, panel, sheet, timeline } : {};
   for (const [id, part] of Object.entries({ header, health, ...parts })) {
     render(part(), document.getElementById(id));
   }
@@ -26,7 +34,7 @@ onChange(() => {
   document.body.classList.toggle("stale", state.lost !== null);
   const title = `${state.cluster.cluster} · Ordu`;
   if (document.title !== title) document.title = title;
-  drawRing();
+  if (!state.sheet) drawRing();
 });
 
 addEventListener("keydown", (event) => {
@@ -39,6 +47,7 @@ addEventListener("keydown", (event) => {
     // Otherwise the browser also clears the search.
     event.preventDefault();
     if (state.selected) select(null);
+    else if (state.sheet) openSheet(null);
     else search("");
   }
 });
@@ -50,6 +59,7 @@ follow({
   onEvent(name, data) {
     apply(name, data);
     refreshDetail();
+    refreshSheet();
   },
   onLost: (lost) => changed({ lost }),
   askToken,

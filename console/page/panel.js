@@ -1,19 +1,18 @@
-// The panel beside the ring: the cluster, the results of a search, a member, a child, or an entity.
+// The panel beside the ring: the cluster, the results of a search, a member, or a child.
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { eventRow } from "./bars.js";
 import { act, search, select } from "./commands.js";
 import { badge, childName, count, number, seconds, sentence, time, words } from "./format.js";
-import { can, compare, isBroken, nodes, state } from "./state.js";
+import { entityLink, kindsTable } from "./kinds.js";
+import { facts, figure, jsonBlock, table } from "./parts.js";
+import { SHARDS, can, compare, isBroken, nodes, state } from "./state.js";
 
 const RESULTS_MAX = 50;
-/** The browser takes seconds to lay out megabytes of text. */
-const STATE_CHARACTERS_MAX = 50_000;
 
 export function panel() {
   const { selected, query } = state;
   if (selected?.child) return child(selected.child);
-  if (selected?.entity) return entity(selected.entity);
   if (selected) return member(selected.member);
   return query.trim() ? results(query.trim()) : overview();
 }
@@ -23,22 +22,6 @@ function title(text, close) {
     <h2 id="panel-title" tabindex="-1">${text}</h2>
     ${close ? html`<button @click=${close}>Close</button>` : ""}
   </div>`;
-}
-
-/** Returns a list of terms and values, without the terms that have no value. */
-function facts(entries) {
-  const known = Object.entries(entries).filter(([, value]) => (value ?? "") !== "");
-  return html`<dl>${known.map(([term, value]) => html`<dt>${term}</dt><dd>${value}</dd>`)}</dl>`;
-}
-
-function table(heading, columns, rows) {
-  if (rows.length === 0) return nothing;
-  return html`<h3>${heading}</h3>
-    <table aria-label=${heading}>
-      <thead><tr>${columns.map((column) => html`<th scope="col">${column}</th>`)}</tr></thead>
-      <tbody>${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell}</td>`)}</tr>`)}
-      </tbody>
-    </table>`;
 }
 
 function memberLink(id) {
@@ -52,22 +35,20 @@ function action(body, verb, subject, text) {
   return html`<button @click=${() => act(body, question)}>${verb}</button>`;
 }
 
-function figure(value, text) {
-  return html`<p><b>${value}</b> ${text}</p>`;
-}
-
 function overview() {
-  const { members, links, children, supervisors } = state.cluster;
+  const { members, links, supervisors } = state.cluster;
+  const own = supervisors.filter(({ name }) => name !== SHARDS);
+  const children = own.reduce((sum, { children }) => sum + children, 0);
   const up = members.filter(({ status }) => status !== "down").length;
   const broken = links.filter(isBroken);
   return html`${title("Cluster")}
     <div class="figures">
       ${figure(`${up} of ${members.length}`, "members up")}
-      ${figure(number(children.size), children.size === 1 ? "child" : "children")}
+      ${figure(number(children), children === 1 ? "child" : "children")}
       ${figure(number(broken.length), broken.length === 1 ? "broken link" : "broken links")}
     </div>
+    ${kindsTable()}
     ${supervisors.map(supervisor)}
-    ${entities(state.cluster.entities)}
     ${table(
       "Broken links",
       ["From", "To", "State"],
@@ -79,55 +60,6 @@ function overview() {
     )}`;
 }
 
-function entities({ kinds, shards, awake, overdue_timers, commit_ms, batch_size }) {
-  if (kinds.length === 0) return nothing;
-  const submit = (event) => {
-    event.preventDefault();
-    select({ entity: Object.fromEntries(new FormData(event.target)) });
-  };
-  return html`<h3>Entities on the observer</h3>
-    <div class="figures">
-      ${figure(number(shards), shards === 1 ? "shard" : "shards")}
-      ${figure(number(awake), "awake")}
-      ${figure(number(overdue_timers), "with overdue timers")}
-    </div>
-    <p class="quiet">${commit_ms === null
-      ? "No commits in the last minute."
-      : `Last minute: ${number(commit_ms)} ms, ${count(batch_size, "record")} per commit.`}
-    </p>
-    <form class="finder" aria-label="Find an entity on any node" @submit=${submit}>
-      <select name="kind" aria-label="Kind">${kinds.map((kind) => html`<option>${kind}</option>`)}
-      </select>
-      <input name="key" type="search" aria-label="Key" placeholder="Key, on any node"
-        autocomplete="off" required>
-      <button>Find</button>
-    </form>`;
-}
-
-function entity({ kind, key }) {
-  const body = state.detail?.node ? entityDetail(state.detail) : noDetail();
-  return html`${title(`${kind} ${key}`, () => select(null))}${body}`;
-}
-
-function entityDetail(detail) {
-  const timer = ({ name, due_in_ms }) => [
-    name,
-    due_in_ms < 0
-      ? badge("warning", `late by ${seconds(-due_in_ms)}`)
-      : `in ${number(Math.round(due_in_ms / 1000))} s`,
-  ];
-  return html`
-    <p class="badges">${badge(detail.awake ? "awake" : "asleep")}</p>
-    ${facts({
-      Node: memberLink(detail.node),
-      Shard: detail.shard,
-      Record: count(detail.bytes, "byte"),
-    })}
-    ${table("Timers", ["Name", "Due"], detail.timers.map(timer))}
-    <h3>State</h3>
-    ${processState(detail)}`;
-}
-
 function noDetail() {
   const error = state.detail?.error;
   return html`<p class="quiet">${error ? sentence(error) : "Loading…"}</p>`;
@@ -137,10 +69,11 @@ function supervisor({ name, mode, has_quorum, up, of, moves_paused, children }) 
   const [verb, kind, text] = moves_paused
     ? ["Resume moves", "resume_moves", "Children move to the members where they belong."]
     : ["Pause moves", "pause_moves", "Rebalancing stops. Children still fail over."];
+  const amount = name === SHARDS ? count(children, "shard") : count(children, "child", "children");
   return html`<div class="supervisor">
     <p>
       Supervisor <b>${name}</b><br>
-      <span class="quiet">${mode}, ${count(children, "child", "children")}</span>
+      <span class="quiet">${mode}, ${amount}</span>
       ${has_quorum ? "" : badge("error", `no quorum: ${up} of ${of}`)}
       ${moves_paused ? badge("info", "moves paused") : ""}
     </p>
@@ -159,7 +92,8 @@ function find(query) {
   const matches = field
     ? (child) => child[field] === value
     : ({ name, id }) => name?.toLowerCase().includes(text) || (text[3] && id.startsWith(text));
-  const all = [...state.cluster.children.values()].filter(matches);
+  const isWanted = (child) => child.supervisor !== SHARDS || field || text.includes("shard");
+  const all = [...state.cluster.children.values()].filter(isWanted).filter(matches);
   // The shortest names are the closest matches.
   const length = (child) => child.name?.length ?? Number.MAX_SAFE_INTEGER;
   all.sort((a, b) => length(a) - length(b) || (a.name < b.name ? -1 : 1));
@@ -181,11 +115,18 @@ function results(query) {
         ${badge(child.state, child.node ? `on ${child.node}` : child.state)}
       </button>
     </li>`;
-  return html`${title(count(total, "child", "children"), close)}
-    <ul class="results">${first.map(row)}</ul>
+  const { kinds: allKinds } = state.cluster.entities;
+  const kinds = allKinds.filter(({ name }) => name.includes(query));
+  const entities = [...state.found.entities, ...kinds.map(({ name }) => ({ kind: name }))];
+  const entityRow = ({ kind, key }) =>
+    html`<li>${entityLink(kind, key, key ? `${kind} ${key}` : `${kind}: all entities`)}</li>`;
+  return html`${title(count(entities.length + total, "result"), close)}
+    <ul class="results">${entities.map(entityRow)}${first.map(row)}</ul>
+    ${state.found.error ? html`<p class="quiet">${sentence(state.found.error)}</p>` : ""}
     ${total > first.length ? html`<p class="quiet">These are the first ${first.length}.</p>` : ""}
-    ${total === 0
-      ? html`<p class="quiet">Type a part of a name, the start of an id, or a filter such as
+    ${entities.length + total === 0
+      ? html`<p class="quiet">${allKinds.length > 0 ? "An entity needs its whole key." : ""}
+          For a child, type a part of its name, the start of its id, or a filter such as
           <code>state:waiting</code>, <code>node:a</code> or <code>kind:cart</code>.</p>`
       : ""}
     ${table(
@@ -295,11 +236,7 @@ function childDetail(detail, name) {
 
 function processState({ state: value, state_note }) {
   if (state_note) return html`<p class="quiet">Not available: ${sentence(state_note)}</p>`;
-  const json = JSON.stringify(value, null, 2);
-  const rest = json.length - STATE_CHARACTERS_MAX;
-  const text = json.slice(0, STATE_CHARACTERS_MAX);
-  return html`<pre tabindex="0" role="group" aria-label="State as JSON">${text}</pre>
-    ${rest > 0 ? html`<p class="quiet">${count(rest, "more character")} not shown.</p>` : ""}`;
+  return jsonBlock("State", value);
 }
 
 function placement(of) {

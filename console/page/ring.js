@@ -101,7 +101,13 @@ function arrow(from, to, kind, { discs, radius }) {
 function member(node, { discs, radius, centre, isRoomy }) {
   const { x, y } = discs.get(node.id);
   const words = conditions(node);
-  const children = count(node.children, "child", "children");
+  const shards = state.shards.get(node.id) ?? 0;
+  const own = node.children - shards;
+  const amounts = [
+    (own > 0 || shards === 0) && count(own, "child", "children"),
+    shards > 0 && count(shards, "shard"),
+  ];
+  const children = amounts.filter(Boolean).join(", ");
   const isObserver = node.id === state.cluster.observer;
   const label = [node.id, ...(words.length ? words : ["alive"]), children];
   // Names often differ only at their end.

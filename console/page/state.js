@@ -1,21 +1,32 @@
 // All that the page shows. After a change, `changed` draws it once in the next frame.
 
+/** The supervisor of the children that run entities. */
+export const SHARDS = "shards";
+
 export const state = {
   /** The snapshot, with `children` and `events` as maps by id; `null` before the first one. */
   cluster: null,
   /** The number of children in each state. */
   counts: {},
+  /** The number of shards on each member. */
+  shards: new Map(),
   /** A number that grows when the children change. */
   childrenVersion: 0,
   /** Why the stream is closed; `null` while it is open. */
   lost: null,
-  /** `{child}`, `{entity: {kind, key}}`, `{member}` or `null`. */
+  /** `{child}`, `{member}` or `null`. */
   selected: null,
-  /** The details of the selected child or entity, or `{error}`. */
+  /** The details of the selected child, or `{error}`. */
   detail: null,
   query: "",
   /** The registered names that begin with the query. */
   names: [],
+  /** The entities that have the query as their key, and why the search for them has failed. */
+  found: { entities: [] },
+  /** What covers the ring: `{kind, after}`, `{kind, key, rows}` or `null`. */
+  sheet: null,
+  /** What the console has said about it; `null` while it loads. */
+  sheetData: null,
   /** The position of the slider while a seek is under way. */
   seeking: null,
 };
@@ -52,10 +63,12 @@ export function apply(name, { children, events, ...fields }) {
   }
   if (children) {
     const counts = {};
+    const shards = new Map();
     for (const child of state.cluster.children.values()) {
       counts[child.state] = (counts[child.state] ?? 0) + 1;
+      if (child.supervisor === SHARDS) shards.set(child.node, (shards.get(child.node) ?? 0) + 1);
     }
-    changed({ counts, childrenVersion: state.childrenVersion + 1 });
+    changed({ counts, shards, childrenVersion: state.childrenVersion + 1 });
   }
   changed({ lost: null });
 }

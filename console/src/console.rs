@@ -9,6 +9,7 @@ use ordu::Node;
 use tokio::net::{TcpListener, ToSocketAddrs};
 
 use crate::access::Access;
+use crate::entities::{Desk, Rights};
 use crate::live::Live;
 use crate::routes;
 use crate::server::Server;
@@ -21,7 +22,9 @@ const TOKEN_BYTES_MIN: usize = 16;
 ///
 /// The probes and the files of the page are open to all clients. All other routes need the
 /// [token](Self::token), if there is one. A client with access can read the states of processes
-/// that allow inspection, restart children and drain members.
+/// that allow inspection, restart children and drain members. The data of entities needs
+/// [two](Self::allow_entity_reads) [rights](Self::allow_entity_changes), which are off by default.
+/// Clones can have other tokens and other rights.
 #[derive(Clone)]
 #[must_use = "a console serves nothing before `serve` or `router`"]
 pub struct Console {
@@ -29,6 +32,9 @@ pub struct Console {
     token: Option<String>,
     needs_token: bool,
     hosts: Vec<String>,
+    /// The source again, if it has entities.
+    live: Option<Arc<Live>>,
+    rights: Rights,
 }
 
 impl Console {
@@ -39,12 +45,20 @@ impl Console {
     ///
     /// Panics outside a tokio runtime.
     pub fn new(node: Node) -> Self {
-        Self::with_source(Live::start(node))
+        let live = Live::start(node);
+        Self { live: Some(Arc::clone(&live)), ..Self::with_source(live) }
     }
 
     /// Returns the console of another source, such as a simulation.
     pub fn with_source(source: Arc<dyn Source>) -> Self {
-        Self { source, token: None, needs_token: true, hosts: Vec::new() }
+        Self {
+            source,
+            token: None,
+            needs_token: true,
+            hosts: Vec::new(),
+            live: None,
+            rights: Rights::default(),
+        }
     }
 
     /// Requires the header `Authorization: Bearer TOKEN`. The token must have at least 16 visible
@@ -68,6 +82,31 @@ impl Console {
         self
     }
 
+    /// Lets clients list the keys of entities, and read their states, entries, timers, messages and
+    /// jobs. These often hold personal data.
+    pub fn allow_entity_reads(mut self) -> Self {
+        self.rights = self.rights.with_reads();
+        self
+    }
+
+    /// Lets clients call the public methods of entities, replace states, retry and cancel their
+    /// work, delete them, and import them. The reply of a call also needs
+    /// [the right to read](Self::allow_entity_reads).
+    ///
+    /// Each change is a warning with the target `ordu::audit` in the log, without its values.
+    pub fn allow_entity_changes(mut self) -> Self {
+        self.rights = self.rights.with_changes();
+        self
+    }
+
+    /// Lets an import set timers that run private methods, as the exports of most kinds have them.
+    /// **A client can then run any method on a new entity.** It also needs
+    /// [the right to change](Self::allow_entity_changes).
+    pub fn allow_private_timers(mut self) -> Self {
+        self.rights = self.rights.with_private_timers();
+        self
+    }
+
     /// Returns the routes, which work under any prefix. Mount them with [`Router::nest_service`] or
     /// [`Router::merge`].
     ///
@@ -86,7 +125,7 @@ impl Console {
             None if self.needs_token => return Err(ConsoleError::NoToken),
             None => Access::SameSite(self.hosts),
         };
-        Ok(routes::router(self.source, access))
+        Ok(routes::router(self.source, access, Desk::new(self.live, self.rights)))
     }
 
     /// Serves the console on `address` over plain HTTP, in a task that runs until [`Server::stop`].

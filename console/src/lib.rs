@@ -22,7 +22,10 @@
 mod access;
 mod console;
 pub mod convert;
+mod entities;
 mod feed;
+mod hex;
+mod http;
 mod live;
 pub mod model;
 mod page;

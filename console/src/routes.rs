@@ -1,32 +1,26 @@
 //! The HTTP routes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{OriginalUri, Request, State};
-use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
-use axum::http::{HeaderValue, StatusCode, Uri};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderValue, Uri};
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get, post};
-use ordu_core::Name;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::access::Access;
-use crate::convert::text::from_hex;
 use crate::convert::{child_id, node_id};
+use crate::entities::{self, Desk};
 use crate::feed::Feed;
+use crate::hex::from_hex;
+use crate::http::{Answer, bad_request, body, json, limit_of, parameters};
 use crate::model::{ApiError, ErrorCode, NameQuery};
 use crate::page::{FILES, HTML, INDEX};
 use crate::source::Source;
 
-/// The maximum size of a request body, and how long it may take to arrive.
-const BODY_BYTES_MAX: usize = 64 << 10;
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default and the maximum number of names on a page.
 const NAMES_DEFAULT: usize = 1_000;
 const NAMES_MAX: usize = 10_000;
@@ -44,10 +38,9 @@ const HEADERS: [(&str, &str); 4] = [
 ];
 
 type Shared = State<Arc<dyn Source>>;
-type Answer = Result<Response, ApiError>;
 
 /// Returns all routes. There is no fallback, because it would conflict with that of a host program.
-pub(crate) fn router(source: Arc<dyn Source>, access: Access) -> Router {
+pub(crate) fn router(source: Arc<dyn Source>, access: Access, desk: Desk) -> Router {
     let feed = Arc::new(Feed::new(Arc::clone(&source)));
     let guarded = Router::new()
         .route("/metrics", get(metrics))
@@ -56,7 +49,7 @@ pub(crate) fn router(source: Arc<dyn Source>, access: Access) -> Router {
         .route("/api/stream", get(stream).with_state(feed))
         .route("/api/health", get(health))
         .route("/api/child", get(child))
-        .route("/api/entity", get(entity))
+        .merge(entities::router(desk))
         .route("/api/names", get(names))
         .route("/api/plan", get(plan))
         .route("/api/action", post(action))
@@ -136,22 +129,13 @@ async fn child(State(source): Shared, uri: Uri) -> Answer {
     Ok(json(&source.child(child_id(&id.unwrap_or_default())?).await?))
 }
 
-async fn entity(State(source): Shared, uri: Uri) -> Answer {
-    let [Some(kind), Some(key)] = parameters(&uri, ["kind", "key"])? else {
-        return Err(bad_request("give the kind and the key of an entity"));
-    };
-    Ok(json(&source.entity(&kind, Name::new(key).map_err(bad_request)?).await?))
-}
-
 async fn names(State(source): Shared, uri: Uri) -> Answer {
     let [registry, prefix, after, limit] =
         parameters(&uri, ["registry", "prefix", "after", "limit"])?;
     let after = from_hex(&after.unwrap_or_default());
     let after =
         after.ok_or_else(|| bad_request("after must be the `next` of the previous page"))?;
-    let limit = limit.map_or(Some(NAMES_DEFAULT), |limit| limit.parse().ok());
-    let limit = limit.filter(|limit| (1..=NAMES_MAX).contains(limit));
-    let limit = limit.ok_or_else(|| bad_request(format!("limit must be from 1 to {NAMES_MAX}")))?;
+    let limit = limit_of(limit, NAMES_DEFAULT, NAMES_MAX)?;
     let registry = registry.unwrap_or_else(|| "default".to_owned());
     let query = NameQuery { registry, prefix: prefix.unwrap_or_default(), after, limit };
     Ok(json(&source.names(query).await?))
@@ -180,54 +164,4 @@ async fn unknown_route() -> ApiError {
 
 async fn wrong_method() -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, "wrong method; see the header `Allow`")
-}
-
-/// Returns the values of the query parameters `names`. An empty value counts as absent. Other
-/// parameters are an error.
-fn parameters<const N: usize>(
-    uri: &Uri,
-    names: [&str; N],
-) -> Result<[Option<String>; N], ApiError> {
-    let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
-    let mut given: BTreeMap<String, String> = query.into_owned().collect();
-    let values = names.map(|name| given.remove(name).filter(|value| !value.is_empty()));
-    match given.keys().next() {
-        Some(other) => {
-            Err(bad_request(format!("unknown parameter {other:?}; known are {}", names.join(", "))))
-        }
-        None => Ok(values),
-    }
-}
-
-/// Reads a JSON body. A form of another site cannot send this content type.
-async fn body<T: DeserializeOwned>(request: Request) -> Result<T, ApiError> {
-    let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
-    if !media_type.trim().eq_ignore_ascii_case("application/json") {
-        return Err(bad_request("the content type must be application/json"));
-    }
-    let bytes = tokio::time::timeout(BODY_TIMEOUT, to_bytes(request.into_body(), BODY_BYTES_MAX));
-    let bytes = bytes.await.map_err(|_| bad_request("the body did not arrive in time"))?;
-    let bytes = bytes.map_err(|_| {
-        let message = format!("the body is incomplete, or exceeds {BODY_BYTES_MAX} bytes");
-        ApiError::new(ErrorCode::TooLarge, message)
-    })?;
-    serde_json::from_slice(&bytes).map_err(|error| bad_request(format!("invalid body: {error}")))
-}
-
-fn bad_request(message: impl ToString) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, message)
-}
-
-fn json(value: &impl Serialize) -> Response {
-    let body = serde_json::to_vec(value).expect("all keys of the model are strings");
-    ([(CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.code.status()).expect("the statuses are valid");
-        let challenge = self.code == ErrorCode::Unauthorized;
-        (status, challenge.then_some([(WWW_AUTHENTICATE, "Bearer")]), json(&self)).into_response()
-    }
 }

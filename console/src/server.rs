@@ -17,6 +17,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::http::JSON_LINES;
+
 /// The maximum number of connections. The console shares the file descriptors with its node.
 const CONNECTIONS_MAX: usize = 128;
 /// How long a connection may take to send the head of its next request, and its maximum size.
@@ -87,7 +89,7 @@ async fn accept(mut listener: TcpListener, router: Router, stopped: &mut watch::
 
 struct Connection {
     task: JoinHandle<()>,
-    /// Whether the last response is a stream of events, which only a client with access gets.
+    /// Whether the last response is a stream, which only a client with access gets.
     is_stream: Arc<AtomicBool>,
 }
 
@@ -100,7 +102,8 @@ impl Connection {
             let flag = Arc::clone(&flag);
             router.call(request).inspect_ok(move |response| {
                 let kind = response.headers().get(CONTENT_TYPE);
-                flag.store(kind.is_some_and(|kind| kind == "text/event-stream"), Ordering::Relaxed);
+                let is_stream = |kind| kind == "text/event-stream" || kind == JSON_LINES;
+                flag.store(kind.is_some_and(is_stream), Ordering::Relaxed);
             })
         });
         let connection = http1::Builder::new()

@@ -1,11 +1,10 @@
 //! The interface between the console and the cluster that it shows.
 
 use async_trait::async_trait;
-use ordu_core::{ChildId, Name, NodeId};
+use ordu_core::{ChildId, NodeId};
 
 use crate::model::{
-    Action, ApiError, ChildDetail, Control, Entity, Health, NameQuery, Names, Outcome, Plan,
-    Snapshot,
+    Action, ApiError, ChildDetail, Control, Health, NameQuery, Names, Outcome, Plan, Snapshot,
 };
 
 /// A cluster that a [`Console`](crate::Console) shows: a running node, a simulation or a replay.
@@ -28,11 +27,6 @@ pub trait Source: Send + Sync + 'static {
     /// Returns all that the source knows about `child`.
     async fn child(&self, child: ChildId) -> Result<ChildDetail, ApiError>;
 
-    /// Returns the entity `key` of `kind`. By default, refuses that.
-    async fn entity(&self, _kind: &str, _key: Name) -> Result<Entity, ApiError> {
-        Err(ApiError::unsupported("show entities"))
-    }
-
     /// Returns one page of the names in a registry.
     async fn names(&self, query: NameQuery) -> Result<Names, ApiError>;
 
@@ -54,7 +48,7 @@ pub trait Source: Send + Sync + 'static {
         Err(ApiError::unsupported("change its time or observer"))
     }
 
-    /// Returns the health of the observer. By default, takes a snapshot.
+    /// Returns the health of the cluster. By default, takes a snapshot.
     async fn health(&self) -> Result<Health, ApiError> {
         Ok(self.snapshot().await?.health)
     }

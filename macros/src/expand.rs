@@ -5,9 +5,9 @@
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
-use syn::Ident;
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
+use syn::{Ident, Visibility};
 
 use crate::parse::{Actor, Flavor, Function, Options, Parameter, Role, later};
 
@@ -370,11 +370,13 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     }
     let reply = reply_type(method);
     let only_reads = method.only_reads;
+    let parameters = public_parameters(method);
     let context = context_type(actor);
     quote_spanned! {place(method)=>
         impl ::ordu::manual::Method<#ty> for #message {
             const NAME: &'static str = #name;
             const ONLY_READS: bool = #only_reads;
+            const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = #parameters;
             type Reply = #reply;
 
             async fn run(
@@ -386,6 +388,23 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
             }
         }
     }
+}
+
+fn public_parameters(method: &Function) -> TokenStream {
+    let is_private = match &method.visibility {
+        Visibility::Public(_) => false,
+        Visibility::Restricted(within) => within.path.is_ident("self"),
+        Visibility::Inherited => true,
+    };
+    if is_private {
+        return quote!(None);
+    }
+    let parameters = method.parameters.iter().map(|parameter| {
+        let name = parameter.field().unwrap_or_else(|| "..".to_owned());
+        let ty = parameter.ty.to_token_stream().to_string().replace(' ', "").replace(',', ", ");
+        quote!((#name, #ty))
+    });
+    quote!(Some(&[#(#parameters),*]))
 }
 
 fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenStream {

@@ -6,10 +6,12 @@ use proc_macro2::{Span, TokenStream};
 use quote::ToTokens;
 use syn::ext::IdentExt;
 use syn::parse::Parser;
+use syn::punctuated::Punctuated;
 use syn::visit_mut::{self, VisitMut};
 use syn::{
     Attribute, Error, Expr, FnArg, GenericArgument, Ident, ImplItem, ImplItemFn, ItemImpl, LitStr,
-    Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Type, Visibility, parse_quote,
+    Meta, Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Token, Type, Visibility,
+    parse_quote,
 };
 
 use crate::versions::Versions;
@@ -106,6 +108,25 @@ pub(crate) struct Parameter {
     pub(crate) serde: Vec<Attribute>,
 }
 
+impl Parameter {
+    /// Returns its name in messages; `None` if it is flattened, and so has many.
+    pub(crate) fn field(&self) -> Option<String> {
+        let name = self.name.unraw().to_string();
+        let mut field = name.strip_prefix('_').unwrap_or(&name).to_owned();
+        let list = Punctuated::<Meta, Token![,]>::parse_terminated;
+        for option in self.serde.iter().flat_map(|serde| serde.parse_args_with(list)).flatten() {
+            if option.path().is_ident("flatten") {
+                return None;
+            }
+            if option.path().is_ident("rename") {
+                let value = option.require_name_value().ok()?.value.to_token_stream();
+                field = syn::parse2::<LitStr>(value).ok()?.value();
+            }
+        }
+        Some(field)
+    }
+}
+
 fn refuse<T>(place: impl ToTokens, advice: &str) -> Result<T> {
     Err(Error::new_spanned(place, advice))
 }
@@ -160,13 +181,9 @@ fn check_role(flavor: Flavor, role: &Role, name: &Ident) -> Result<()> {
         _ if flavor == Flavor::Process => return Ok(()),
         Role::New => "an entity begins with its `Default` value; set it up in a method instead",
         Role::Merge => "an entity has one history, and never merges; remove this hook",
+        Role::Inspect => "the console shows the stored state of an entity; remove this hook",
         Role::Receive => "an entity joins no group; let a process receive the value, and call it",
-        Role::Method(_)
-        | Role::Start
-        | Role::Stop
-        | Role::Inspect
-        | Role::Reply(_)
-        | Role::Job(_) => return Ok(()),
+        Role::Method(_) | Role::Start | Role::Stop | Role::Reply(_) | Role::Job(_) => return Ok(()),
     };
     refuse(name, advice)
 }

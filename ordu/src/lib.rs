@@ -144,7 +144,7 @@ pub mod config {
 /// What a node shows: views of the cluster, health, numbers, and the details of events.
 pub mod inspect {
     pub use crate::node::operation::QueryError;
-    pub use ordu_core::entity::JobView;
+    pub use ordu_core::entity::Presence;
     pub use ordu_core::resolution::{Origin, Rank};
     pub use ordu_core::{
         BootstrapProgress, CandidateView, ChildMove, ChildView, ClaimKey, ClaimView, Conflict,
@@ -152,19 +152,21 @@ pub mod inspect {
         MemberStatus, MemberView, Outcome, Published, Quarantined, QuorumView, StateLoss,
     };
 
+    pub use crate::api::admin::survey::MemberReport;
     pub use crate::api::admin::tools::Inspection;
     pub use crate::api::groups::GroupMember;
-    pub use crate::api::health::Health;
+    pub use crate::api::health::{Finding, Health};
     pub use crate::api::stats::{
         ChildCounts, Metric, MetricKind, MetricUnit, ProcessStats, Sample, Stats,
     };
     pub use crate::call::monitor::ProcessEnd;
-    pub use crate::entity::EntityView;
+    pub use crate::call::shard::EntityPlace;
     pub use crate::instance::inspection::NoState;
     pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
     pub use crate::telemetry::entity_gauges::EntityStats;
     pub use crate::telemetry::events::{Events, Missed};
     pub use crate::telemetry::failed_message::FailedMessage;
+    pub use crate::telemetry::kind_meter::KindStats;
     pub use crate::telemetry::problem::{Problem, Seed, SeedFailure};
     pub use crate::telemetry::queues::QueueView;
 }
@@ -337,7 +339,6 @@ pub use ordu_macros::Versioned;
 /// |---|---|
 /// | `#[ordu(start)] fn(&mut self)` | Each time that the entity [wakes](Entity::start). |
 /// | `#[ordu(stop)] fn(&mut self)` | Before it [sleeps](Entity::stop). |
-/// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Entity::inspect). |
 ///
 /// The first two can be `async` and take the turn. The first can return a `Result` with a
 /// [`StartError`].

@@ -7,24 +7,28 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ordu_core::entity::{
-    Action, AttemptId, CallId, ClockReading, EntityRecord, JobReport, Request, Response, StoredCall,
+    Action, AttemptId, CallId, ClockReading, EntityRecord, JobReport, Request, Response,
+    StoredCall, Timers,
 };
 use ordu_core::placement::Placement;
 use ordu_core::{Blob, CallFailure, DiscardCause, Name, Restart, WallTime};
 use serde::{Deserialize, Serialize};
 
+use crate::api::admin::survey::MemberReport;
+use crate::api::health::Finding;
 use crate::builder::sandbox::idle_node;
-use crate::call::shard::{KeysQuery, SHARD_METHOD, SHARDS, ShardReply, ShardRequest};
+use crate::call::shard::{EntityPlace, KeysQuery, SHARD_METHOD, SHARDS, ShardReply, ShardRequest};
 use crate::collections::value::encode_key;
 use crate::collections::{Cursor, Log, Map};
 use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES};
 use crate::encoding::{Data, encode};
-use crate::entity::{EntityView, shard_kind};
+use crate::entity::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
+use crate::entity::shard_kind;
 use crate::instance::delivery::Delivery;
 use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, NoState};
 use crate::links::publications::{Author, PublicationStamp};
-use crate::links::{CLOCK_NUMBER, STORE_NUMBER};
+use crate::links::{CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::testing::{SECOND, process};
@@ -68,7 +72,6 @@ fn golden_values_are_decoded_and_encoded_again() {
             "placements" => again::<Vec<Placement>>,
             "restarts" => again::<Vec<Restart>>,
             "refusals" => again::<Vec<NoState>>,
-            "view" => again::<EntityView>,
             _ => panic!("{sort} is unknown"),
         };
         assert_eq!(again(&bytes), bytes, "{sort}");
@@ -131,7 +134,8 @@ fn requests_to_shards_match_their_golden_file() {
         call,
         Action::Exists,
         Action::Delete,
-        Action::Inspect,
+        Action::Edit("edit".into()),
+        Action::RetryJob("pay".into()),
         Action::Send { call: stored, idempotency_key: None },
         Action::CancelJob("pay".into()),
         Action::Repair { message: "row".into(), discards: true },
@@ -156,10 +160,39 @@ fn requests_to_shards_match_their_golden_file() {
         ShardRequest::AwaitedReads(key.clone()),
         ShardRequest::Seen { store_id: 4, commit: SEEN },
         ShardRequest::AcceptLoss,
+        ShardRequest::Locate(key.clone()),
     ];
     let requests = actions.into_iter().chain(reports).map(request).chain(others);
     let samples = requests.map(|request| encode(&request).unwrap());
     assert_golden("protocol-1/shard-requests.txt", &Vec::from_iter(samples));
+}
+
+#[test]
+fn edits_and_reports_match_their_golden_file() {
+    let mut timers = Timers::default();
+    timers.set_periodic("tick", WallTime::from_millis(9), SECOND, "add".into());
+    let import = ImportStep {
+        entries: vec![ImportedEntry { collection: 1, key: "key".into(), value: "value".into() }],
+        end: Some((1, timers.views())),
+        ..ImportStep::default()
+    };
+    let edits = [
+        Edit::Replace { tag: 7, splice: Splice::between(b"old", b"odd") },
+        Edit::RetryTimer("tick".into()),
+        Edit::CancelTimer("tick".into()),
+        Edit::Import(import),
+    ];
+    let invalid = Verdict::Invalid("why".into());
+    let verdicts = [Verdict::Done, Verdict::Needless, Verdict::Cleared, Verdict::Stale, invalid];
+    let place = EntityPlace { node: node().id().clone(), shard: 1, presence: <_>::default() };
+    let report = MemberReport {
+        is_ready: true,
+        findings: vec![Finding { code: "alone".into(), text: "why".into(), is_warning: false }],
+        kinds: [("jar".into(), <_>::default())].into(),
+    };
+    let samples =
+        [encode(&edits), encode(&verdicts), encode(&place), encode(&(REPORT_NUMBER, report))];
+    assert_golden("protocol-1/operators.txt", &samples.map(Result::unwrap));
 }
 
 #[test]

@@ -31,6 +31,7 @@ mod documents {
         Security: "../../docs/src/security.md",
         Monitoring: "../../docs/src/monitoring.md",
         Console: "../../docs/src/console.md",
+        Repairs: "../../docs/src/repairs.md",
         Consistency: "../../docs/src/consistency.md",
         ConflictRules: "../../docs/src/conflict-rules.md",
         Parts: "../../docs/src/parts.md",

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use crate::convert::cluster::row;
 use crate::convert::scopes::ScopeNames;
-use crate::convert::text::{list, printable, to_hex, variant};
+use crate::convert::text::{list, printable, variant};
+use crate::hex::to_hex;
 use crate::model::{ApiError, Child, ChildDetail, ChildState};
 
 /// Returns what `machine` knows about a child. Takes time proportional to the number of children.

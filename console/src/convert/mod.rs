@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 
 use ordu_core::{Holder, Name, Node, NodeId, WriteError};
 
-use crate::convert::text::{name_text, to_hex};
+use crate::convert::text::name_text;
+use crate::hex::to_hex;
 use crate::model::{Action, ApiError, ErrorCode, NameEntry, NameQuery, Names, Plan, PlannedMove};
 
 pub use self::cluster::snapshot;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use ordu_core::{Node, Scope};
 
-use crate::convert::text::{from_hex, list, to_hex};
+use crate::convert::text::list;
+use crate::hex::from_hex;
+use crate::hex::to_hex;
 use crate::model::{ApiError, ErrorCode};
 
 /// The names of supervisors and registries, of which a state machine knows only the hashes.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ordu_core::{ChildError, ChildId, Name, NodeId, RequestError, WriteError};
 
+use crate::hex::{from_hex, to_hex};
 use crate::model::{ApiError, ErrorCode};
 
 /// Parses the id of a child.
@@ -27,14 +28,21 @@ pub fn node_id(text: &str) -> Result<NodeId, ApiError> {
     NodeId::new(text).map_err(|error| ApiError::new(ErrorCode::BadRequest, error))
 }
 
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+/// Precedes the digits of a key that is no printable text.
+const HEX_KEY: &str = "$hex:";
+
+/// Returns the text for the key of an entity. No other key has it.
+pub(crate) fn key_text(key: &[u8]) -> String {
+    let text = printable(key).filter(|text| !text.starts_with(HEX_KEY));
+    text.unwrap_or_else(|| format!("{HEX_KEY}{}", to_hex(key)))
 }
 
-pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
-    text.as_bytes().chunks(2).map(byte).collect()
+/// Reverses [`key_text`].
+pub(crate) fn parse_key(text: &str) -> Result<Name, ApiError> {
+    let invalid = |reason| ApiError::new(ErrorCode::BadRequest, format!("invalid key: {reason}"));
+    let bytes = text.strip_prefix(HEX_KEY).map_or_else(|| Some(text.into()), from_hex);
+    let bytes = bytes.ok_or_else(|| invalid(format!("pairs of digits must follow {HEX_KEY}")))?;
+    Name::new(bytes).map_err(|error| invalid(error.to_string()))
 }
 
 /// Returns `bytes` as text, unless they are not UTF-8 or contain a control character.

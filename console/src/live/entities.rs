@@ -1,15 +1,16 @@
-//! Reads the entities of a running node.
+//! The numbers of the entities of a running cluster.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ordu::inspect::{EntityStats, EntityView};
-use ordu::{CallError, Name, Node};
+use ordu::admin::PublicMethod;
+use ordu::inspect::{EntityStats, KindStats};
+use ordu::{Blob, Node};
 use tokio::time::Instant;
 
-use crate::live::recording::now_ms;
-use crate::live::state_json;
-use crate::model::{ApiError, Entities, Entity, ErrorCode, Timer};
+use crate::convert::text::{key_text, millis};
+use crate::live::survey::Reports;
+use crate::model::{ApiError, Entities, ErrorCode, Kind, Method};
 
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -23,24 +24,21 @@ impl Readings {
         self.0.push_back((Instant::now(), node.admin().entity_stats()));
     }
 
-    pub(super) fn summary(&self, node: &Node) -> Entities {
+    pub(super) fn summary(&self, node: &Node, reports: &Reports) -> Entities {
         let new = node.admin().entity_stats();
         let old = self.0.front().map_or(&new, |(_, old)| old);
         let commits = new.commit_latency.count() - old.commit_latency.count();
-        let mean = |sum: f64| (0 < commits).then(|| (sum / commits as f64 * 10.0).round() / 10.0);
+        let mean = |sum: f64| (0 < commits).then(|| rounded(sum / commits as f64));
         let latency = new.commit_latency.sum() - old.commit_latency.sum();
         Entities {
-            kinds: Vec::from_iter(kinds(node)),
-            shards: new.shards,
-            awake: new.awake,
-            overdue_timers: new.overdue_timers,
+            kinds: kinds(node, reports).into_iter().map(Kind::without_keys).collect(),
             commit_ms: mean(latency.as_secs_f64() * 1e3),
             batch_size: mean((new.committed_records - old.committed_records) as f64),
         }
     }
 }
 
-fn kinds(node: &Node) -> BTreeSet<String> {
+pub(crate) fn kind_names(node: &Node) -> BTreeSet<String> {
     let all = node.members().into_iter().flat_map(|member| member.kinds);
     all.filter_map(|kind| kind.strip_suffix("/shard").map(String::from)).collect()
 }
@@ -53,31 +51,49 @@ pub(super) async fn accept_lost_writes(node: &Node) -> Result<String, ApiError> 
     }
 }
 
-pub(super) async fn inspect(node: &Node, kind: &str, key: Name) -> Result<Entity, ApiError> {
-    let not_found = |text| ApiError::new(ErrorCode::NotFound, text);
-    if node.is_ready() && !kinds(node).contains(kind) {
-        return Err(not_found(format!("no member runs entities of kind {kind:?}")));
-    }
-    let absent = not_found(format!("entity {key} of kind {kind:?} has no stored state"));
-    let view = match node.admin().inspect_entity(kind, key).await {
-        Ok(view) => view.ok_or(absent),
-        Err(error @ CallError::TimedOut { .. }) => Err(ApiError::new(ErrorCode::TimedOut, error)),
-        Err(error @ CallError::Discarded { .. }) => Err(ApiError::new(ErrorCode::Refused, error)),
-        Err(error) => Err(ApiError::new(ErrorCode::Unavailable, error)),
+/// Returns each kind that a member has, with the numbers in `reports`.
+pub(super) fn kinds(node: &Node, reports: &Reports) -> Vec<Kind> {
+    let silent = reports.iter().filter(|(_, report)| report.is_none());
+    let kind = |name: String| {
+        let mut stats = KindStats::default();
+        for own in reports.values().flatten().filter_map(|report| report.kinds.get(&name)) {
+            stats.merge(own.clone());
+        }
+        let methods = node.admin().entities(&name).methods().unwrap_or_default();
+        Kind {
+            name,
+            methods: methods.iter().map(method).collect(),
+            shards: stats.shards,
+            awake: stats.awake,
+            calls_per_second: rounded(stats.calls_per_second),
+            failures_per_second: rounded(stats.failures_per_second),
+            mean_ms: rounded(stats.mean_latency.as_secs_f64() * 1e3),
+            max_ms: rounded(stats.max_latency.as_secs_f64() * 1e3),
+            waiting: stats.waiting,
+            message_delay_ms: millis(stats.message_delay),
+            busiest: by_key(stats.busiest.into_iter().map(|(key, rate)| (key, rounded(rate)))),
+            largest: by_key(stats.largest),
+            failing: by_key(stats.failing),
+            failing_count: stats.failing_count,
+            unreported: silent.clone().map(|(node, _)| node.to_string()).collect(),
+        }
     };
-    let EntityView { node, shard, is_awake, bytes, mut timers, state, .. } = view?;
-    timers.sort_unstable();
-    let signed = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
-    let timers = timers
-        .into_iter()
-        .map(|(due, name)| Timer { name, due_in_ms: signed(due.as_millis()) - signed(now_ms()) });
-    Ok(Entity {
-        node: node.to_string(),
-        shard,
-        awake: is_awake,
-        bytes,
-        timers: timers.collect(),
-        state_note: state.as_ref().err().map(ToString::to_string),
-        state: state.ok().map(state_json),
-    })
+    kind_names(node).into_iter().map(kind).collect()
+}
+
+fn method(method: &PublicMethod) -> Method {
+    let parameters = method.parameters().iter();
+    Method {
+        name: method.name().to_owned(),
+        parameters: parameters.map(|&(name, ty)| (name.to_owned(), ty.to_owned())).collect(),
+        only_reads: method.only_reads(),
+    }
+}
+
+fn by_key<T>(list: impl IntoIterator<Item = (Blob, T)>) -> Vec<(String, T)> {
+    list.into_iter().map(|(key, value)| (key_text(&key), value)).collect()
+}
+
+fn rounded(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
 }

@@ -2,6 +2,7 @@
 
 mod entities;
 mod recording;
+mod survey;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -10,17 +11,20 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ordu::admin::DrainError;
 use ordu::inspect::Events;
-use ordu::{ChildId, ExitReason, Name, Node, NodeId, Supervisor};
+use ordu::{ChildId, ExitReason, Node, NodeId, Supervisor};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::convert::text::millis;
 use crate::convert::{self, child_id, node_id};
 use crate::live::entities::Readings;
+pub(crate) use crate::live::entities::kind_names;
+pub(crate) use crate::live::recording::now_ms;
 use crate::live::recording::{Recording, read, scope_names};
+use crate::live::survey::Surveys;
 use crate::model::{
-    Action, ApiError, Child, ChildDetail, Entity, ErrorCode, Health, Mailbox, NameQuery, Names,
-    Outcome, Plan, Problem, Severity, Snapshot,
+    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Kind, Mailbox, NameQuery, Names,
+    Outcome, Plan, Snapshot,
 };
 use crate::prometheus;
 use crate::source::Source;
@@ -30,6 +34,8 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long snapshots of an idle node share a health report.
 const HEALTH_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long a snapshot waits for the other members. A frozen one must not hold it up.
+const SURVEY_WAIT: Duration = Duration::from_millis(500);
 /// How long the details of a child wait for its process.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the action `drain` waits for the member to become empty.
@@ -58,11 +64,12 @@ pub(crate) struct Live {
     began: Instant,
     health: Mutex<Option<HealthCheck>>,
     entities: Mutex<Readings>,
+    surveys: Surveys,
 }
 
 /// The last health report of a snapshot, with the circumstances in which it was taken.
 struct HealthCheck {
-    health: Health,
+    health: ordu::inspect::Health,
     at: Instant,
     changes: u64,
     children: Arc<Vec<Child>>,
@@ -79,26 +86,50 @@ impl Live {
             began,
             health: Mutex::default(),
             entities: Mutex::default(),
+            surveys: Surveys::default(),
         });
         tokio::spawn(record(Arc::downgrade(&live), events));
         live
     }
 
-    /// Returns the health for `snapshot`. A new report reads all processes of the node.
-    async fn recent_health(&self, snapshot: &Snapshot) -> Result<Health, ApiError> {
+    pub(crate) fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub(crate) async fn kinds(&self) -> Vec<Kind> {
+        let reports = self.surveys.recent(&self.node, Duration::MAX).await;
+        entities::kinds(&self.node, &reports.unwrap_or_default())
+    }
+
+    /// Shows in the timeline what an operator has done.
+    pub(crate) fn note_action(self: &Arc<Self>, text: String) {
+        let live = Arc::clone(self);
+        // A destructor can call this after the end of the runtime.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { live.record_action(&text).await });
+        }
+    }
+
+    async fn record_action(&self, text: &str) {
+        self.recording.lock().await.note_action(text);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the node's own health for `snapshot`. A new report reads all its processes.
+    async fn recent_health(&self, snapshot: &Snapshot) -> ordu::inspect::Health {
         let mut last = self.health.lock().await;
         let changes = self.changes.load(Ordering::Relaxed);
         if let Some(last) = &*last
             && last.at.elapsed() < HEALTH_AGE_MAX
-            && (last.changes, last.health.ready) == (changes, snapshot.health.ready)
+            && (last.changes, last.health.is_ready) == (changes, self.node.is_in_service())
             && Arc::ptr_eq(&last.children, &snapshot.children)
         {
-            return Ok(last.health.clone());
+            return last.health.clone();
         }
-        let health = self.health().await?;
+        let health = self.node.health().await;
         let children = Arc::clone(&snapshot.children);
         *last = Some(HealthCheck { health: health.clone(), at: Instant::now(), changes, children });
-        Ok(health)
+        health
     }
 
     async fn supervisor(&self, name: &str) -> Result<Supervisor, ApiError> {
@@ -219,14 +250,16 @@ impl Source for Live {
     }
 
     async fn snapshot(&self) -> Result<Snapshot, ApiError> {
+        let reports = self.surveys.recent(&self.node, SURVEY_WAIT).await;
         let snapshot = self.recording.lock().await.snapshot(&self.node).await?;
+        let own = self.recent_health(&snapshot).await;
         let can = ACTIONS.into_iter().chain(cfg!(feature = "flight").then_some("dump"));
         Ok(Snapshot {
             cluster: self.node.cluster().to_owned(),
             observer: self.node.id().to_string(),
             can: can.map(String::from).collect(),
-            health: self.recent_health(&snapshot).await?,
-            entities: self.entities.lock().await.summary(&self.node),
+            health: survey::health(self.node.id(), &own, reports.as_deref()),
+            entities: self.entities.lock().await.summary(&self.node, &reports.unwrap_or_default()),
             ..snapshot
         })
     }
@@ -237,10 +270,6 @@ impl Source for Live {
         let mut recording = self.recording.lock().await;
         recording.refresh(&self.node).await?;
         Ok(ChildDetail { history: recording.timeline.history(child), ..detail })
-    }
-
-    async fn entity(&self, kind: &str, key: Name) -> Result<Entity, ApiError> {
-        entities::inspect(&self.node, kind, key).await
     }
 
     async fn names(&self, query: NameQuery) -> Result<Names, ApiError> {
@@ -267,41 +296,13 @@ impl Source for Live {
 
     async fn act(&self, action: Action) -> Result<Outcome, ApiError> {
         let outcome = self.carry_out(action).await?;
-        self.recording.lock().await.note_action(&outcome.text);
-        self.changes.fetch_add(1, Ordering::Relaxed);
+        self.record_action(&outcome.text).await;
         Ok(outcome)
     }
 
     async fn health(&self) -> Result<Health, ApiError> {
-        let health = self.node.health().await;
-        let problem = |problem: &ordu::inspect::Problem, is_stranger: bool| {
-            let tolerated = [
-                "joining",
-                "abstaining",
-                "clocks-apart",
-                "discovery-fails",
-                "members-down",
-                "shared-connection",
-                "slow-queues",
-                "wrong-clock",
-            ];
-            let is_early =
-                matches!(problem, ordu::inspect::Problem::CertificateExpires { hours_left: 1.. });
-            let is_relayed = matches!(
-                problem,
-                ordu::inspect::Problem::BrokenLink { via, .. } if !via.is_empty()
-            );
-            let is_warning =
-                is_stranger || is_early || is_relayed || tolerated.contains(&problem.code());
-            Problem {
-                code: problem.code().to_owned(),
-                severity: if is_warning { Severity::Warning } else { Severity::Error },
-                text: problem.to_string(),
-            }
-        };
-        let problems = health.problems.iter().map(|own| problem(own, false));
-        let strangers = health.strangers.iter().map(|stranger| problem(stranger, true));
-        Ok(Health { ready: health.is_ready, problems: problems.chain(strangers).collect() })
+        let (own, reports) = tokio::join!(self.node.health(), self.node.admin().survey());
+        Ok(survey::health(self.node.id(), &own, Some(&reports)))
     }
 
     async fn liveness(&self) -> Result<(), ApiError> {

@@ -117,6 +117,6 @@ pub(super) fn scope_names(node: &Node) -> ScopeNames {
     ScopeNames::new(supervisors, node.admin().registries())
 }
 
-pub(super) fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis)
 }

@@ -5,12 +5,20 @@
 
 mod detail;
 mod entities;
+mod json;
+mod kinds;
+mod lines;
 mod requests;
 mod snapshot;
 mod update;
 
 pub use self::detail::{ChildDetail, Mailbox};
-pub use self::entities::{Entities, Entity, Timer};
+pub use self::entities::{
+    Backlog, Collection, Entity, Entry, Job, Keys, Message, Place, Repair, Reply, Rows, Timer, Turn,
+};
+pub use self::json::Json;
+pub use self::kinds::{Entities, Kind, Method};
+pub use self::lines::{ExportedEntity, Imported, Line};
 pub use self::requests::{
     Action, ApiError, Control, ErrorCode, NameEntry, NameQuery, Names, Outcome, Plan, PlannedMove,
 };

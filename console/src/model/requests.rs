@@ -194,7 +194,7 @@ pub enum ErrorCode {
     BadRequest = 400,
     /// The token is missing or wrong.
     Unauthorized = 401,
-    /// The request names an unknown host, or comes from another site.
+    /// The request names an unknown host, comes from another site, or lacks a right.
     Forbidden = 403,
     /// The route, child, entity, member, supervisor or registry does not exist.
     NotFound = 404,
@@ -202,6 +202,8 @@ pub enum ErrorCode {
     MethodNotAllowed = 405,
     /// The state of the cluster does not allow the action.
     Refused = 409,
+    /// The state has changed since it was shown.
+    Stale = 412,
     /// The body exceeds its limit.
     TooLarge = 413,
     /// The maximum number of streams is open.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::entities::Entities;
+use crate::model::kinds::Entities;
 
 /// A cluster at one moment, as one node sees it.
 ///
@@ -25,7 +25,7 @@ pub struct Snapshot {
     /// The names of the [actions](super::Action) and [controls](super::Control) that the source
     /// supports.
     pub can: Vec<String>,
-    /// The health of the observer.
+    /// The health of the cluster. A replay has only that of the observer.
     pub health: Health,
     /// The members, sorted by id.
     pub members: Vec<Member>,
@@ -37,7 +37,7 @@ pub struct Snapshot {
     pub registries: Vec<String>,
     /// The children of all supervisors, sorted by id.
     pub children: Arc<Vec<Child>>,
-    /// The entities on the observer.
+    /// The kinds of entities, with their numbers.
     #[serde(default)]
     pub entities: Entities,
     /// The latest events, sorted by id.
@@ -63,9 +63,9 @@ pub enum SourceKind {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// Whether the node accepts requests. A node that joins or leaves is not ready.
+    /// Whether the observer accepts requests. A node that joins or leaves is not ready.
     pub ready: bool,
-    /// The problems; empty if the node is healthy.
+    /// The problems of all members. Unless only the observer has one, their names precede its text.
     pub problems: Vec<Problem>,
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::entities::Entities;
+use crate::model::kinds::Entities;
 use crate::model::snapshot::{Child, Controls, Event, Health, Link, Member, Snapshot, Supervisor};
 
 /// What has changed between two snapshots. JSON omits the unchanged fields.
@@ -22,7 +22,7 @@ pub struct Update {
     /// The requests that the page may now send.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub can: Option<Vec<String>>,
-    /// The new health of the observer.
+    /// The new health.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// All members, if one has changed.

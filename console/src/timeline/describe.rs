@@ -22,7 +22,9 @@ impl Occurrence {
     /// Returns the event of a child. `what` is a predicate that fits one child and several.
     pub(super) fn of_child(severity: Severity, child: ChildId, label: &str, what: &str) -> Self {
         let occurrence = Self::new(severity, format!("{label} {what}"));
-        Self { child: Some(child), ..occurrence.grouped(format!("children {what}")) }
+        let is_shard = label.trim_end_matches(|c: char| c.is_ascii_digit()).ends_with("/shard/");
+        let subject = if is_shard { "shards" } else { "children" };
+        Self { child: Some(child), ..occurrence.grouped(format!("{subject} {what}")) }
     }
 
     fn of_member(severity: Severity, node: &NodeId, what: &str) -> Self {

@@ -12,10 +12,11 @@ use ordu_console::model::{
 use serde_json::json;
 
 use crate::cluster::{
-    Blocker, Counter, IS_UNBLOCKED, Room, TIMEOUT, builder, converge, pair, quarantine,
+    Blocker, Counter, IS_UNBLOCKED, TIMEOUT, builder, converge, pair, quarantine,
     register_children, serve, start, started, wait_until,
 };
 use crate::http::{Http, JSON};
+use crate::rooms::Room;
 
 async fn snapshot(http: &Http) -> Snapshot {
     http.get("api/snapshot").await.json()

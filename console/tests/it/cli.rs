@@ -13,9 +13,10 @@ use ordu_console::Console;
 use serde_json::Value;
 
 use crate::cluster::{
-    Counter, Room, TIMEOUT, builder, converge, pair, quarantine, register_children, serve, start,
+    Counter, TIMEOUT, builder, converge, pair, quarantine, register_children, serve, start,
     started, wait_until,
 };
+use crate::rooms::{Room, hotel, with_all_rights};
 
 const TOKEN: &str = "correct-horse-battery";
 
@@ -52,7 +53,7 @@ async fn commands_show_and_change_the_cluster() {
     let (a, b, _) = pair(builder("a").flight_recorder(FlightRecorder::new(&directory))).await;
     let cli = Cli { url: serve(Console::new(a.clone()).token(TOKEN)).await.url, token: TOKEN };
 
-    assert_eq!(cli.text("health").await, "The node is ready, and has no problems.\n");
+    assert_eq!(cli.text("health").await, "The node is ready, and no member has a problem.\n");
     let members = cli.text("members").await;
     assert!(members.starts_with("NODE  STATUS") && members.contains("zone=b\n"), "{members}");
     assert_eq!(cli.text("children cart/1").await.lines().count(), 1 + 11);
@@ -113,8 +114,9 @@ async fn exit_status_tells_what_went_wrong() {
         (&format!("members --url {url}other"), 3, "status 404"),
         (&format!("members --url http://{}", node.local_addr()), 3, "sends no HTTP"),
         ("explain other", 4, "no child"),
-        ("entity counter 7", 4, "no member runs entities"),
-        ("entity room ", 2, "the kind and the key"),
+        ("entity counter 7", 3, "allow_entity_reads"),
+        ("kinds counter", 4, "no member has the kind"),
+        ("entity room ", 2, "the parameter `key`"),
         ("children --node z", 4, "not a member"),
         ("names --registry other", 4, "not declared"),
     ] {
@@ -161,21 +163,63 @@ async fn drain_fails_if_a_state_is_lost() {
 }
 
 #[tokio::test]
-async fn any_node_shows_an_entity() {
-    let a = started(builder("a").store(MemoryStore::new()).shards(1).entity::<Room>(())).await;
-    let b = started(builder("b").seeds([a.local_addr()])).await;
-    let cli = Cli { url: serve(Console::new(b.clone())).await.url, token: "" };
-    for (key, guest) in [("1&2", "Ada"), ("private", "")] {
-        b.entity::<Room>(key).book(guest.into()).timeout(TIMEOUT).await.unwrap();
-    }
+async fn commands_show_and_repair_an_entity() {
+    let (_node, http) = hotel(&MemoryStore::new()).await;
+    let cli = Cli { url: http.url, token: "" };
+    cli.text(r#"call room 1&2 book {"guest":"Ada\u001b\u009b"}"#).await;
+    cli.text("call room 1&2 order_cleaning").await;
+    wait_until("the failure", async || cli.text("entity room 1&2").await.contains("no broom"))
+        .await;
     let text = cli.text("entity room 1&2").await;
-    assert!(text.contains("shard 0 on a") && text.contains("\nTimer leave: due in 8"), "{text}");
-    assert_eq!(cli.json("entity room 1&2").await["state"]["guest"], "Ada");
-    assert!(cli.text("entity room private").await.contains("No state: the process does not show"));
-    assert_eq!(cli.run("entity room 3").await.0, 4);
-    let cli = Cli { url: serve(Console::new(a)).await.url, token: "" };
-    wait_until("the numbers", async || {
-        cli.text("top").await.contains("TIMERS\na            1       2  ")
-    })
-    .await;
+    assert!(text.contains(r"Ada\u001b\u009b") && text.contains("leave {}  in 23 h"), "{text}");
+    let kind = cli.text("kinds room").await;
+    assert!(kind.contains("book(guest: String)") && kind.ends_with("WITH A JOB\n1&2\n"), "{kind}");
+    assert!(!kind.contains("leave") && cli.text("top").await.contains("FAILING\nroom"));
+    assert_eq!(cli.text("children").await.lines().count(), 1);
+    assert_eq!(cli.text("keys room").await, "1&2\n");
+
+    cli.text("retry room 1&2 job clean").await;
+    wait_until("the job", async || cli.text("rows room 1&2 diary").await == "1  \"clean\"\n").await;
+    let (_, state, tag) = cli.run("state room 1&2").await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, state.replace("Ada", "Eve")).unwrap();
+    let edit = format!("edit room 1&2 --file {} --{}", file.path().display(), tag.trim());
+    assert_eq!(cli.text(&edit).await, "replaced the state of room 1&2\n");
+    assert_eq!(cli.run(&edit).await.0, 1);
+    assert_eq!(cli.json("call room 1&2 guest").await["reply"], "Eve\u{1b}\u{9b}");
+
+    cli.text("cancel room 1&2 timer leave").await;
+    assert!(!cli.text("entity room 1&2").await.contains("TIMER"));
+    assert_eq!(cli.run("delete room 1&2").await.0, 2);
+    cli.text("delete room 1&2 --yes").await;
+    assert_eq!(cli.run("entity room 1&2").await.0, 4);
+}
+
+/// The export takes several requests of an import.
+#[tokio::test]
+async fn kind_without_code_is_exported_deleted_and_imported_elsewhere() {
+    let store = MemoryStore::new();
+    let (old, _) = hotel(&store).await;
+    for key in ["1", "2", "3", "4"] {
+        let room = old.entity::<Room>(key);
+        room.book("x".repeat(600_000)).timeout(TIMEOUT).await.unwrap();
+        room.stock("tea".into()).timeout(TIMEOUT).await.unwrap();
+    }
+    old.abort().await;
+    let new = started(builder("a").store(store).shards(2)).await;
+    let cli = Cli { url: with_all_rights(new).await.url, token: "" };
+    let export = cli.text("export room").await;
+    assert_eq!(cli.text("delete-kind room --yes").await, "deleted 4 entities of the kind room\n");
+    assert_eq!(cli.run("keys room").await.0, 4);
+
+    let (_node, http) = hotel(&MemoryStore::new()).await;
+    let cli = Cli { url: http.url, token: "" };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let import = format!("import room {}", file.path().display());
+    fs::write(&file, export.trim_end().rsplit_once('\n').unwrap().0).unwrap();
+    let (status, _, errors) = cli.run(&import).await;
+    assert!(status == 2 && errors.contains("line 10: the export is cut off"), "{errors}");
+    fs::write(&file, export).unwrap();
+    assert_eq!(cli.text(&import).await, "created 1 entities, left 3 that exist, and refused 0\n");
+    assert_eq!(cli.text("rows room 4 /bar").await, "[\"tea\",2]  6\n");
 }

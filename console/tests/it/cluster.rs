@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ordu::placement::Rebalance;
-use ordu::{Budget, ChildId, Context, Node, NodeBuilder, Restart, StartChild, Turn};
+use ordu::{Budget, ChildId, Context, Node, NodeBuilder, Restart, StartChild};
 use ordu_console::Console;
 use tokio::time::{Instant, sleep};
 
@@ -31,25 +31,6 @@ impl Counter {
     #[ordu(inspect)]
     fn show(&self) -> Option<String> {
         Some(format!("{{\"total\": {}}}", self.0))
-    }
-}
-
-/// An entity that shows its state only while it has a guest.
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Room {
-    guest: String,
-}
-
-#[ordu::entity(kind = "room")]
-impl Room {
-    pub(crate) fn book(&mut self, guest: String, cx: &mut Turn<Self>) {
-        self.guest = guest;
-        cx.set_timer("leave", Duration::from_secs(86_400), cx.handle().book(String::new()));
-    }
-
-    #[ordu(inspect)]
-    fn show(&self) -> Option<String> {
-        serde_json::to_string(self).ok().filter(|_| !self.guest.is_empty())
     }
 }
 

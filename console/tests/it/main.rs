@@ -5,6 +5,8 @@ mod api;
 #[cfg(feature = "cli")]
 mod cli;
 mod cluster;
+mod entities;
 mod http;
+mod rooms;
 mod server;
 mod stream;

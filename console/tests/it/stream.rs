@@ -23,7 +23,8 @@ use tokio::io::AsyncBufReadExt;
 use tokio::time::{sleep, timeout};
 use tower_service::Service;
 
-use crate::cluster::{Counter, Room, TIMEOUT, builder, pair, start, started};
+use crate::cluster::{Counter, TIMEOUT, builder, pair, start, started};
+use crate::rooms::Room;
 
 /// Changes a list as the page does.
 fn apply<T: Clone, I: Ord>(

@@ -111,10 +111,6 @@ impl<V> Activation<V> {
         record
     }
 
-    pub(super) fn record_bytes(&self) -> usize {
-        self.record_bytes
-    }
-
     pub(super) fn last_write(&self) -> u64 {
         self.last_write
     }

@@ -56,6 +56,28 @@ impl Band {
     }
 }
 
+/// Stored calls that a store finds without the owner of their shard.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Pending {
+    /// Each message has a row.
+    Messages,
+    /// Each entity with a job has a row or several. Those with a job that waits come first.
+    Jobs,
+}
+
+impl Pending {
+    /// Asks for the first of these rows in `shard`.
+    pub fn query(self, shard: &Shard, limit: usize) -> DueQuery {
+        match self {
+            Self::Messages => DueQuery { limit, ..Band::Messages.query_all(shard, None) },
+            Self::Jobs => {
+                let until = Band::Messages.start();
+                DueQuery { limit, until, ..Band::Jobs.query_all(shard, None) }
+            }
+        }
+    }
+}
+
 /// No entity has a key as low as this one.
 pub(super) fn lowest_key() -> Key {
     Key::from_parts(0, Blob::default())

@@ -121,8 +121,8 @@ pub enum Routine {
     Method(u16),
     /// Any method, for a timer.
     Timer,
-    /// The description for operators.
-    Inspect,
+    /// The edit of an operator.
+    Edit,
     /// Any method, for a message.
     Message,
 }
@@ -174,7 +174,7 @@ impl fmt::Display for Routine {
             Self::Stop => f.write_str("the stop hook"),
             Self::Method(number) => write!(f, "method {number}"),
             Self::Timer => f.write_str("a timer"),
-            Self::Inspect => f.write_str("an inspection"),
+            Self::Edit => f.write_str("an edit"),
             Self::Message => f.write_str("a message"),
         }
     }
@@ -251,4 +251,36 @@ pub struct MailboxView {
     pub length: usize,
     /// How long the first of them has waited.
     pub waited: Duration,
+}
+
+/// The shards of one kind on a node, from [`Shards::report_kinds`](super::Shards::report_kinds).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct KindReport {
+    /// The shards that the node owns.
+    pub shards: usize,
+    /// The entities in memory.
+    pub awake: usize,
+    /// The requests and the timers in their mailboxes.
+    pub waiting: usize,
+    /// The age of the oldest message that is next in its inbox, without the failed ones.
+    pub message_delay: Duration,
+    /// The keys and the sizes of the largest entities that each shard has used in its epoch.
+    pub largest: Vec<(Blob, usize)>,
+    /// The keys of entities with a failing timer, job or message, each with the reason.
+    pub failing: Vec<(Blob, String)>,
+}
+
+/// What a shard has of one entity in memory, from [`Shards::presence`](super::Shards::presence).
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Presence {
+    /// Whether its value is in memory.
+    pub is_awake: bool,
+    /// What its turn runs, and for how long it has done so.
+    pub turn: Option<(String, Duration)>,
+    /// The requests and the timers in its mailbox.
+    pub waiting: usize,
+    /// Why a timer of it has failed in this epoch.
+    pub timer_failure: Option<String>,
 }

@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use crate::api::DiscardCause;
 use crate::entity::event::Event;
-use crate::entity::jobs::{AttemptId, JobOrder, JobRun, JobView};
+use crate::entity::jobs::{AttemptId, JobOrder, JobRun};
 use crate::entity::message::{Delivery, Message};
 use crate::entity::protocol::{CallId, Request, Response};
 use crate::entity::rows::{Generation, RowChanges, Rows};
@@ -317,7 +317,7 @@ pub struct Turn<S: Shell> {
     pub entity: EntityId,
     /// The code to run.
     pub work: Work,
-    /// `None` for [`Work::Start`], and for the inspection of an entity that sleeps.
+    /// `None` for [`Work::Start`], and for the edit of an entity that sleeps.
     pub value: Option<S::Value>,
     /// The encoded state after the previous turn; `None` if the entity does not exist.
     pub state: Option<Blob>,
@@ -353,13 +353,9 @@ pub enum Work {
     Message(Box<Delivery>),
     /// Run the stop hook. The value is dropped afterwards.
     Stop,
-    /// Reply with a description for operators, and change nothing.
-    Inspect {
-        /// The size of the record.
-        bytes: usize,
-        /// The jobs that have no outcome yet.
-        jobs: Vec<JobView>,
-    },
+    /// Change the encoded state, the rows or the timers for an operator. The entity does not wake
+    /// for this. After a change of its state, it sleeps without its stop hook.
+    Edit(Blob),
 }
 
 /// How a [`Turn`] has ended.
@@ -388,7 +384,7 @@ pub struct Finished<S: Shell> {
     pub messages: Vec<Message>,
     /// What becomes of the jobs, in this order.
     pub jobs: Vec<JobOrder>,
-    /// Counts for a call, for an inspection, and for a message that wants a reply. That one must
+    /// Counts for a call, for an edit, and for a message that wants a reply. That one must
     /// get [`Reply::Now`].
     pub reply: Reply,
     /// These leave after the commit, in their order for each [`Receiver`].

@@ -157,15 +157,17 @@ enum Phase {
 }
 
 /// A job as operators see it.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct JobView {
     /// Its id.
     pub id: JobId,
     /// Its name within the entity.
     pub name: String,
-    /// The name of its function.
-    pub method: String,
+    /// Its function and the arguments, which only the shell reads.
+    pub message: Blob,
+    /// Whether it is cancelled or too late, and only waits for the end of its attempt.
+    pub is_ending: bool,
     /// How many attempts have begun.
     pub attempts: u32,
     /// When the next attempt may begin; `None` while one runs.
@@ -239,6 +241,18 @@ impl Jobs {
     pub(super) fn cancel(&mut self, name: &str) -> bool {
         let named = self.0.iter_mut().filter(|job| job.name == name);
         0 < named.map(|job| job.end.get_or_insert(JobEnd::Cancelled)).count()
+    }
+
+    /// Lets each waiting job called `name` begin. Returns whether there is one.
+    pub(super) fn end_pause(&mut self, name: &str, now: WallTime) -> bool {
+        let mut is_found = false;
+        for job in self.0.iter_mut().filter(|job| job.name == name) {
+            if let Phase::Waiting { until } = &mut job.phase {
+                *until = now.min(*until);
+                is_found = true;
+            }
+        }
+        is_found
     }
 
     /// Records that the entity is deleted.
@@ -412,7 +426,8 @@ impl Jobs {
         let view = |job: &Job| JobView {
             id: job.id,
             name: job.name.clone(),
-            method: job.call.method.clone(),
+            message: job.call.message.clone(),
+            is_ending: job.end.is_some(),
             attempts: job.attempts,
             waits_until: job.waits_until(),
             last_error: job.last_error.clone(),

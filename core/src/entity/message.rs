@@ -13,7 +13,7 @@ use crate::entity::backoff::Backoff;
 use crate::entity::due_index::Band;
 use crate::entity::job_outcome::UnfinishedJob;
 use crate::entity::rows::{MESSAGES, decode_row, encode_row};
-use crate::entity::store::{DueQuery, Key, Row, RowId, RowRange, Shard};
+use crate::entity::store::{Key, Row, RowId, RowRange};
 use crate::messages::TraceContext;
 use crate::types::{Blob, Random, WallTime, hash64};
 
@@ -151,11 +151,6 @@ pub struct FailedMessage {
 }
 
 impl FailedMessage {
-    /// Asks the store for the first message that waits in `shard`.
-    pub fn query_first(shard: &Shard) -> DueQuery {
-        DueQuery { limit: 1, ..Band::Messages.query_all(shard, None) }
-    }
-
     /// Returns whether `row` can be the key of a message.
     pub fn is_id(row: &[u8]) -> bool {
         row.first() == Some(&MESSAGES)
@@ -171,6 +166,42 @@ impl FailedMessage {
                 Self { to, id: id.row, from: None, method, sent_at: now, failures: 0, cause }
             }
         }
+    }
+}
+
+/// A message in the store, as operators see it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct WaitingMessage {
+    /// What its turn gets.
+    pub delivery: Delivery,
+    /// The sender; `None` for code outside entities.
+    pub from: Option<EntityName>,
+    /// When it was sent, by the clock of its sender.
+    pub sent_at: WallTime,
+    /// Why its last turn has failed.
+    pub failure: Option<String>,
+}
+
+impl WaitingMessage {
+    /// Returns the rows of all messages to an entity. Those of one sender follow each other.
+    pub fn rows() -> RowRange {
+        inbox_rows()
+    }
+
+    /// Reads the row with the key `id`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the bytes are damaged, or have the format of a later version.
+    pub fn decode(id: Blob, bytes: &[u8]) -> Result<Self, String> {
+        let envelope = Envelope::decode(bytes)?;
+        Ok(Self {
+            delivery: envelope.delivery(id),
+            sent_at: envelope.sent_at,
+            failure: envelope.failure().map(String::from),
+            from: envelope.sender,
+        })
     }
 }
 

@@ -98,6 +98,7 @@ mod interface;
 mod job_outcome;
 mod jobs;
 mod kind;
+mod largest;
 mod mailboxes;
 mod message;
 mod outboxes;
@@ -123,8 +124,9 @@ pub use crate::driver::Now;
 pub use crate::entity::backoff::Backoff;
 pub use crate::entity::caller::{CallIds, Correction, Next, Retries};
 pub use crate::entity::cluster_clock::{ClockReading, ClusterClock};
+pub use crate::entity::due_index::Pending;
 pub use crate::entity::event::{
-    Event, EventKind, LargeEntity, Loss, MailboxView, Report, Routine, Totals,
+    Event, EventKind, KindReport, LargeEntity, Loss, MailboxView, Presence, Report, Routine, Totals,
 };
 pub use crate::entity::interface::{
     Arrival, Change, Config, EntityId, Feed, Finished, Input, JobStep, KindConfig, Outcome, Output,
@@ -135,7 +137,7 @@ pub use crate::entity::jobs::{
     AttemptId, JobOrder, JobPolicy, JobReport, JobRun, JobVerdict, JobView,
 };
 pub use crate::entity::message::{
-    Argument, Delivery, EntityName, FailedMessage, Message, StoredCall,
+    Argument, Delivery, EntityName, FailedMessage, Message, StoredCall, WaitingMessage,
 };
 pub use crate::entity::packed_state::{PACKED_BYTES_MAX, PackedState};
 pub use crate::entity::protocol::{Action, CallId, REPLY_BYTES_MAX, Request, Response};
@@ -147,4 +149,4 @@ pub use crate::entity::rows::{
 pub use crate::entity::shard_record::ShardRecord;
 pub use crate::entity::shards::Shards;
 pub use crate::entity::store_watch::{Obstacle, Probe, StoreWatch};
-pub use crate::entity::timers::{Firing, Timers};
+pub use crate::entity::timers::{Firing, TimerView, Timers};

@@ -48,8 +48,8 @@ pub enum Action {
     Exists,
     /// Like `Exists`, and then delete the state, the rows and the timers.
     Delete,
-    /// Show the entity to an operator, without waking it.
-    Inspect,
+    /// Run an [edit](super::Work::Edit) for an operator. Only the shell reads it.
+    Edit(Blob),
     /// Store a message. No code of the entity runs before the empty reply.
     Send {
         /// What the entity runs later.
@@ -62,6 +62,8 @@ pub enum Action {
     /// Cancel the jobs with this name, for an operator. [Tell](Response::Exists) whether there is
     /// one.
     CancelJob(String),
+    /// Like `CancelJob`, but end the pause of a job that waits.
+    RetryJob(String),
     /// Retry or discard a [failed message](super::FailedMessage), for an operator.
     /// [Tell](Response::Exists) whether it still waits.
     Repair {
@@ -75,7 +77,10 @@ pub enum Action {
 impl Action {
     /// Returns whether it needs only the record, so that it need not wait for a turn.
     pub(super) fn is_errand(&self) -> bool {
-        matches!(self, Self::Send { .. } | Self::Report(..) | Self::CancelJob(_))
+        matches!(
+            self,
+            Self::Send { .. } | Self::Report(..) | Self::CancelJob(_) | Self::RetryJob(_)
+        )
     }
 
     /// Returns the bytes of a user that it carries, with their idempotency key.
@@ -85,12 +90,12 @@ impl Action {
             | Self::Send { call: StoredCall { message, .. }, idempotency_key } => {
                 Some((message, idempotency_key.as_ref()))
             }
-            Self::Report(_, JobReport::Finished(result)) => Some((result, None)),
+            Self::Edit(bytes) | Self::Report(_, JobReport::Finished(bytes)) => Some((bytes, None)),
             Self::Exists
             | Self::Delete
-            | Self::Inspect
             | Self::Report(..)
             | Self::CancelJob(_)
+            | Self::RetryJob(_)
             | Self::Repair { .. } => None,
         }
     }

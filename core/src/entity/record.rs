@@ -1,6 +1,7 @@
 //! The row that each stored entity has.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::entity::cleanup::Cleanup;
 use crate::entity::dedup::DedupTable;
 use crate::entity::due_index::Band;
 use crate::entity::interface::Change;
-use crate::entity::jobs::Jobs;
+use crate::entity::jobs::{JobView, Jobs};
 use crate::entity::message::Stamp;
 use crate::entity::packed_state::counted_bytes;
 use crate::entity::rows::{Generation, RowChanges, decode_row, encode_row};
@@ -95,7 +96,13 @@ impl EntityRecord {
         self.state.is_some()
     }
 
-    pub(super) fn timers(&self) -> &Timers {
+    /// Returns the jobs that have no outcome yet.
+    pub fn job_views(&self) -> Vec<JobView> {
+        self.jobs.views()
+    }
+
+    /// Returns the timers that have not fired, and those that repeat.
+    pub fn timers(&self) -> &Timers {
         &self.timers
     }
 

@@ -11,7 +11,7 @@ use crate::driver::Now;
 use crate::entity::context::{Context, Outputs, Tickets};
 use crate::entity::due_index::Band;
 use crate::entity::epoch::{HOUSEKEEPING_PERIOD, ShardEpoch};
-use crate::entity::event::{Loss, MailboxView, Report, Totals};
+use crate::entity::event::{KindReport, Loss, MailboxView, Presence, Report, Totals};
 use crate::entity::gate::{Abandoned, Held, Waiter};
 use crate::entity::idle::IdleEntity;
 use crate::entity::interface::{Config, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
@@ -201,6 +201,21 @@ impl<S: Shell> Shards<S> {
         report.receivers.sort();
         report.receivers.dedup();
         report
+    }
+
+    /// Returns a report for each of the [kinds](Config::kinds), in their order. Visits all shards.
+    pub fn report_kinds(&self, now: Now) -> Vec<KindReport> {
+        let mut reports = alloc::vec![KindReport::default(); self.kinds.len()];
+        for owned in self.owned.values() {
+            owned.epoch().add_to_kind(&mut reports[owned.kind()], now.wall());
+        }
+        reports
+    }
+
+    /// Tells what the entity `key` of the shard `id` does now; `None` once that shard is released.
+    pub fn presence(&self, now: Time, id: ShardId, key: &Key) -> Option<Presence> {
+        let owned = self.owned.get(&id)?;
+        Some(owned.epoch().presence(now, &self.kinds[owned.kind()], key))
     }
 
     fn own(&mut self, id: ShardId, shard: Shard, store_id: u64) {

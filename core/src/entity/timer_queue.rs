@@ -173,6 +173,10 @@ impl TimerQueue {
         self.failures.remove(key);
     }
 
+    pub(super) fn reasons(&self) -> &Map<Key, String> {
+        &self.failures
+    }
+
     /// Returns the number of entities with a failure, and the reason for one.
     pub(super) fn failures(&self, kind: &str) -> Option<(usize, String)> {
         let (key, reason) = self.failures.iter().next()?;

@@ -65,6 +65,23 @@ pub struct Firing {
     pub schedule: Option<String>,
 }
 
+/// A timer as operators see it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct TimerView {
+    /// Its name within the entity.
+    pub name: String,
+    /// When it falls due next.
+    pub due: WallTime,
+    /// The method and its arguments, which only the shell reads.
+    pub message: Blob,
+    /// Its period, if it has one.
+    pub period: Option<Duration>,
+    /// Its [rule](Timers::set_scheduled), if it has one.
+    pub schedule: Option<String>,
+    /// When it fires again, if its last turn has failed.
+    pub retry_at: Option<WallTime>,
+}
+
 impl Timers {
     /// Runs `message` once at `due`. Replaces an earlier timer called `name`.
     pub fn set(&mut self, name: &str, due: WallTime, message: Blob) {
@@ -102,6 +119,36 @@ impl Timers {
         self.0.iter().map(|timer| (timer.due, timer.name.as_str()))
     }
 
+    /// Returns all that is known about each timer.
+    pub fn views(&self) -> Vec<TimerView> {
+        let view = |timer: &Timer| TimerView {
+            name: timer.name.clone(),
+            due: timer.due,
+            message: timer.message.clone(),
+            period: match timer.repeat {
+                Repeat::Every { millis } => Some(Duration::from_millis(millis.get())),
+                Repeat::Never | Repeat::By(_) => None,
+            },
+            schedule: timer.schedule(),
+            retry_at: timer.retry.map(|retry| retry.at),
+        };
+        self.0.iter().map(view).collect()
+    }
+
+    /// Sets a timer as [`views`](Self::views) has shown it, but without the pause of a failure.
+    pub fn restore(&mut self, TimerView { name, due, message, period, schedule, .. }: TimerView) {
+        let period =
+            period.map(|period| NonZeroU64::new(millis(period)).unwrap_or(NonZeroU64::MIN));
+        let repeat = schedule.map(Repeat::By).or(period.map(|millis| Repeat::Every { millis }));
+        let repeat = repeat.unwrap_or(Repeat::Never);
+        self.insert(Timer { name, due, repeat, message, retry: None });
+    }
+
+    /// Lets the timer `name` fire again at once if it has failed. Returns whether it has.
+    pub fn end_pause(&mut self, name: &str) -> bool {
+        self.get_mut(name).is_some_and(|timer| timer.retry.take().is_some())
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.0.iter().any(|timer| timer.retry.is_some())
     }
@@ -124,7 +171,7 @@ impl Timers {
             due: timer.due,
             message: timer.message.clone(),
             missed_periods: 0,
-            schedule: if let Repeat::By(rule) = &timer.repeat { Some(rule.clone()) } else { None },
+            schedule: timer.schedule(),
         };
         let Repeat::Every { millis: period } = timer.repeat else {
             self.cancel(&firing.name);
@@ -178,6 +225,10 @@ impl Timers {
 }
 
 impl Timer {
+    fn schedule(&self) -> Option<String> {
+        if let Repeat::By(rule) = &self.repeat { Some(rule.clone()) } else { None }
+    }
+
     fn next_attempt(&self) -> WallTime {
         self.retry.map_or(self.due, |retry| retry.at.max(self.due))
     }

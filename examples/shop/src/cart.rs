@@ -47,12 +47,6 @@ impl Cart {
     fn expire(&mut self, cx: &mut Turn<Self>) {
         cx.delete();
     }
-
-    /// Lets the console show the cart.
-    #[ordu(inspect)]
-    fn inspect(&self) -> Option<String> {
-        serde_json::to_string(self).ok()
-    }
 }
 
 #[cfg(test)]

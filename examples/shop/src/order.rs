@@ -127,12 +127,6 @@ impl Order {
             self.status = Status::RefundInDoubt;
         }
     }
-
-    /// Lets the console show the order.
-    #[ordu(inspect)]
-    fn inspect(&self) -> Option<String> {
-        serde_json::to_string(self).ok()
-    }
 }
 
 impl Order {

@@ -3,7 +3,7 @@
 use ordu_core::{
     ChildId, ExitReason, Failing, MemberStatus, MemberView, QuorumView, RequestError, Scope, Time,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::engine::lifecycle::Phase;
 use crate::node::Node;
@@ -12,6 +12,18 @@ use crate::telemetry::queues::QueueView;
 
 /// The maximum number of children that a problem lists.
 const CHILDREN_MAX: usize = 16;
+
+/// The codes of the problems that the cluster tolerates.
+const TOLERATED: [&str; 8] = [
+    "joining",
+    "abstaining",
+    "clocks-apart",
+    "discovery-fails",
+    "members-down",
+    "shared-connection",
+    "slow-queues",
+    "wrong-clock",
+];
 
 /// What is wrong with a node, from [`Node::health`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -30,7 +42,35 @@ pub struct Health {
     pub strangers: Vec<Problem>,
 }
 
+/// A [`Problem`] as text, which also a node of another release can read.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// See [`Problem::code`].
+    pub code: String,
+    /// What is wrong, and what to do.
+    pub text: String,
+    /// Whether the cluster tolerates it. Otherwise it needs an operator, or has lost data.
+    pub is_warning: bool,
+}
+
+impl Finding {
+    fn new(problem: &Problem, is_stranger: bool) -> Self {
+        let is_early = matches!(problem, Problem::CertificateExpires { hours_left: 1.. });
+        let is_relayed = matches!(problem, Problem::BrokenLink { via, .. } if !via.is_empty());
+        let code = problem.code();
+        let is_warning = is_stranger || is_early || is_relayed || TOLERATED.contains(&code);
+        Self { code: code.to_owned(), text: problem.to_string(), is_warning }
+    }
+}
+
 impl Health {
+    /// Returns the problems and then the strangers, each with its urgency.
+    pub fn findings(&self) -> Vec<Finding> {
+        let problems = self.problems.iter().map(|problem| Finding::new(problem, false));
+        problems.chain(self.strangers.iter().map(|problem| Finding::new(problem, true))).collect()
+    }
+
     pub(crate) async fn check(node: &Node, deadline: Time) -> Self {
         let own = node.clone();
         let read = async {

@@ -22,6 +22,7 @@ use ordu_core::{
     Address, Blob, Config, ConfigError, Map, Name, NameError, NodeId, Role, Scope, Set, Time,
 };
 
+use crate::api::admin::survey::answer_surveys;
 use crate::api::credentials::CredentialFiles;
 pub use crate::builder::error::StartNodeError;
 pub use crate::builder::modes::SupervisorConfig;
@@ -512,6 +513,7 @@ impl NodeBuilder {
         start_retirement(&node);
         start_witness(&node);
         start_clock(&node);
+        answer_surveys(&node);
         DiscoveryTask::start_all(&node, seeds, self.discoveries);
         let own = node.clone();
         own_runtime.spawn(Box::pin(async move { own.until_stopped(own.scheduler().run()).await }));

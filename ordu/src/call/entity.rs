@@ -35,6 +35,7 @@ pub(crate) enum Query {
     Feed(Blob),
     /// The key of the call only selects the node that reads the page.
     Keys(KeysQuery),
+    Locate,
 }
 
 impl Query {
@@ -52,6 +53,7 @@ impl Query {
             Self::Fenced(action, fence) => (action, Some(fence.attempt())),
             Self::Feed(message) => (Action::Call { message, idempotency_key: None }, None),
             Self::Keys(query) => return ShardRequest::Keys { store_id, query },
+            Self::Locate => return ShardRequest::Locate(key.clone()),
         };
         let seen = node.entity_store().seen_commits().get(shard);
         ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, attempt, seen })
@@ -75,7 +77,7 @@ pub(crate) fn operation<T: Data>(
     })
 }
 
-fn perform(
+pub(crate) fn perform(
     node: &Node,
     kind: String,
     key: Name,
@@ -113,7 +115,7 @@ pub(super) async fn request_as_caller(
     query: Query,
     options: &CallOptions,
 ) -> Result<Blob, CallError> {
-    let is_read = !matches!(query, Query::Keys(_));
+    let is_read = !matches!(query, Query::Keys(_) | Query::Locate);
     let Some(reader) = current_gate().and_then(|_| current_process()).filter(|_| is_read) else {
         return request(node, kind, name, query, options).await;
     };
@@ -138,7 +140,9 @@ pub(super) async fn request(
     query: Query,
     options: &CallOptions,
 ) -> Result<Blob, CallError> {
-    if !matches!(query, Query::Keys(_)) && is_entity_waiting(&kind, name, options.began) {
+    if !matches!(query, Query::Keys(_) | Query::Locate)
+        && is_entity_waiting(&kind, name, options.began)
+    {
         return Err(CallError::EntityWouldDeadlock { kind: kind.into_owned(), key: name.clone() });
     }
     let open = node.open_calls().open();

@@ -39,7 +39,7 @@ impl JobFence {
 
 /// Checks a call of `method` that can change an entity of `kind`. With `is_guarded`, it has an
 /// idempotency key or a [`JobFence`].
-pub(super) fn check_write(kind: &str, method: &str, is_guarded: bool) -> Result<(), CallError> {
+pub(crate) fn check_write(kind: &str, method: &str, is_guarded: bool) -> Result<(), CallError> {
     let in_turn = || CallError::WriteInTurn { kind: kind.into(), method: method.into() };
     if let Some(gate) = current_gate() {
         // A turn that ignores the error would commit one half of a transfer.

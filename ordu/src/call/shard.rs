@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Next, Request, Response, Retries};
-use ordu_core::{CallError, Name, RequestError};
+use ordu_core::entity::{Next, Presence, Request, Response, Retries};
+use ordu_core::{CallError, Name, NodeId, RequestError};
 use serde::{Deserialize, Serialize};
 
 use crate::call::options::CallOptions;
@@ -17,6 +17,7 @@ use crate::node::Node;
 use crate::node::decoder::take_with;
 use crate::node::seen_commits::SeenCommit;
 use crate::store::{CommitId, Key, Shard};
+use crate::telemetry::kind_meter::MeteredCall;
 
 /// The supervisor of all shards.
 pub(crate) const SHARDS: &str = "shards";
@@ -51,6 +52,20 @@ pub(crate) enum ShardRequest {
         commit: CommitId,
     },
     AcceptLoss,
+    /// Asks for the [`EntityPlace`] of this key.
+    Locate(Name),
+}
+
+/// Where an entity is, from [`EntityAdmin::locate`](crate::admin::EntityAdmin::locate).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct EntityPlace {
+    /// The node that owns its shard.
+    pub node: NodeId,
+    /// The number of its shard.
+    pub shard: u32,
+    /// What it does there.
+    pub presence: Presence,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,14 +80,22 @@ pub(crate) struct ShardCaller {
     cell: ReplyCell,
     /// `None` unless the caller uses the store of the shard.
     seen: Option<SeenCommit>,
+    metered: Option<MeteredCall>,
 }
 
 impl ShardCaller {
     pub(crate) fn new(cell: ReplyCell, seen: Option<SeenCommit>) -> Self {
-        Self { cell, seen }
+        Self { cell, seen, metered: None }
+    }
+
+    pub(crate) fn with_meter(self, metered: Option<MeteredCall>) -> Self {
+        Self { metered, ..self }
     }
 
     pub(crate) fn respond(self, response: Response) {
+        if let Some(call) = self.metered {
+            call.end(&response);
+        }
         // A refusal must not replace the caller's evidence of a lost commit by a later one.
         let is_answer = matches!(response, Response::Reply(_) | Response::Exists(_));
         let seen = self.seen.filter(|_| is_answer).map(|seen| seen.get()).unwrap_or_default();

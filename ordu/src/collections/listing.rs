@@ -3,6 +3,8 @@
 use ordu_core::entity::store::RowRange;
 use ordu_core::{Blob, DiscardCause};
 
+use crate::encoding::EncodingError;
+
 /// The rows of one collection.
 pub(crate) struct Listing {
     pub(crate) rows: RowRange,
@@ -13,7 +15,16 @@ pub(crate) struct Listing {
 #[derive(Clone, Copy)]
 pub(crate) struct EntryCodec {
     /// Decodes a value once.
-    pub(crate) read: fn(&[u8]) -> Result<(), DiscardCause>,
+    pub(crate) read: fn(&[u8]) -> Result<(), EncodingError>,
     /// Returns a value as this release writes it, with its unknown fields.
     pub(crate) rewrite: fn(&Blob) -> Result<Blob, DiscardCause>,
+    /// `None` for a log.
+    pub(crate) keys: Option<KeyCodec>,
+}
+
+/// Converts the keys of a map between their sorting form and the encoding of values.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyCodec {
+    pub(crate) to_value: fn(&[u8]) -> Result<Blob, String>,
+    pub(crate) from_value: fn(&[u8]) -> Result<Blob, String>,
 }

@@ -326,10 +326,10 @@ impl<K: Data, V: Data> FromIterator<(K, V)> for Map<K, V> {
     }
 }
 
-impl<K, V: Data> Serialize for Map<K, V> {
+impl<K: Data, V: Data> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let entries = || RowRange { start: Blob::default(), end: end_of_keys() };
-        let id = self.table.id_to_encode(&entries, value::codec::<V>());
+        let id = self.table.id_to_encode(&entries, value::map_codec::<K, V>());
         let id = id.map_err(ser::Error::custom)?;
         MapHeader { id, len: self.len }.serialize(serializer)
     }

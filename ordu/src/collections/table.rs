@@ -37,7 +37,7 @@ impl Table {
         match TurnRows::current().map(|rows| rows.purpose()) {
             None | Some(Purpose::State) => Ok(table),
             Some(Purpose::Copy) => table.into_memory().map_err(E::custom),
-            Some(Purpose::Code | Purpose::Collect | Purpose::List | Purpose::Inspect) => {
+            Some(Purpose::Code | Purpose::Collect | Purpose::List) => {
                 Err(E::custom("only the state of an entity can hold a map or a log"))
             }
         }
@@ -81,7 +81,7 @@ impl Table {
             return if has_changes || state.has_rows { Err(advice.into()) } else { Ok(state.id) };
         };
         match rows.purpose() {
-            Purpose::Inspect | Purpose::Copy => (),
+            Purpose::Copy => (),
             Purpose::State => rows.meet(has_changes),
             Purpose::Collect if !has_changes && state.id == CollectionId::NONE => (),
             Purpose::Collect => state.hand_over(&rows)?,

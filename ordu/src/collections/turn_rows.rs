@@ -71,8 +71,6 @@ pub(crate) enum Purpose {
     /// The code of the user does it, or a value leaves the state: as an argument, a reply or an
     /// entry. A collection refuses, because its rows would stay behind.
     Code,
-    /// An operator looks at the state.
-    Inspect,
     State,
     /// The turn ends, and takes the writes of each collection.
     Collect,

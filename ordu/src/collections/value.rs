@@ -4,7 +4,7 @@ use ordu_core::entity::{ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX};
 use ordu_core::{Blob, DiscardCause};
 use serde::Serialize;
 
-use crate::collections::listing::EntryCodec;
+use crate::collections::listing::{EntryCodec, KeyCodec};
 use crate::collections::turn_rows::{Purpose, TurnRows};
 use crate::encoding::message::Message;
 use crate::encoding::parts::digest;
@@ -87,7 +87,22 @@ fn replace_bytes(old: &[u8], mut unknown: Unknown, new: Option<Encoded>) -> Opti
 }
 
 pub(super) fn codec<T: Data>() -> EntryCodec {
-    EntryCodec { read: |bytes| read::<T>(bytes).map(drop), rewrite: rewrite::<T> }
+    let read = |bytes: &[u8]| as_entry(|| encoding::decode::<T>(bytes)).map(drop);
+    EntryCodec { read, rewrite: rewrite::<T>, keys: None }
+}
+
+pub(super) fn map_codec<K: Data, V: Data>() -> EntryCodec {
+    let keys = KeyCodec {
+        to_value: |bytes| {
+            let value = read_key::<K>(bytes).and_then(|key| encoding::encode(&key));
+            value.map(Blob::from).map_err(|error| error.to_string())
+        },
+        from_value: |bytes| {
+            let key: K = encoding::decode(bytes).map_err(|error| error.to_string())?;
+            encode_new_key(&key).map_err(|cause| cause.to_string())
+        },
+    };
+    EntryCodec { keys: Some(keys), ..codec::<V>() }
 }
 
 fn rewrite<T: Data>(stored: &Blob) -> Result<Blob, DiscardCause> {
@@ -178,7 +193,7 @@ fn read_key<K: Data>(bytes: &[u8]) -> Result<K, EncodingError> {
 }
 
 /// Also shows the cause in the health of the node.
-pub(super) fn undecodable(cause: &dyn std::fmt::Display) -> DiscardCause {
+pub(crate) fn undecodable(cause: &dyn std::fmt::Display) -> DiscardCause {
     let reason = format!("an entry of a map or a log: {cause}");
     if let Some(rows) = TurnRows::current() {
         rows.node().record_undecodable(reason.clone());

@@ -25,7 +25,7 @@ pub(super) const TOO_DEEP: &str = "the value has more than 128 levels";
 const TRUNCATED: &str = "the bytes end within a value";
 
 /// The top level of an encoded value. A struct is a map, and so is a variant with content.
-pub(super) enum Parts<'a> {
+pub(crate) enum Parts<'a> {
     Scalar,
     List(Vec<&'a [u8]>),
     Map(Vec<(&'a [u8], &'a [u8])>),
@@ -87,7 +87,7 @@ fn take_value<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<&'a [u8], &'stat
 }
 
 /// Checks that `bytes` are one whole value within the limit of the depth.
-pub(super) fn check(mut bytes: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn check(mut bytes: &[u8]) -> Result<(), &'static str> {
     take_value(&mut bytes, DEPTH_MAX)?;
     if bytes.is_empty() { Ok(()) } else { Err("more bytes follow the value") }
 }
@@ -112,17 +112,17 @@ pub(super) fn has_extension(mut bytes: &[u8], header: &[u8]) -> bool {
 }
 
 /// Returns the text of a key, if it is one.
-pub(super) fn name_of(key: &[u8]) -> Option<&str> {
+pub(crate) fn name_of(key: &[u8]) -> Option<&str> {
     rmp::decode::read_str_from_slice(key).ok().map(|(name, _)| name)
 }
 
 /// Returns the number in a key, if it is the version of a value.
-pub(super) fn version_of(key: &[u8]) -> Option<u32> {
+pub(crate) fn version_of(key: &[u8]) -> Option<u32> {
     key.strip_prefix(VERSION)?.try_into().ok().map(u32::from_be_bytes)
 }
 
 /// Bytes that are no valid value count as a scalar.
-pub(super) fn split(mut bytes: &[u8]) -> Parts<'_> {
+pub(crate) fn split(mut bytes: &[u8]) -> Parts<'_> {
     let header = take_header(&mut bytes);
     let mut next = || take_value(&mut bytes, DEPTH_MAX).ok();
     let parts = match header {

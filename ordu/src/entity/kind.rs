@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Action, KindConfig};
+use ordu_core::entity::{Action, KindConfig, TimerView};
 use ordu_core::{Blob, DiscardCause};
 
 use crate::collections::listing::Listing;
 use crate::collections::turn_rows::TurnRows;
 use crate::encoding::EncodingError;
 use crate::encoding::message::Message;
+use crate::encoding::parts::{Parts, name_of, split};
 use crate::entity::job::{self, JobFn};
 use crate::entity::turn::{self, TurnFn};
 use crate::instance::kind::Kind;
@@ -17,11 +18,63 @@ use crate::node::Node;
 use crate::process::entity::config::EntityConfig;
 use crate::process::entity::{Entity, commit};
 use crate::process::kind_of;
+use crate::process::method::{Handler, TrialDecoder};
+use crate::telemetry::kind_meter::KindMeter;
+use crate::util::panics::catch;
 
 type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, DiscardCause>;
 
+/// A method that [operators](crate::admin::EntityAdmin::call) can call.
+#[derive(Clone, Copy, Debug)]
+pub struct PublicMethod {
+    name: &'static str,
+    parameters: &'static [(&'static str, &'static str)],
+    only_reads: bool,
+    read_arguments: TrialDecoder,
+}
+
+impl PublicMethod {
+    fn new<E: Entity>(handler: &Handler<E>) -> Option<Self> {
+        let Handler { name, only_reads, read_arguments, .. } = *handler;
+        Some(Self { name, parameters: handler.public_parameters?, only_reads, read_arguments })
+    }
+
+    /// Returns its name in messages.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the name and the type of each parameter, as the source spells them.
+    pub fn parameters(&self) -> &'static [(&'static str, &'static str)] {
+        self.parameters
+    }
+
+    /// Returns whether it leaves the state and the timers as they are.
+    pub fn only_reads(&self) -> bool {
+        self.only_reads
+    }
+
+    /// A call ignores an unknown argument, for the sake of other releases. This check does not.
+    pub(super) fn check_arguments(&self, node: &Node, arguments: &[u8]) -> Result<(), String> {
+        let Parts::Map(given) = split(arguments) else {
+            return Err("give each argument under the name of its parameter".into());
+        };
+        for name in given.into_iter().map(|(name, _)| name_of(name).unwrap_or_default()) {
+            if !self.parameters.iter().any(|(known, _)| [name, ".."].contains(known)) {
+                return Err(format!("the method has no parameter `{name}`"));
+            }
+        }
+        catch(|| (self.read_arguments)(node, arguments))?.map_err(|error| error.to_string())
+    }
+}
+
 pub(super) struct EntityKind {
     name: &'static str,
+    version: u32,
+    public_methods: Vec<PublicMethod>,
+    /// The decoder for the arguments of each method, also of a private one.
+    argument_decoders: Vec<TrialDecoder>,
+    meter: Arc<KindMeter>,
     /// The methods and the environment.
     methods: Arc<Kind>,
     config: EntityConfig,
@@ -38,6 +91,10 @@ impl EntityKind {
         let advice = || EncodingError::of::<E>("an entity needs a state; set `Actor::STATE`");
         Ok(Self {
             name: E::KIND,
+            version: E::VERSION,
+            public_methods: E::METHODS.iter().filter_map(PublicMethod::new).collect(),
+            argument_decoders: E::METHODS.iter().map(|method| method.read_arguments).collect(),
+            meter: Arc::default(),
             methods: kind_of::<E>(env),
             config,
             run: turn::run::<E>,
@@ -53,6 +110,29 @@ impl EntityKind {
 
     pub(super) fn name(&self) -> &'static str {
         self.name
+    }
+
+    pub(super) fn version(&self) -> u32 {
+        self.version
+    }
+
+    pub(super) fn public_methods(&self) -> &[PublicMethod] {
+        &self.public_methods
+    }
+
+    /// Fails unless this release can run the timer.
+    pub(super) fn check_timer(&self, node: &Node, timer: &TimerView) -> Result<(), String> {
+        if let Some(rule) = timer.schedule.clone() {
+            turn::follow_schedule(rule, timer.due, timer.due)?;
+        }
+        let method = self.methods.accept(&Message::Encoded(timer.message.clone().into()));
+        let (index, offset) = method.map_err(|failure| format!("the kind {failure}"))?;
+        let decoded = catch(|| self.argument_decoders[index](node, &timer.message[offset..]))?;
+        decoded.map_err(|error| error.to_string())
+    }
+
+    pub(super) fn meter(&self) -> &Arc<KindMeter> {
+        &self.meter
     }
 
     pub(super) fn methods(&self) -> &Arc<Kind> {

@@ -2,9 +2,12 @@
 //!
 //! Each kind has its shards, which are children. No journal mentions an entity.
 
+pub(crate) mod admin;
 pub(crate) mod clock_rounds;
 pub(crate) mod copy;
+mod decoded;
 mod driver;
+pub(crate) mod edit;
 mod events;
 pub(crate) mod heartbeats;
 mod job;
@@ -44,7 +47,6 @@ use crate::store::{Manifest, Store, StoreError};
 use crate::telemetry::entity_trace::EntityTrace;
 
 pub(crate) use crate::entity::placement::shard_kind;
-pub use crate::entity::turn::EntityView;
 
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 

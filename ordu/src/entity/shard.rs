@@ -4,13 +4,13 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use ordu_core::entity::{Arrival, Input, Response};
+use ordu_core::entity::{Arrival, CallId, Input, Response};
 use ordu_core::{Blob, CallFailure, Name, ProcessEvent, StopReason};
 use tokio::select;
 use tokio::sync::Semaphore;
 
 use crate::call::deadlock::VISITS_MAX;
-use crate::call::shard::{KeysQuery, ShardCaller, ShardRequest};
+use crate::call::shard::{EntityPlace, KeysQuery, ShardCaller, ShardRequest};
 use crate::encoding::decode_own;
 use crate::entity::clock_rounds::wait_until_settled;
 use crate::entity::driver::{Ownership, ShardDriver};
@@ -207,6 +207,7 @@ impl ShardChild {
                 }
                 return respond(caller, Response::Reply(Blob::default()));
             }
+            Ok(ShardRequest::Locate(key)) => return respond(caller, self.locate(ownership, &key)),
             Ok(ShardRequest::AcceptLoss) => {
                 let deadline = caller.deadline().unwrap_or_default();
                 let caller = ShardCaller::new(caller, None);
@@ -217,15 +218,31 @@ impl ShardChild {
         };
         let context = caller.begin().expect("the call has not begun");
         let seen = (request.store_id == Some(self.store_id)).then(|| self.seen.clone());
+        let at = since.unwrap_or_else(|| node.runtime().now());
+        let method = self.kind.method_of(&request.action);
+        // A follower waits on purpose.
+        let is_metered = method.is_some() && request.id != CallId::FOLLOWER;
+        let metered = is_metered.then(|| self.kind.meter().begin_call(node.runtime(), at));
         let arrival = Arrival {
-            method: self.kind.method_of(&request.action).unwrap_or(u16::MAX),
+            method: method.unwrap_or(u16::MAX),
             request,
-            at: since.unwrap_or_else(|| node.runtime().now()),
+            at,
             deadline: context.until,
-            caller: ShardCaller::new(caller, seen),
+            caller: ShardCaller::new(caller, seen).with_meter(metered),
             context,
         };
         self.driver.handle(Input::Request(ownership.id(), arrival));
+    }
+
+    fn locate(&self, ownership: &Ownership, name: &Name) -> Response {
+        let key = Key::new(name.as_bytes());
+        if !self.shard.hashes().contains(&key.hash()) {
+            return Response::WrongShard(self.shard.count());
+        }
+        let Some(presence) = ownership.presence(&key) else { return Response::NotOwner };
+        let node = self.local.node().id().clone();
+        let place = EntityPlace { node, shard: self.shard.number(), presence };
+        encode_reply(&place).map_or_else(Response::Discarded, Response::Reply)
     }
 
     /// Reads keys of all shards of the kind. That needs no epoch.

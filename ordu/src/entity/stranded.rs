@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu_core::entity::FailedMessage;
+use ordu_core::entity::{FailedMessage, Pending};
 use ordu_core::{Blob, CallError, Time};
 
 use crate::entity::placement::has_kind;
@@ -67,7 +67,8 @@ async fn first_message(
 ) -> Result<Option<FailedMessage>, StoreError> {
     let count = node.entity_store().shards();
     let shards = Vec::from_iter((0..count).map(|number| Shard::new(kind, number, count)));
-    let pages = store.due(&Vec::from_iter(shards.iter().map(FailedMessage::query_first))).await?;
+    let queries = Vec::from_iter(shards.iter().map(|shard| Pending::Messages.query(shard, 1)));
+    let pages = store.due(&queries).await?;
     let first =
         shards.into_iter().zip(pages).find_map(|(shard, mut page)| Some((shard, page.pop()?)));
     let Some((shard, first)) = first else { return Ok(None) };

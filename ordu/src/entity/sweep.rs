@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::collections::listing::Listing;
 use crate::collections::turn_rows::TurnRows;
+use crate::collections::value::undecodable;
 use crate::encoding::message::Message;
 use crate::encoding::versions::census;
 use crate::encoding::{decode_own, encode_onto};
@@ -67,7 +68,7 @@ impl Sweep {
                 break;
             }
             let value = if self.rewrites { (codec.rewrite)(&stored)? } else { stored.clone() };
-            tally.add_values(&|| (codec.read)(&value))?;
+            tally.add_values(&|| (codec.read)(&value).map_err(|error| undecodable(&error)))?;
             if value != stored {
                 written_bytes += row.len() + value.len();
                 rows.overwrite(row, value);

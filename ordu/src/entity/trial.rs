@@ -5,18 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::entity::{EntityRecord, Rows};
-use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, DiscardCause, Map};
+use ordu_core::entity::EntityRecord;
+use ordu_core::{Blob, Map};
 
 use crate::collections::listing::Listing;
-use crate::collections::turn_rows::{RowSource, TurnRows};
+use crate::collections::value::undecodable;
+use crate::entity::decoded::Decoded;
 use crate::entity::kind::EntityKind;
 use crate::entity::store_calls;
 use crate::node::Node;
 use crate::store::{Key, Read, Selection, Shard, Store, StoreError};
 use crate::telemetry::problem::Problem;
-use crate::util::panics::catch;
 
 /// Keys have the order of their hashes, so the first ones are a fair sample.
 const SAMPLE_SIZE: usize = 32;
@@ -95,20 +94,23 @@ async fn decode_sample(
     for (key, page) in keys.iter().zip(store.read(&records).await?) {
         let Some(bytes) = page.into_bytes() else { continue };
         match decode_record(node, kind, &bytes) {
-            Ok((turn, listings)) => {
-                for Listing { rows: range, codec } in listings.into_iter().take(COLLECTIONS_MAX) {
-                    let rows = Selection::Range { range, is_reversed: true, limit: 1 };
+            Ok(decoded) => {
+                let decoded = Arc::new(decoded);
+                for Listing { rows, codec } in decoded.listings().iter().take(COLLECTIONS_MAX) {
+                    let rows =
+                        Selection::Range { range: rows.clone(), is_reversed: true, limit: 1 };
                     entries.push(Read { shard: shard_of(key), key: key.clone(), rows });
-                    decoders.push((key, Arc::clone(&turn), codec));
+                    decoders.push((key, Arc::clone(&decoded), *codec));
                 }
             }
             Err(reason) => drop(failures.insert(key, reason)),
         }
     }
     let pages = if entries.is_empty() { Vec::new() } else { store.read(&entries).await? };
-    for ((key, turn, codec), page) in decoders.into_iter().zip(pages) {
+    for ((key, decoded, codec), page) in decoders.into_iter().zip(pages) {
         if let Some(bytes) = page.into_bytes()
-            && let Err(reason) = decode(&turn, || (codec.read)(&bytes))
+            && let Err(reason) =
+                decoded.run(|| (codec.read)(&bytes).map_err(|error| undecodable(&error)))
         {
             failures.insert(key, reason);
         }
@@ -124,39 +126,7 @@ async fn decode_sample(
     }))
 }
 
-/// Returns the collections of an entity, and the context in which their entries decode.
-fn decode_record(
-    node: &Node,
-    kind: &EntityKind,
-    bytes: &Blob,
-) -> Result<(Arc<TurnRows>, Vec<Listing>), String> {
+fn decode_record(node: &Node, kind: &EntityKind, bytes: &Blob) -> Result<Decoded, String> {
     let record = EntityRecord::decode(bytes)?;
-    let source = Arc::new(NoRows(node.clone()));
-    let turn = TurnRows::new(source, record.generation(), 0, record.state().cloned());
-    let listings = match record.state() {
-        Some(state) => decode(&turn, || kind.list_collections(state, &turn))?,
-        None => Vec::new(),
-    };
-    Ok((turn, listings))
-}
-
-/// Runs a decoder of the user, which can panic.
-fn decode<T>(
-    turn: &Arc<TurnRows>,
-    decoder: impl FnOnce() -> Result<T, DiscardCause>,
-) -> Result<T, String> {
-    catch(|| turn.enter(decoder)?)?.map_err(|cause| cause.to_string())
-}
-
-/// A decoder cannot await, so it reads no rows.
-struct NoRows(Node);
-
-impl RowSource for NoRows {
-    fn node(&self) -> &Node {
-        &self.0
-    }
-
-    fn read(self: Arc<Self>, _: Selection) -> BoxFuture<Rows> {
-        Box::pin(std::future::pending())
-    }
+    Decoded::new(node, kind, record.generation(), record.state())
 }

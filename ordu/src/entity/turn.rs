@@ -5,22 +5,21 @@ use std::sync::Arc;
 
 use futures_util::future::{self, Either};
 use ordu_core::entity::{
-    self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobOrder, JobView,
-    Outcome, Receiver, Reply, RowChanges, Shell, Work,
+    self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobOrder, Outcome,
+    Receiver, Reply, RowChanges, Shell, Work,
 };
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, DiscardCause, Name, NodeId, WallTime, hash64};
-use serde::{Deserialize, Serialize};
+use ordu_core::{Blob, CallFailure, DiscardCause, Name, WallTime, hash64};
 
 use crate::call::shard::ShardCaller;
 use crate::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
 use crate::collections::value::note_stored_reply;
 use crate::encoding::message::{AnyData, Message};
 use crate::encoding::{EncodingError, encode};
+use crate::entity::edit::{self, Rewritten};
 use crate::entity::sweep::{Sweep, Tally};
 use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::gate::{Effect, Gate};
-use crate::instance::inspection::{NoState, shown_state};
 use crate::instance::kind::Kind;
 use crate::node::local::LocalProcess;
 use crate::process::entity::Entity;
@@ -49,27 +48,6 @@ impl Shell for NodeShell {
     fn receiver(effect: &Effect) -> Receiver {
         effect.receiver()
     }
-}
-
-/// An entity as operators see it, from
-/// [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity).
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct EntityView {
-    /// The node that owns its shard.
-    pub node: NodeId,
-    /// The number of its shard.
-    pub shard: u32,
-    /// Whether its value is in memory.
-    pub is_awake: bool,
-    /// The size of its record.
-    pub bytes: usize,
-    /// The due time and the name of each durable timer.
-    pub timers: Vec<(WallTime, String)>,
-    /// The jobs that have no outcome yet.
-    pub jobs: Vec<JobView>,
-    /// The result of [`Entity::inspect`].
-    pub state: Result<String, NoState>,
 }
 
 /// An entity in memory.
@@ -102,7 +80,9 @@ pub(super) type TurnFn = for<'r> fn(&'r mut TurnRun<'_>) -> future::BoxFuture<'r
 
 pub(super) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<'r, TurnResult> {
     Box::pin(async move {
-        let is_awake = run.turn.value.is_some();
+        if let Work::Edit(message) = run.turn.work.clone() {
+            return run.edit::<E>(&message);
+        }
         let mut entity: Box<Awake<E>> = match run.turn.value.take() {
             Some(value) => value.downcast().expect("a kind has one type"),
             None => run.rows.with(Purpose::State, || Awake::decode(run))?,
@@ -115,12 +95,9 @@ pub(super) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<
                 entity.run_method(run, timer.message, missed).await?
             }
             Work::Message(delivery) => entity.run_method(run, complete(&delivery), 0).await?,
-            Work::Inspect { bytes, jobs } => entity.inspect(run, bytes, jobs, is_awake)?,
+            Work::Edit(_) => unreachable!("an edit needs no value"),
         };
-        // A value that was decoded only for an inspection has not run its start hook.
-        if is_awake || run.turn.work == Work::Start {
-            run.turn.value = Some(entity);
-        }
+        run.turn.value = Some(entity);
         Ok(outcome)
     })
 }
@@ -234,26 +211,6 @@ impl<E: Entity> Awake<E> {
         self.finish(run, has_changed, Reply::Now(encode_reply(&tally)?))
     }
 
-    fn inspect(
-        &mut self,
-        run: &mut TurnRun<'_>,
-        bytes: usize,
-        jobs: Vec<JobView>,
-        is_awake: bool,
-    ) -> TurnResult {
-        self.begin(run, 0);
-        let view = run.turn.state.is_some().then(|| EntityView {
-            node: run.shard.node().id().clone(),
-            shard: run.turn.entity.shard.number(),
-            is_awake,
-            bytes,
-            timers: run.turn.timers.iter().map(|(due, name)| (due, name.to_owned())).collect(),
-            jobs,
-            state: run.rows.with(Purpose::Inspect, || shown_state(|| self.value.inspect())),
-        });
-        self.finish(run, false, Reply::Now(encode_reply(&view)?))
-    }
-
     fn begin(&mut self, run: &mut TurnRun<'_>, missed_periods: u64) -> Caller {
         self.cx.begin(run.turn.timers.clone(), missed_periods);
         run.watch = run.shard.node().watch(|| run.activity(E::KIND, self.cx.key(), missed_periods));
@@ -343,6 +300,19 @@ impl<'a> TurnRun<'a> {
         (self.later, self.watch)
     }
 
+    fn edit<E: Entity>(&self, message: &[u8]) -> TurnResult {
+        let key = Name::new(self.turn.entity.key.bytes().clone()).expect("the machine checks keys");
+        let rewrite = |packed: &[u8]| {
+            let mut cx =
+                Turn::<E>::new(self.shard.node().clone(), Arc::clone(self.kind), key.clone());
+            let value = Contained::new(cx.unpack(packed)?);
+            let unknown_fields = cx.unknown().paths();
+            let packed = cx.pack(&value, true)?.expect("an entity has a state");
+            Ok(Rewritten { packed, version: E::VERSION, unknown_fields })
+        };
+        Ok(self.rows.with(Purpose::State, || edit::run(self.turn, message, &rewrite)))
+    }
+
     /// Sets a timer with a schedule again. Returns how many of its moments the timer has missed.
     fn continue_schedule(&mut self, timer: &Firing) -> Result<u64, DiscardCause> {
         let Some(rule) = timer.schedule.clone() else { return Ok(timer.missed_periods) };
@@ -378,7 +348,7 @@ impl<'a> TurnRun<'a> {
                 (method(&timer.message), Some(firing))
             }
             Work::Message(sent) => (method(&complete(sent)), Some((hash64(&sent.id), 0))),
-            Work::Inspect { .. } => return None,
+            Work::Edit(_) => return None,
         };
         let process = self.shard.instance().id().clone();
         Some(Activity::Turn {
@@ -394,18 +364,26 @@ impl<'a> TurnRun<'a> {
 
 /// Returns the moment of the schedule `rule` after `now`, and how many lie between `due` and `now`.
 #[cfg(feature = "cron")]
-fn follow_schedule(rule: String, due: WallTime, now: WallTime) -> Result<(WallTime, u64), String> {
+pub(super) fn follow_schedule(
+    rule: String,
+    due: WallTime,
+    now: WallTime,
+) -> Result<(WallTime, u64), String> {
     let schedule = Schedule::try_from(rule).map_err(|error| error.to_string())?;
     Ok((schedule.next_after(now).unwrap_or(WallTime::MAX), schedule.missed(due, now)))
 }
 
 #[cfg(not(feature = "cron"))]
-fn follow_schedule(_: String, _: WallTime, _: WallTime) -> Result<(WallTime, u64), String> {
+pub(super) fn follow_schedule(
+    _: String,
+    _: WallTime,
+    _: WallTime,
+) -> Result<(WallTime, u64), String> {
     Err("this release lacks the feature `cron` of Ordu".into())
 }
 
 /// Returns the message of a delivery with all its arguments.
-fn complete(Delivery { call, argument, .. }: &Delivery) -> Blob {
+pub(super) fn complete(Delivery { call, argument, .. }: &Delivery) -> Blob {
     let last = match argument {
         None => return call.message.clone(),
         Some(Argument::Encoded(bytes)) => bytes.to_vec(),

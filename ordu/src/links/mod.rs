@@ -41,6 +41,9 @@ pub(crate) const STORE_NUMBER: u64 = go_away::NUMBER - 1;
 /// A call to this one asks the node for its time.
 pub(crate) const CLOCK_NUMBER: u64 = STORE_NUMBER - 1;
 
+/// A call to this one asks the node for its health and its numbers.
+pub(crate) const REPORT_NUMBER: u64 = CLOCK_NUMBER - 1;
+
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
     me: NodeId,
@@ -346,7 +349,7 @@ impl Link {
         Ok(sent?.map(|()| open))
     }
 
-    /// Calls the store or the clock of the peer, also if the view has it as down. Needs a session.
+    /// Calls a service of the peer itself, also if the view has it as down. Needs a session.
     pub(crate) fn call_node(
         self: &Arc<Self>,
         number: u64,

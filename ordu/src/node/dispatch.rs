@@ -14,7 +14,7 @@ use crate::instance::current::Waiting;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::instance::watchers::Watcher;
 use crate::links::credit::CREDITS;
-use crate::links::{CLOCK_NUMBER, Link, STORE_NUMBER, Waiter};
+use crate::links::{CLOCK_NUMBER, Link, REPORT_NUMBER, STORE_NUMBER, Waiter};
 use crate::node::Node;
 
 /// Handles a frame of the data plane. Returns whether a mailbox that got a message is more than
@@ -33,6 +33,10 @@ pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<b
     }
     if let Arrival::Message { number: CLOCK_NUMBER, call: Some((call, ..)), .. } = arrival {
         link.reply(call, Ok(&wire::encode(&node.entity_store().clock().answer(&**node.runtime()))));
+        return Ok(false);
+    }
+    if let Arrival::Message { number: REPORT_NUMBER, call: Some((call, ..)), .. } = arrival {
+        node.surveys().push(link, call);
         return Ok(false);
     }
     // The peer reports that it could not send a publication.

@@ -1,6 +1,7 @@
 //! What a node knows about the store of the entities. A node without a store learns it from the
 //! shards that it calls.
 
+use std::any::Any;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::node::standing::Standing;
 use crate::store::{Embedded, Store};
 use crate::telemetry::entity_gauges::{EntityGauges, EntityStats};
 use crate::telemetry::failed_message::FailedMessage;
+use crate::telemetry::kind_meter::KindStats;
 use crate::telemetry::problem::Problem;
 use crate::telemetry::queues::Queues;
 
@@ -23,10 +25,12 @@ use crate::telemetry::queues::Queues;
 pub(crate) const SHARD_SUFFIX: &str = "/shard";
 
 /// The shards that run on a node.
-pub(crate) trait LocalShards: Send + Sync {
+pub(crate) trait LocalShards: Any + Send + Sync {
     fn store(&self) -> Arc<dyn Store>;
 
     fn report(&self) -> Report;
+
+    fn kind_stats(&self) -> Vec<(String, KindStats)>;
 
     fn queues(&self, now: Time) -> Queues;
 
@@ -264,7 +268,7 @@ impl EntityStore {
         self.local_shards().map(|shards| shards.report()).unwrap_or_default()
     }
 
-    fn local_shards(&self) -> Option<Arc<dyn LocalShards>> {
+    pub(crate) fn local_shards(&self) -> Option<Arc<dyn LocalShards>> {
         self.local_shards.get()?.upgrade()
     }
 }

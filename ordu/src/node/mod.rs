@@ -11,6 +11,7 @@ pub(crate) mod local;
 pub(crate) mod operation;
 pub(crate) mod seen_commits;
 pub(crate) mod standing;
+mod surveys;
 pub(crate) mod tails;
 
 use std::fmt;
@@ -37,6 +38,7 @@ use crate::links::open_calls::OpenCalls;
 use crate::links::publications::Publications;
 use crate::node::entity_store::{EntityStore, SHARD_SUFFIX};
 use crate::node::identity::Identity;
+use crate::node::surveys::Surveys;
 use crate::node::tails::Tails;
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
@@ -80,6 +82,7 @@ struct NodeParts {
     tails: Tails,
     publications: Mutex<Publications>,
     reporter: Reporter,
+    surveys: Surveys,
     setup: NodeSetup,
 }
 
@@ -191,6 +194,7 @@ impl Node {
             tails: Tails::default(),
             publications: Mutex::default(),
             reporter: Reporter::new(config, setup.repeats.clone()),
+            surveys: Surveys::default(),
             setup,
         };
         Self { parts: Arc::new(parts) }
@@ -198,6 +202,10 @@ impl Node {
 
     pub(crate) fn downgrade(&self) -> WeakNode {
         WeakNode(Arc::downgrade(&self.parts))
+    }
+
+    pub(crate) fn surveys(&self) -> &Surveys {
+        &self.parts.surveys
     }
 
     pub(crate) fn tails(&self) -> &Tails {

@@ -98,6 +98,11 @@ impl Standing {
         lock(&self.findings).has_left
     }
 
+    /// Returns whether nodes outside the cluster use the store.
+    pub(crate) fn has_rivals(&self) -> bool {
+        !lock(&self.findings).watch.rivals().is_empty()
+    }
+
     pub(crate) fn may_own(&self) -> bool {
         lock(&self.findings).watch.may_own()
     }

@@ -25,6 +25,10 @@ pub trait Method<P: Actor>: Data {
     /// nothing.
     const ONLY_READS: bool = false;
 
+    /// The name and the type of each parameter, if [operators](crate::admin::EntityAdmin::call) may
+    /// call this method of an entity. The name `..` stands for any. Default: it is private.
+    const PUBLIC_PARAMETERS: Option<&'static [(&'static str, &'static str)]> = None;
+
     /// What the caller receives.
     type Reply: Data;
 
@@ -64,6 +68,7 @@ pub(crate) fn read<T: Data>(node: &Node, bytes: &[u8]) -> Result<(), EncodingErr
 pub struct Handler<P: Actor> {
     pub(crate) name: &'static str,
     pub(crate) only_reads: bool,
+    pub(crate) public_parameters: Option<&'static [(&'static str, &'static str)]>,
     pub(crate) begin: Begin<P>,
     pub(crate) read_arguments: TrialDecoder,
     pub(crate) read_reply: TrialDecoder,
@@ -79,6 +84,7 @@ impl<P: Actor> Handler<P> {
         Self {
             name: M::NAME,
             only_reads: M::ONLY_READS,
+            public_parameters: M::PUBLIC_PARAMETERS,
             begin,
             read_arguments: read::<M>,
             read_reply: read::<M::Reply>,

@@ -15,6 +15,9 @@ use crate::node::decoder::on_node;
 use crate::process::Actor;
 use crate::telemetry::repeats::counted;
 
+/// The kind in the state of an entity while its rows are imported. No release reads that state.
+pub(crate) const UNFINISHED_IMPORT: &str = "ordu/import";
+
 /// Declares that the value of `P` is its state, in [`Actor::STATE`].
 #[derive(Debug)]
 pub struct State<P: 'static> {
@@ -79,6 +82,9 @@ impl<P: Actor> State<P> {
     pub(crate) fn unpack(&self, node: &Node, packed: &[u8]) -> Result<(P, Unknown), EncodingError> {
         let packed = PackedState::decode(packed).map_err(EncodingError::of::<P>)?;
         let kind = packed.kind();
+        if kind == UNFINISHED_IMPORT {
+            return Err(EncodingError::of::<P>("its import has not finished; repeat the import"));
+        }
         if kind != P::KIND {
             return Err(EncodingError::of::<P>(format!("the state is of kind {kind:?}")));
         }

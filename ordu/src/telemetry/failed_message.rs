@@ -35,7 +35,7 @@ impl FailedMessage {
         Self {
             kind: message.to.kind.to_string(),
             key: String::from_utf8_lossy(message.to.key.bytes()).into_owned(),
-            id: message.id.iter().map(|byte| format!("{byte:02x}")).collect(),
+            id: format_id(&message.id),
             sender: message.from.as_ref().map(ToString::to_string),
             method: message.method,
             age: now.since(message.sent_at),
@@ -54,7 +54,11 @@ impl fmt::Display for FailedMessage {
     }
 }
 
-/// Reverses [`FailedMessage::id`]. No message has the result for any other text.
+pub(crate) fn format_id(row: &[u8]) -> String {
+    row.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Reverses [`format_id`]. No message has the result for any other text.
 pub(crate) fn parse_id(id: &str) -> Blob {
     let byte = |at| u8::from_str_radix(id.get(at..at + 2)?, 16).ok();
     (0..id.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>().unwrap_or_default().into()

@@ -12,6 +12,7 @@ pub(crate) mod flight;
 #[cfg(not(feature = "flight"))]
 #[path = "no_flight.rs"]
 pub(crate) mod flight;
+pub(crate) mod kind_meter;
 pub(crate) mod log;
 pub(crate) mod observer;
 pub(crate) mod problem;

@@ -189,8 +189,8 @@ async fn idle_entity_sleeps_and_a_read_wakes_it_without_a_write() {
     assert_eq!((world.outside().sleeps, node.stats().entities.awake), (1, 0));
 
     // An inspection leaves nothing in memory.
-    assert!(!node.admin().inspect_entity("tally", "7").await.unwrap().unwrap().is_awake);
-    assert_eq!(node.admin().inspect_entity("tally", "new").await, Ok(None));
+    assert!(!node.admin().entities("tally").locate("7").await.unwrap().presence.is_awake);
+    assert!(node.admin().entities("tally").read("new").await.unwrap().is_absent());
     pass(2).await;
     assert_eq!((world.outside().wakes, node.stats().entities.awake), (1, 0));
 

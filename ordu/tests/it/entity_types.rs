@@ -173,7 +173,7 @@ async fn each_kind_has_its_own_idle_time() {
     node.entity::<Note>("7").append("tea".into()).await.unwrap();
     pass(10).await;
     assert_eq!(sleeper.sleeps().await, Ok(1));
-    assert!(node.admin().inspect_entity("note", "7").await.unwrap().unwrap().is_awake);
+    assert!(node.admin().entities("note").locate("7").await.unwrap().presence.is_awake);
 }
 
 #[tokio::test(start_paused = true)]

@@ -41,8 +41,7 @@ impl Scene {
         let first = cluster.node(host(0));
         assert_eq!(alarm(&first, 0).add().await, Ok(1));
         let backup = store.backup();
-        let view =
-            first.admin().inspect_entity("alarm", "0").await.ok().flatten().expect("it exists");
+        let view = first.admin().entities("alarm").locate("0").await.expect("its shard runs");
         let index = (0..3).find(|index| host(*index).id() == view.node).expect("a host owns it");
         let caller = host((index + 1) % 3);
         assert_eq!(alarm(&cluster.node(caller), 0).add().await, Ok(2));

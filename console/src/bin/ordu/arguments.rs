@@ -7,13 +7,14 @@ use clap_complete::Shell;
 const ENVIRONMENT: &str = "\
 Environment:
   ORDU_TOKEN  The token of the console, if it has one
+  EDITOR      The program for `edit`; VISUAL precedes it
 
 Exit status:
   0  Success
   1  The node has refused the request, is not healthy, or has not finished in time;
      or children would stay on the member of `plan --without`
   2  The command line is invalid
-  3  The console cannot be reached, or does not accept the token
+  3  The console cannot be reached, does not accept the token, or lacks the right
   4  The child, entity, member, supervisor or registry does not exist";
 
 pub(crate) fn command() -> Command {
@@ -28,6 +29,8 @@ pub(crate) fn command() -> Command {
         .arg(url.env("ORDU_URL").default_value("http://127.0.0.1:8080").global(true))
         .arg(json.action(ArgAction::SetTrue).global(true))
         .subcommands(queries())
+        .subcommands(entity_queries())
+        .subcommands(entity_changes())
         .subcommands(actions())
         .subcommand(
             Command::new("completion")
@@ -36,30 +39,28 @@ pub(crate) fn command() -> Command {
         )
 }
 
-fn queries() -> [Command; 8] {
+fn queries() -> [Command; 7] {
     let prefix = || Arg::new("prefix").help("Only names that begin with this text");
     let states = PossibleValuesParser::new(["running", "waiting", "stranded", "quarantined"]);
     let count = option("count", "N", "Exit after N screens; default: 1, or no limit on a terminal");
     let without = "Plan as if this member had left; fail if children would stay";
     [
-        Command::new("health").about("List the problems of the node; fail if one is an error"),
+        Command::new("health").about("List the problems of all members; fail if one is an error"),
         Command::new("members").about("List the members"),
-        Command::new("children").about("List the children").args([
-            prefix(),
-            option("supervisor", "NAME", "Only children of this supervisor"),
-            option("node", "NODE", "Only children that run on this member"),
-            option("state", "STATE", "Only children in this state").value_parser(states),
-        ]),
+        Command::new("children")
+            .about("List the children, and with --supervisor shards the shards")
+            .args([
+                prefix(),
+                option("supervisor", "NAME", "Only children of this supervisor"),
+                option("node", "NODE", "Only children that run on this member"),
+                option("state", "STATE", "Only children in this state").value_parser(states),
+            ]),
         Command::new("names")
             .about("List the names in a registry")
             .args([prefix(), option("registry", "NAME", "The registry").default_value("default")]),
         Command::new("explain")
             .about("Explain where a child runs, or why it does not")
             .arg(child()),
-        Command::new("entity")
-            .about("Show the node, the timers and the state of an entity")
-            .arg(Arg::new("kind").required(true).help("The kind of the entity"))
-            .arg(Arg::new("key").required(true).help("Its key")),
         Command::new("plan").about("List the moves of a rebalance, without moving").args([
             option("supervisor", "NAME", "Only moves of this supervisor"),
             option("without", "NODE", without),
@@ -88,6 +89,66 @@ fn actions() -> [Command; 9] {
             .about("Let halted shards serve without the writes that the store has lost"),
         Command::new("dump").about("Write a flight dump on the machine of the node"),
     ]
+}
+
+fn entity_queries() -> [Command; 7] {
+    let number = |name, help| option(name, "N", help).value_parser(value_parser!(u64));
+    let path = || required("path", "The place in the state, such as /history");
+    [
+        Command::new("kinds")
+            .about("List the kinds of entities with their numbers, methods and failing entities")
+            .arg(Arg::new("kind").help("Only this kind, with its backlog and notable entities")),
+        of_kind("keys", "List the keys of a kind, in the order of their hashes")
+            .arg(option("after", "KEY", "Begin after this key"))
+            .arg(number("limit", "List at most N keys")),
+        of_entity("entity", "Show the state, the timers, the jobs and the inbox of an entity"),
+        of_entity("state", "Print only the state of an entity, and its tag on standard error"),
+        of_entity("rows", "List the entries of a map or a log")
+            .args([path(), number("last", "Only the last N entries")]),
+        of_entity("follow", "Print the last entries of a log, and then each new one")
+            .args([path(), number("after", "Begin after entry N")]),
+        of_kind("export", "Print all entities of a kind as JSON lines"),
+    ]
+}
+
+fn entity_changes() -> [Command; 7] {
+    let work = || {
+        let sort = required("work", "What to act on").value_parser(["timer", "job", "message"]);
+        [sort, required("name", "Its name, or the id of the message")]
+    };
+    let yes = || Arg::new("yes").long("yes").action(ArgAction::SetTrue).help("Do not ask first");
+    [
+        of_entity("call", "Call a public method of an entity").args([
+            required("method", "The name of the method"),
+            Arg::new("arguments").default_value("{}").help("JSON, such as '{\"units\": 2}'"),
+            option("idempotency-key", "KEY", "A repetition with this key has no further effect"),
+        ]),
+        of_entity("edit", "Replace the state of an entity, unless it has changed meanwhile").args(
+            [
+                option("file", "FILE", "Take the state from FILE or -, not from EDITOR")
+                    .requires("tag"),
+                option("tag", "TAG", "The tag of the state that was shown").requires("file"),
+            ],
+        ),
+        of_entity("retry", "End the pause of a failed timer, job or message").args(work()),
+        of_entity("cancel", "Cancel a timer, a job or a message").args(work()),
+        of_entity("delete", "Delete the state, the entries and the timers of an entity").arg(yes()),
+        of_kind("delete-kind", "Delete all entities of a kind that no member has").arg(yes()),
+        of_kind("import", "Create the missing entities of an export")
+            .arg(Arg::new("file").default_value("-").help("The JSON lines; - is standard input")),
+    ]
+}
+
+fn of_kind(name: &'static str, about: &'static str) -> Command {
+    Command::new(name).about(about).arg(required("kind", "The kind of entity"))
+}
+
+fn of_entity(name: &'static str, about: &'static str) -> Command {
+    of_kind(name, about).arg(required("key", "The key of the entity"))
+}
+
+fn required(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).required(true).help(help)
 }
 
 fn child() -> Arg {

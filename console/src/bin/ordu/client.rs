@@ -2,7 +2,9 @@
 
 use std::io::{self, Read};
 
-use ordu_console::model::{Action, ApiError, ErrorCode, Outcome};
+use minreq::ResponseLazy;
+use ordu_console::model::{Action, ApiError, ErrorCode, Imported, Line, Outcome};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// How long a request may take, in seconds. The console ends each operation within 10 s.
@@ -10,6 +12,9 @@ const TIMEOUT: u64 = 30;
 /// The maximum size of a response, which is enough for a million children.
 const RESPONSE_BYTES_MAX: u64 = 512 << 20;
 const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The parameters of a route. Those without a value are left out.
+type Query<'a> = [(&'a str, Option<&'a str>)];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -72,49 +77,114 @@ impl Client {
         Ok(Self { url: url.to_owned(), token })
     }
 
-    /// Reads a route of the API. Parameters without a value are left out.
+    /// Reads a route of the API.
     pub(crate) fn get<T: DeserializeOwned>(
         &self,
         route: &str,
-        parameters: &[(&str, Option<&str>)],
+        query: &Query,
     ) -> Result<T, Failure> {
-        let given = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?)));
-        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
-        self.send(minreq::get(format!("{}/api/{route}?{query}", self.url)))
+        self.read(self.send(minreq::get(self.url_of(route, query)).with_timeout(TIMEOUT))?)
+    }
+
+    pub(crate) fn post<T: DeserializeOwned>(
+        &self,
+        route: &str,
+        query: &Query,
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
+        self.read(self.send(self.with_json(route, query, body).with_timeout(TIMEOUT))?)
     }
 
     pub(crate) fn act(&self, action: &Action) -> Result<Outcome, Failure> {
-        let body = serde_json::to_vec(action).expect("an action has only strings");
-        let request = minreq::post(format!("{}/api/action", self.url)).with_body(body);
-        self.send(request.with_header("Content-Type", "application/json"))
+        self.post("action", &[], action)
     }
 
-    fn send<T: DeserializeOwned>(&self, mut request: minreq::Request) -> Result<T, Failure> {
-        let unreachable = |reason: String| Failure::Unreachable { url: self.url.clone(), reason };
+    /// A large entity takes long, so this has no timeout.
+    pub(crate) fn import(&self, query: &Query, lines: Vec<u8>) -> Result<Imported, Failure> {
+        let request = minreq::post(self.url_of("import", query)).with_body(lines);
+        self.read(self.send(request.with_header("Content-Type", "application/x-ndjson"))?)
+    }
+
+    /// Passes each line of a response to `take`, with its text. With a `body`, the request is a POST.
+    /// Fails unless the lines have their end.
+    pub(crate) fn stream(
+        &self,
+        route: &str,
+        query: &Query,
+        body: Option<&serde_json::Value>,
+        mut take: impl FnMut(&Line, &[u8]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let request = match body {
+            Some(body) => self.with_json(route, query, body),
+            None => minreq::get(self.url_of(route, query)),
+        };
+        let mut text = Vec::new();
+        // A larger read would wait until its buffer is full. The library has a buffer of its own.
+        #[allow(clippy::unbuffered_bytes)]
+        for byte in Read::bytes(self.send(request)?) {
+            text.push(byte.map_err(|error| self.unreachable(error))?);
+            if text.last() != Some(&b'\n') {
+                continue;
+            }
+            if 1 < text.len() {
+                match serde_json::from_slice(&text).map_err(|error| self.unreachable(error))? {
+                    Line::Error(error) => return Err(error.into()),
+                    line @ Line::End { .. } => return take(&line, &text),
+                    line @ (Line::Export { .. }
+                    | Line::Entity(_)
+                    | Line::Entry(_)
+                    | Line::Failure { .. }
+                    | Line::Progress { .. }) => take(&line, &text)?,
+                }
+            }
+            text.clear();
+        }
+        Err(self.unreachable("its response is cut off"))
+    }
+
+    fn url_of(&self, route: &str, query: &Query) -> String {
+        let given = query.iter().filter_map(|(name, value)| Some((name, (*value)?)));
+        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
+        format!("{}/api/{route}?{query}", self.url)
+    }
+
+    fn with_json(&self, route: &str, query: &Query, body: &impl Serialize) -> minreq::Request {
+        let body = serde_json::to_vec(body).expect("all keys of the model are strings");
+        let request = minreq::post(self.url_of(route, query)).with_body(body);
+        request.with_header("Content-Type", "application/json")
+    }
+
+    fn send(&self, mut request: minreq::Request) -> Result<ResponseLazy, Failure> {
         if let Some(token) = &self.token {
             request = request.with_header("Authorization", format!("Bearer {token}"));
         }
         // A redirect could send the token to another host.
-        let request = request.with_follow_redirects(false).with_timeout(TIMEOUT);
-        let request = request.with_max_headers_size(HEAD_BYTES_MAX);
+        let request = request.with_follow_redirects(false).with_max_headers_size(HEAD_BYTES_MAX);
         let response = request.with_max_status_line_length(HEAD_BYTES_MAX).send_lazy();
-        let response = response.map_err(|error| unreachable(error.to_string()))?;
-        // minreq reports a response without a status line as a 503 without headers.
-        if response.status_code == 503 && response.headers.is_empty() {
-            return Err(unreachable(
-                "the port sends no HTTP, so it may be the one for peers".into(),
-            ));
+        let response = response.map_err(|error| self.unreachable(error))?;
+        match response.status_code {
+            // The second is an import that names its failures.
+            200 | 422 => Ok(response),
+            401 if self.token.is_some() => Err(Failure::WrongToken),
+            401 => Err(Failure::NoToken),
+            // minreq reports a response without a status line as a 503 without headers.
+            503 if response.headers.is_empty() => {
+                Err(self.unreachable("the port sends no HTTP, so it may be the one for peers"))
+            }
+            _ => Err(Failure::Api(self.read(response)?)),
         }
+    }
+
+    fn read<T: DeserializeOwned>(&self, response: ResponseLazy) -> Result<T, Failure> {
         let status = response.status_code;
         let mut body = Vec::new();
         let read = Read::take(response, RESPONSE_BYTES_MAX).read_to_end(&mut body);
-        read.map_err(|error| unreachable(error.to_string()))?;
-        let invalid = |_| unreachable(format!("unexpected response with status {status}"));
-        match status {
-            200 => serde_json::from_slice(&body).map_err(invalid),
-            401 if self.token.is_some() => Err(Failure::WrongToken),
-            401 => Err(Failure::NoToken),
-            _ => Err(Failure::Api(serde_json::from_slice(&body).map_err(invalid)?)),
-        }
+        read.map_err(|error| self.unreachable(error))?;
+        let invalid = |_| self.unreachable(format!("unexpected response with status {status}"));
+        serde_json::from_slice(&body).map_err(invalid)
+    }
+
+    fn unreachable(&self, reason: impl ToString) -> Failure {
+        Failure::Unreachable { url: self.url.clone(), reason: reason.to_string() }
     }
 }

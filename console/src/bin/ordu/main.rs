@@ -2,7 +2,10 @@
 
 mod arguments;
 mod client;
+mod entities;
+mod entity_text;
 mod text;
+mod whole_kinds;
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -12,8 +15,8 @@ use std::{env, thread};
 use clap::ArgMatches;
 use clap_complete::Shell;
 use ordu_console::model::{
-    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Names, Outcome, Plan, Severity,
-    Snapshot,
+    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Names, Outcome, Plan, Repair,
+    Severity, Snapshot,
 };
 use serde::Serialize;
 use terminal_size::terminal_size;
@@ -25,6 +28,9 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
 const TOP_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum number of digits that identify a child.
 const ID_DIGITS_MIN: usize = 8;
+
+/// The supervisor of the children that run entities.
+const SHARDS: &str = "shards";
 
 fn main() -> ExitCode {
     let matches = arguments::command().get_matches();
@@ -64,11 +70,22 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
             let detail: ChildDetail = run.client.get("child", &[("id", Some(&run.child()?))])?;
             run.print(&detail, || text::detail(&detail))
         }
-        "entity" => {
-            let parameters = ["kind", "key"].map(|name| (name, run.option(name)));
-            let entity = run.client.get("entity", &parameters)?;
-            run.print(&entity, || text::entity(&entity))
+        "kinds" => run.kinds(),
+        "keys" => run.keys(),
+        "entity" => run.entity(),
+        "state" => run.state(),
+        "rows" => run.rows(),
+        "follow" => run.follow(),
+        "call" => run.call(),
+        "edit" => run.edit(),
+        "retry" => run.repair_work([Repair::RetryTimer, Repair::RetryJob, Repair::RetryMessage]),
+        "cancel" => {
+            run.repair_work([Repair::CancelTimer, Repair::CancelJob, Repair::CancelMessage])
         }
+        "delete" => run.delete(),
+        "delete-kind" => run.delete_kind(),
+        "export" => run.export(),
+        "import" => run.import(),
         "plan" => run.plan(),
         "top" => run.top(),
         "drain" => run.drain(),
@@ -96,7 +113,7 @@ impl Run<'_> {
         if !health.ready
             || health.problems.iter().any(|problem| problem.severity == Severity::Error)
         {
-            return Err(Failure::Unmet("the node is not healthy".to_owned()));
+            return Err(Failure::Unmet("the cluster is not healthy".to_owned()));
         }
         printed
     }
@@ -116,7 +133,7 @@ impl Run<'_> {
         }
         let is_wanted = |child: &&Child| {
             prefix.is_none_or(|prefix| child.name.as_deref().unwrap_or("").starts_with(prefix))
-                && supervisor.is_none_or(|name| child.supervisor == name)
+                && supervisor.map_or(child.supervisor != SHARDS, |name| child.supervisor == name)
                 && node.is_none_or(|node| child.node.as_deref() == Some(node))
                 && state.is_none_or(|state| child.state.as_str() == state)
         };

@@ -1,8 +1,7 @@
 //! The output for people.
 
 use ordu_console::model::{
-    Child, ChildDetail, Entities, Entity, Event, Health, Member, NameEntry, Plan, Severity,
-    Snapshot,
+    Child, ChildDetail, Entities, Event, Health, Kind, Member, NameEntry, Plan, Severity, Snapshot,
 };
 
 /// The maximum number of events in `top`.
@@ -68,8 +67,8 @@ pub(crate) fn plan(plan: &Plan) -> String {
 
 pub(crate) fn health(health: &Health) -> String {
     let summary = match (health.ready, health.problems.is_empty()) {
-        (true, true) => "The node is ready, and has no problems.",
-        (true, false) => "The node is ready, but has problems:",
+        (true, true) => "The node is ready, and no member has a problem.",
+        (true, false) => "The node is ready, but the cluster has problems:",
         (false, _) => "The node is not ready.",
     };
     let problems = health.problems.iter().map(|problem| {
@@ -100,19 +99,6 @@ pub(crate) fn detail(detail: &ChildDetail) -> String {
     text + &state(&detail.state, &detail.state_note) + &events(&detail.history)
 }
 
-pub(crate) fn entity(entity: &Entity) -> String {
-    let Entity { node, shard, awake, bytes, .. } = entity;
-    let mode = if *awake { "Awake" } else { "Asleep" };
-    let mut text =
-        line(&format!("{mode} in shard {shard} on {node}, with a record of {bytes} bytes"));
-    for timer in &entity.timers {
-        let when = if timer.due_in_ms < 0 { "late by" } else { "due in" };
-        text +=
-            &line(&format!("Timer {}: {when} {} s", timer.name, (timer.due_in_ms / 1_000).abs()));
-    }
-    text + &state(&entity.state, &entity.state_note)
-}
-
 fn state(state: &Option<serde_json::Value>, note: &Option<String>) -> String {
     match (state, note) {
         (Some(state), _) => line(&format!("State: {state}")),
@@ -121,18 +107,35 @@ fn state(state: &Option<serde_json::Value>, note: &Option<String>) -> String {
     }
 }
 
-fn entities(observer: &str, of: &Entities) -> String {
-    let row = [
-        observer.to_owned(),
-        of.shards.to_string(),
-        of.awake.to_string(),
-        of.commit_ms.map(|mean| format!("{mean} ms")).unwrap_or_default(),
-        of.batch_size.map(|mean| mean.to_string()).unwrap_or_default(),
-        of.overdue_timers.to_string(),
-    ];
-    let headings = ["ENTITIES ON", "SHARDS", "AWAKE", "COMMIT", "BATCH", "OVERDUE TIMERS"];
-    let table = table(headings, [row].into_iter());
-    if of.kinds.is_empty() { String::new() } else { format!("\n{table}") }
+pub(crate) fn kind_numbers(kinds: &[Kind]) -> String {
+    let row = |kind: &Kind| {
+        [
+            kind.name.clone(),
+            kind.calls_per_second.to_string(),
+            kind.failures_per_second.to_string(),
+            format!("{} ms", kind.mean_ms),
+            format!("{} ms", kind.max_ms),
+            kind.awake.to_string(),
+            kind.waiting.to_string(),
+            format!("{} s", kind.message_delay_ms / 1_000),
+            kind.failing_count.to_string(),
+        ]
+    };
+    let headings =
+        ["KIND", "CALLS/S", "ERRORS/S", "MEAN", "MAX", "AWAKE", "WAITING", "DELAY", "FAILING"];
+    let silent = kinds.first().map(|kind| &kind.unreported).filter(|nodes| !nodes.is_empty());
+    let note = silent.map(|nodes| line(&format!("The numbers lack {}.", nodes.join(", "))));
+    table(headings, kinds.iter().map(row)) + &note.unwrap_or_default()
+}
+
+fn entities(observer: &str, Entities { kinds, commit_ms, batch_size, .. }: &Entities) -> String {
+    if kinds.is_empty() {
+        return String::new();
+    }
+    let commits = commit_ms.zip(*batch_size).map(|(ms, records)| {
+        line(&format!("A commit of {observer} takes {ms} ms, and has {records} records."))
+    });
+    format!("\n{}{}", kind_numbers(kinds), commits.unwrap_or_default())
 }
 
 /// Returns one screen. If the terminal has a `size`, omits the oldest events and then the last
@@ -161,12 +164,12 @@ pub(crate) fn top(snapshot: &Snapshot, size: Option<(usize, usize)>) -> String {
         ]
     });
     let head = format!(
-        "{}{}\n{}\n{}{}",
+        "{}{}{}\n{}\n{}",
         line(&title),
         health(&snapshot.health),
+        entities(observer, &snapshot.entities),
         members(&snapshot.members),
         table(["SUPERVISOR", "MODE", "CHILDREN", "QUORUM", "MOVES"], supervisors),
-        entities(observer, &snapshot.entities),
     );
     let size = size.unwrap_or((usize::MAX, usize::MAX));
     let screen = |count| head.clone() + &events(&snapshot.events[latest.saturating_sub(count)..]);
@@ -209,7 +212,10 @@ fn harmless(text: &str) -> String {
 }
 
 /// Aligns the columns. An empty cell shows a dash.
-fn table<const N: usize>(headings: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+pub(crate) fn table<const N: usize>(
+    headings: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
     let cell = |text: String| if text.is_empty() { "-".to_owned() } else { harmless(&text) };
     let mut all = vec![headings.map(String::from)];
     all.extend(rows.map(|row| row.map(cell)));

@@ -287,7 +287,6 @@ impl<S: Shell> ShardEpoch<S> {
             }
             Purpose::Call(_)
             | Purpose::Start { .. }
-            | Purpose::Inspect(_)
             | Purpose::Timer
             | Purpose::Message
             | Purpose::Stop => false,
@@ -376,35 +375,38 @@ impl<S: Shell> ShardEpoch<S> {
             return cx.outputs.respond(waiter.caller, Response::TooLate);
         }
         let id = request.id;
+        let routine = Routine::Method(method);
         let mut turn = match request.action {
             Action::Exists => {
                 let exists = self.activation(key).record().exists();
                 return self.answer(cx, key, waiter, Response::Exists(exists));
             }
             Action::Delete => return self.delete(cx, key, id, waiter),
-            Action::Inspect => {
-                let entity = self.activation(key);
-                let work = Work::Inspect {
-                    bytes: entity.record_bytes(),
-                    jobs: entity.record().jobs().views(),
-                };
-                self.begin_turn(cx, key, Purpose::Inspect(waiter), work)
+            Action::Edit(edit) => {
+                let call = RunningCall { waiter, routine: Routine::Edit, id, idempotency_key };
+                self.begin_turn(cx, key, Purpose::Call(call), Work::Edit(edit))
             }
             Action::Call { message, .. } => {
-                let call = RunningCall { waiter, method, id, idempotency_key };
+                let call = RunningCall { waiter, routine, id, idempotency_key };
                 let work = Work::Call { id, message, latest_start };
                 self.begin_turn(cx, key, Purpose::Call(call), work)
             }
             Action::Send { call, .. } => {
                 // The outcome of a job follows what the job has sent, so both have one sender.
                 let sender = request.attempt.map(|_| self.name_of(key));
-                let request = RunningCall { waiter, method, id, idempotency_key };
+                let request = RunningCall { waiter, routine, id, idempotency_key };
                 return self.store_message(cx, key, request, sender, call);
             }
             Action::Report(attempt, report) => {
                 return self.handle_job_report(cx, key, waiter, attempt, report);
             }
-            Action::CancelJob(name) => return self.cancel_job(cx, key, waiter, &name),
+            Action::CancelJob(name) => {
+                return self.repair_job(cx, key, waiter, |jobs| jobs.cancel(&name));
+            }
+            Action::RetryJob(name) => {
+                let now = cx.wall;
+                return self.repair_job(cx, key, waiter, |jobs| jobs.end_pause(&name, now));
+            }
             Action::Repair { .. } => unreachable!("a repair waits in the inbox"),
         };
         turn.context = Some(context);

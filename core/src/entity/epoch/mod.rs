@@ -18,13 +18,17 @@ use crate::entity::commit_queue::CommitQueue;
 use crate::entity::context::Context;
 use crate::entity::crash_scan::CrashScan;
 use crate::entity::due_index::{Band, is_entity_of};
-use crate::entity::event::{EventKind, LargeEntity, Loss, MailboxView, Report, Routine};
+use crate::entity::event::{
+    EventKind, KindReport, LargeEntity, Loss, MailboxView, Presence, Report, Routine,
+};
 use crate::entity::followers::Followers;
 use crate::entity::gate::{Abandoned, Held, Waiter};
 use crate::entity::history::{Evidence, Finding, History};
 use crate::entity::idempotency::IdempotencyKey;
 use crate::entity::inboxes::Inboxes;
 use crate::entity::interface::{EntityId, Output, Shell, TurnId};
+use crate::entity::kind::KindState;
+use crate::entity::largest::Largest;
 use crate::entity::mailboxes::{Content, Mailboxes};
 use crate::entity::message::{EntityName, inbox_rows};
 use crate::entity::protocol::{CallId, Response};
@@ -46,9 +50,8 @@ const STOP_HOOKS_MAX: usize = 256;
 /// How long a released shard waits for one operation of the store. Another node may reach it.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The size from which an entity shows in the report, and how many of these a shard remembers.
+/// The size from which an entity shows in the report.
 const LARGE_BYTES: usize = ENTITY_BYTES_MAX / 4 * 3;
-const LARGE_MAX: usize = 16;
 
 pub(super) struct ShardEpoch<S: Shell> {
     id: EpochId,
@@ -76,8 +79,7 @@ pub(super) struct ShardEpoch<S: Shell> {
     release: Option<Release>,
     /// The entities that a closing shard has not yet asked to run their stop hooks.
     unstopped: Vec<Key>,
-    /// The size of the entities that near their limit.
-    large: Map<Key, usize>,
+    largest: Largest,
 }
 
 #[derive(Clone, Copy)]
@@ -118,7 +120,6 @@ enum Purpose<S: Shell> {
         mail: Option<u64>,
     },
     Call(RunningCall<S>),
-    Inspect(Waiter<S>),
     Timer,
     /// Handles the first message of the inbox, which stays there meanwhile.
     Message,
@@ -127,7 +128,7 @@ enum Purpose<S: Shell> {
 
 struct RunningCall<S: Shell> {
     waiter: Waiter<S>,
-    method: u16,
+    routine: Routine,
     id: CallId,
     idempotency_key: Option<IdempotencyKey>,
 }
@@ -136,8 +137,7 @@ impl<S: Shell> Purpose<S> {
     fn routine(&self) -> Routine {
         match self {
             Self::Start { .. } => Routine::Start,
-            Self::Call(call) => Routine::Method(call.method),
-            Self::Inspect(_) => Routine::Inspect,
+            Self::Call(call) => call.routine,
             Self::Timer => Routine::Timer,
             Self::Message => Routine::Message,
             Self::Stop => Routine::Stop,
@@ -146,7 +146,7 @@ impl<S: Shell> Purpose<S> {
 
     fn into_waiter(self) -> Option<Waiter<S>> {
         match self {
-            Self::Call(RunningCall { waiter, .. }) | Self::Inspect(waiter) => Some(waiter),
+            Self::Call(RunningCall { waiter, .. }) => Some(waiter),
             Self::Start { .. } | Self::Timer | Self::Message | Self::Stop => None,
         }
     }
@@ -174,7 +174,7 @@ impl<S: Shell> ShardEpoch<S> {
             inboxes: Inboxes::new(),
             release: None,
             unstopped: Vec::new(),
-            large: Map::new(),
+            largest: Largest::default(),
         }
     }
 
@@ -497,7 +497,7 @@ impl<S: Shell> ShardEpoch<S> {
             (OwnRecord::Unread | OwnRecord::Reading, _) => return,
         };
         match &record {
-            Ok(record) => self.note_size(key, record.size()),
+            Ok(record) => self.largest.note(key, record.size()),
             Err(reason) => self.report(cx, Some(key), EventKind::RecordDamaged(reason.clone())),
         }
         self.activation(key).load(ticket, record, bytes.map_or(0, |bytes| bytes.len()));
@@ -505,14 +505,6 @@ impl<S: Shell> ShardEpoch<S> {
             self.look_up(cx, key, mail);
         }
         self.advance(cx, key);
-    }
-
-    fn note_size(&mut self, key: &Key, bytes: usize) {
-        if bytes <= LARGE_BYTES {
-            self.large.remove(key);
-        } else if self.large.len() < LARGE_MAX || self.large.contains_key(key) {
-            self.large.insert(key.clone(), bytes);
-        }
     }
 
     fn handle_accepted(&mut self, cx: &mut Context<'_, S>, commit: Commit) {
@@ -733,11 +725,42 @@ impl<S: Shell> ShardEpoch<S> {
         if let OwnRecord::Known(own) = &self.own {
             report.receivers.extend_from_slice(own.receivers());
         }
-        for (key, &bytes) in &self.large {
+        for (key, bytes) in self.largest.iter().filter(|(_, bytes)| LARGE_BYTES < *bytes) {
             if report.largest.as_ref().is_none_or(|largest| largest.bytes < bytes) {
                 let shard = self.shard.clone();
                 report.largest = Some(LargeEntity { shard, key: key.bytes().clone(), bytes });
             }
+        }
+    }
+
+    pub(super) fn add_to_kind(&self, report: &mut KindReport, wall: WallTime) {
+        report.shards += 1;
+        report.awake += self.activations.len();
+        report.waiting += self.mailboxes.lengths().map(|(_, length, _)| length).sum::<usize>();
+        let delay = self.inboxes.oldest().map_or(Duration::ZERO, |sent_at| wall.since(sent_at));
+        report.message_delay = report.message_delay.max(delay);
+        report.largest.extend(self.largest.iter().map(|(key, bytes)| (key.bytes().clone(), bytes)));
+        for (key, reason) in self.jobs.reasons().iter().chain(self.timers.reasons()) {
+            report.failing.push((key.bytes().clone(), reason.clone()));
+        }
+        for message in self.inboxes.failed() {
+            let reason = format!("message {:?}: {}", message.method, message.cause);
+            report.failing.push((message.to.key.bytes().clone(), reason));
+        }
+    }
+
+    pub(super) fn presence(&self, now: Time, kind: &KindState, key: &Key) -> Presence {
+        let turn = self.running.values().find(|turn| turn.key == *key).map(|turn| {
+            let routine = turn.purpose.routine();
+            let method = kind.method_name(routine).map(|name| format!("the method {name:?}"));
+            (method.unwrap_or_else(|| routine.to_string()), now.since(turn.began))
+        });
+        let mailbox = self.mailboxes.lengths().find(|(other, ..)| *other == key);
+        Presence {
+            is_awake: turn.is_some() || self.activations.get(key).is_some_and(|own| own.is_awake()),
+            turn,
+            waiting: mailbox.map_or(0, |(_, length, _)| length),
+            timer_failure: self.timers.reasons().get(key).cloned(),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::entity::cleanup::{Clocks, GARBAGE_MAX};
 use crate::entity::commit_queue::{Changes, Write};
 use crate::entity::context::Context;
 use crate::entity::epoch::{HOUSEKEEPING_PERIOD, Purpose, Running, RunningCall, ShardEpoch};
-use crate::entity::event::EventKind;
+use crate::entity::event::{EventKind, Routine};
 use crate::entity::followers::Follower;
 use crate::entity::gate::{Held, Waiter};
 use crate::entity::idempotency::IdempotencyKey;
@@ -22,7 +22,7 @@ use crate::entity::interface::{
     Arrival, Change, Feed, Finished, Outcome, Output, Reply, Shell, TurnId,
 };
 use crate::entity::job_outcome::JobId;
-use crate::entity::jobs::{AttemptId, JobReport};
+use crate::entity::jobs::{AttemptId, JobReport, Jobs};
 use crate::entity::mailboxes::Content;
 use crate::entity::message::{EntityName, Envelope, Message, Role, Stamp, StoredCall};
 use crate::entity::protocol::{CallId, REPLY_BYTES_MAX, Response};
@@ -86,11 +86,7 @@ impl<S: Shell> ShardEpoch<S> {
                 Purpose::Call(call) => {
                     self.answer(cx, &key, call.waiter, Response::Refused(failure))
                 }
-                Purpose::Start { .. }
-                | Purpose::Inspect(_)
-                | Purpose::Timer
-                | Purpose::Message
-                | Purpose::Stop => {
+                Purpose::Start { .. } | Purpose::Timer | Purpose::Message | Purpose::Stop => {
                     let reason = format!("a stored message, because the entity {failure}");
                     self.discard(cx, running, DiscardCause::Undecodable { reason });
                 }
@@ -148,11 +144,12 @@ impl<S: Shell> ShardEpoch<S> {
         for effect in finished.effects {
             self.commits.hold(Held::Effect(key.clone(), effect));
         }
-        if finished.change == Change::Delete || matches!(purpose, Purpose::Stop) {
+        let is_edited = purpose.routine() == Routine::Edit && finished.change != Change::None;
+        if is_edited || finished.change == Change::Delete || matches!(purpose, Purpose::Stop) {
             cx.outputs.drop_value(self.activation(&key).take_value());
         }
         match purpose {
-            Purpose::Call(RunningCall { waiter, .. }) | Purpose::Inspect(waiter) => {
+            Purpose::Call(RunningCall { waiter, .. }) => {
                 self.reply(cx, turn, &key, waiter, finished.reply);
             }
             Purpose::Timer => self.finish_timer(cx, &key),
@@ -289,7 +286,7 @@ impl<S: Shell> ShardEpoch<S> {
     ) -> Result<(), DiscardCause> {
         let multiple = match running.purpose {
             Purpose::Call(_) | Purpose::Timer | Purpose::Message => 1,
-            Purpose::Start { .. } | Purpose::Inspect(_) | Purpose::Stop => BACKLOG_FOR_HOOKS,
+            Purpose::Start { .. } | Purpose::Stop => BACKLOG_FOR_HOOKS,
         };
         let unsent = cx.outputs.outboxes().unsent(&self.entity_id(&running.key));
         if cx.config.mailbox_capacity.saturating_mul(multiple) <= unsent {
@@ -304,7 +301,7 @@ impl<S: Shell> ShardEpoch<S> {
         cx.outputs.drop_value(self.activation(key).take_value());
         self.report(cx, Some(key), EventKind::TurnDiscarded(cause.clone()));
         match running.purpose {
-            Purpose::Call(RunningCall { waiter, .. }) | Purpose::Inspect(waiter) => {
+            Purpose::Call(RunningCall { waiter, .. }) => {
                 self.answer(cx, key, waiter, Response::Discarded(cause));
             }
             Purpose::Timer => self.postpone_timer(cx, key, &cause),
@@ -529,14 +526,15 @@ impl<S: Shell> ShardEpoch<S> {
         self.answer(cx, key, waiter, Response::Reply(encode(&verdict).into()));
     }
 
-    pub(super) fn cancel_job(
+    /// `repair` returns whether it has found its job.
+    pub(super) fn repair_job(
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
         waiter: Waiter<S>,
-        name: &str,
+        repair: impl FnOnce(&mut Jobs) -> bool,
     ) {
-        let exists = self.activation(key).record_mut().jobs_mut().cancel(name);
+        let exists = repair(self.activation(key).record_mut().jobs_mut());
         if exists {
             self.write(cx, key, Changes::default());
         }
@@ -613,7 +611,7 @@ impl<S: Shell> ShardEpoch<S> {
         }
         let encoded = record.encode();
         let is_needless = record.is_needless();
-        self.note_size(key, record.size());
+        self.largest.note(key, record.size());
         if is_needless {
             return self.remove_record(cx, key, changes);
         }

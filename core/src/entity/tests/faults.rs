@@ -136,7 +136,8 @@ fn order(depth: u32) -> BoxedStrategy<Do> {
 
 fn step() -> impl Strategy<Value = Step> {
     let extras = [Do::Send, Do::Call, Do::ReadRows, Do::ReplyLater, Do::Sleep, Do::Fail];
-    let others = [Action::Delete, Action::Exists, Action::Inspect];
+    let edit = Action::Edit(crate::codec::encode(&code([])).into());
+    let others = [Action::Delete, Action::Exists, edit, Action::RetryJob("0".into())];
     let orders = (prop::collection::vec(order(1), 1..5), any::<bool>());
     let method = prop_oneof![
         6 => Just(Method::Read),

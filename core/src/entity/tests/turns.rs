@@ -188,8 +188,20 @@ fn start_hook_fails_the_call_that_wakes_its_entity_and_cannot_sleep_before_it() 
     ));
     world.start_hook = code([Do::Push(5), Do::Sleep]);
     assert_eq!(world.call(0, &push(1)), reply(&[5, 1]));
-    assert_eq!(world.ask(0, Action::Inspect), reply(&[5, 1]));
     assert_eq!(world.report().awake, 0);
+}
+
+#[test]
+fn edit_replaces_the_value_in_memory_and_needs_no_start() {
+    let edit = |token| Action::Edit(crate::codec::encode(&push(token)).into());
+    let mut world = World::simple();
+    world.call(0, &push(1));
+    world.start_hook = code([Do::Fail]);
+    assert_eq!(world.ask(0, edit(2)), reply(&[1, 2]));
+    assert_eq!(world.call(0, &read()), Response::Discarded(failure()));
+    assert_eq!(world.ask(0, edit(3)), reply(&[1, 2, 3]));
+    world.start_hook = read();
+    assert_eq!(world.call(0, &read()), reply(&[1, 2, 3]));
 }
 
 #[test]

@@ -18,8 +18,8 @@ use crate::entity::tests::runners::JobAttempt;
 use crate::entity::tests::stored_calls::{Traffic, entity_of, number_of};
 use crate::entity::{
     Action, Arrival, CallIds, Change, Config, Correction, Delivery, EntityId, Event, EventKind,
-    Finished, Input, JobOrder, JobReport, KindConfig, Next, Now, Outcome, Output, Reply, Report,
-    Request, Response, Retries, ShardId, Shards, StoredCall, Turn, TurnId, Work,
+    Finished, Input, JobOrder, JobReport, KindConfig, Next, Now, Outcome, Output, Receiver, Reply,
+    Report, Request, Response, Retries, ShardId, Shards, StoredCall, Turn, TurnId, Work,
 };
 use crate::types::{Name, Random, Time};
 
@@ -561,10 +561,7 @@ impl World {
                 assert!(self.store.has_had(&entity, 0, &tokens), "a send reveals {tokens:?}");
                 self.alive -= 1;
                 self.sent.push(tokens);
-                self.schedule(
-                    self.send_ms,
-                    Step::Input(node, Input::Sent(entity, crate::entity::Receiver(0))),
-                );
+                self.schedule(self.send_ms, Step::Input(node, Input::Sent(entity, Receiver(0))));
             }
             Output::Store(attempt) => self.call_store(node, attempt),
             Output::DropValue(_) | Output::DropEffect(_) => self.alive -= 1,
@@ -589,7 +586,7 @@ impl World {
             Work::Call { message, .. } => decode_state(message).unwrap(),
             Work::Timer(firing) => decode_state(&firing.message).unwrap(),
             Work::Message(delivery) => decode_state(&delivery.call.message).unwrap(),
-            Work::Inspect { .. } => Code::default(),
+            Work::Edit(edit) => decode_state(edit).unwrap(),
         }
     }
 
@@ -602,17 +599,10 @@ impl World {
         let Some(turn) = self.running.remove(&(node, id)) else { return };
         let Turn { entity, work, value, state, timers, generation, deadline, .. } = *turn;
         let before = unpack(state.as_ref());
-        if let (Work::Inspect { bytes, .. }, Some(state)) = (&work, &state) {
-            assert!(state.len() < *bytes, "a record contains its state");
-        }
         match work {
             Work::Start => assert_eq!(value, None),
-            Work::Inspect { .. } if value.is_none() => (),
-            Work::Call { .. }
-            | Work::Timer(_)
-            | Work::Message(_)
-            | Work::Stop
-            | Work::Inspect { .. } => {
+            Work::Edit(_) if value.is_none() => (),
+            Work::Call { .. } | Work::Timer(_) | Work::Message(_) | Work::Stop | Work::Edit(_) => {
                 assert_eq!(value.as_ref(), Some(&before), "the value differs from its record");
             }
         }

@@ -1,11 +1,13 @@
 //! What operators do to a cluster: joins, drains, evictions, voters, rollouts and credentials.
 
 mod drain;
+pub(crate) mod survey;
 pub(crate) mod tools;
 mod versions;
 
 use std::collections::BTreeSet;
 
+pub use ordu_core::entity::Pending;
 pub use ordu_core::transport::RejectionKind;
 use ordu_core::{
     Address, CausalToken, Command, Input, LinkView, Name, NameError, NodeId, Replicas,
@@ -18,7 +20,13 @@ pub use crate::api::admin::drain::DrainError;
 pub use crate::api::admin::versions::VersionReport;
 pub use crate::api::credentials::SetCredentialsError;
 use crate::api::credentials::replace_credentials;
+pub use crate::collections::stored::StoredCollection;
 use crate::engine::mail::Mail;
+pub use crate::entity::admin::{
+    Backlog, EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, KindDeletion,
+    MethodCall, PublicMethod, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState,
+    StoredTimer,
+};
 pub use crate::entity::copy::{Copied, CopyError, copy_store};
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, QueryError, TIMEOUT, Write, operation};

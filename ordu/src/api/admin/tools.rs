@@ -1,30 +1,28 @@
 //! What tools read about a node, its processes and its entities, and what they repair there.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::Action;
-use ordu_core::{Blob, CallError, Conflict, Map, Mode, Name, NameError, ProcessId, RequestError};
+use ordu_core::{Blob, CallError, Conflict, Map, Mode, NodeId, ProcessId};
 use serde::Serialize;
 
 use crate::api::admin::Admin;
+use crate::api::admin::survey::{self, MemberReport};
 use crate::api::admin::versions::{Sweeper, VersionReport};
-use crate::call::entity::{self, Query};
 use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own};
-use crate::entity::EntityView;
-use crate::entity::placement::has_kind;
+use crate::entity::admin::EntityAdmin;
+use crate::entity::lost_writes;
 use crate::entity::sweep::Sweep;
-use crate::entity::{lost_writes, stranded};
 use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
 use crate::node::decoder::take_with;
 use crate::node::operation::{Operation, QueryError, TIMEOUT};
-use crate::store::Key;
 use crate::telemetry::entity_gauges::EntityStats;
-use crate::telemetry::failed_message::{FailedMessage, parse_id};
+use crate::telemetry::failed_message::FailedMessage;
 #[cfg(feature = "flight")]
 use crate::telemetry::flight::{DumpFlightError, DumpSender};
 
@@ -70,14 +68,16 @@ impl Admin {
         })
     }
 
-    /// Shows the entity `key` of `kind`, after its earlier messages. Returns `None` if it has no
-    /// stored state. Runs no hook but [`inspect`](crate::Process::inspect). Default timeout: 5 s.
-    pub fn inspect_entity(
-        &self,
-        kind: &str,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-    ) -> Operation<Result<Option<EntityView>, CallError>> {
-        entity::operation(&self.node, kind, Name::new(key), Query::Entity(Action::Inspect))
+    /// Returns the operations that show and repair the entities of `kind`, without their type.
+    pub fn entities(&self, kind: &str) -> EntityAdmin {
+        EntityAdmin::new(&self.node, kind)
+    }
+
+    /// Asks this node and each member that is not down for its health and its kinds of entities. A
+    /// member that has not answered has `None`. Default timeout: 5 s.
+    pub fn survey(&self) -> Operation<BTreeMap<NodeId, Option<MemberReport>>> {
+        let node = self.node.clone();
+        Operation::new((), TIMEOUT, |(), timeout| async move { survey::run(&node, timeout).await })
     }
 
     /// Counts the stored entities of `kind` by their versions, while the cluster serves.
@@ -118,57 +118,6 @@ impl Admin {
     /// this node has sent to that kind.
     pub fn failed_messages(&self) -> Vec<FailedMessage> {
         self.node.entity_store().failed_messages(self.node.cluster_time())
-    }
-
-    /// Ends the pause of the [failed message](FailedMessage) `id` to the entity `key` of `kind`,
-    /// from any node. Returns whether that message still waits. Default timeout: 5 s.
-    pub fn retry_message(
-        &self,
-        kind: &str,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        id: &str,
-    ) -> Operation<Result<bool, CallError>> {
-        let action = Action::Repair { message: parse_id(id), discards: false };
-        entity::operation(&self.node, kind, Name::new(key), Query::Entity(action))
-    }
-
-    /// Like [`retry_message`](Self::retry_message), but removes the message. **It never takes
-    /// effect, and its sender gets no reply.** The later messages of that sender then run.
-    ///
-    /// If no member has the kind, this needs a node with the store.
-    /// After a failover, the result can be `false` although this operation has removed the message.
-    pub fn discard_message(
-        &self,
-        kind: &str,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        id: &str,
-    ) -> Operation<Result<bool, CallError>> {
-        let node = self.node.clone();
-        let key = Name::new(key);
-        let message = parse_id(id);
-        let Some(store) = node.entity_store().store().filter(|_| !has_kind(&node, kind)) else {
-            let action = Action::Repair { message, discards: true };
-            return entity::operation(&node, kind, key, Query::Entity(action));
-        };
-        let kind = kind.to_owned();
-        Operation::new((), TIMEOUT, |(), timeout| async move {
-            let key = Key::new(key.map_err(RequestError::from)?.as_bytes());
-            let deadline = node.runtime().now() + timeout;
-            stranded::discard(&node, &*store, (&kind, key, message), deadline).await
-        })
-    }
-
-    /// Cancels the job `name` of the entity `key` of `kind`, as
-    /// [`Turn::cancel_job`](crate::Turn::cancel_job) does. It also reaches the jobs of a deleted
-    /// entity. Returns whether there is such a job. Default timeout: 5 s.
-    pub fn cancel_job(
-        &self,
-        kind: &str,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        name: &str,
-    ) -> Operation<Result<bool, CallError>> {
-        let action = Action::CancelJob(name.to_owned());
-        entity::operation(&self.node, kind, Name::new(key), Query::Entity(action))
     }
 
     /// Lets all shards of the cluster serve again that have halted because the store has

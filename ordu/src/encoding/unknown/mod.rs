@@ -11,11 +11,13 @@ mod search;
 
 use std::mem;
 
-use ordu_core::Map;
+use ordu_core::{Map, Set};
 
 use crate::encoding::parts::{Parts, name_of, split};
 use crate::encoding::unknown::change::Followed;
 use crate::encoding::unknown::footprint::Footprint;
+
+const PATH_CHARS_MAX: usize = 100;
 
 /// The unknown fields of a state, or of an entry of a collection.
 #[derive(Debug, Default)]
@@ -58,6 +60,18 @@ impl Unknown {
     /// Returns the name of one of the fields.
     pub(crate) fn name(&self) -> Option<&str> {
         self.extras.name()
+    }
+
+    /// Returns the [paths](field_paths) of all fields.
+    pub(crate) fn paths(&self) -> Vec<String> {
+        let mut paths = Vec::new();
+        let mut open = vec![(String::new(), &self.extras)];
+        while let Some((path, extras)) = open.pop() {
+            paths.extend(extras.fields.keys().map(|key| path_to(&path, key)));
+            open.extend(extras.entries.iter().map(|(key, inner)| (path_to(&path, key), inner)));
+            open.extend(extras.elements.values().map(|inner| (path.clone(), inner)));
+        }
+        paths
     }
 
     /// Returns whether a field lies in a part of the state that a method can move or remove.
@@ -125,6 +139,31 @@ impl Unknown {
 /// Returns the footprint of a change of a state without unknown fields.
 pub(crate) fn plain_change(before: &[u8], after: &[u8]) -> Footprint {
     change::follow_state(&Extras::default(), before, after).footprint
+}
+
+/// Returns the way to each field of `value`, as names with dots between them. Indexes, versions and
+/// other keys than texts do not count.
+pub(crate) fn field_paths(value: &[u8]) -> Set<String> {
+    let mut paths = Set::new();
+    let mut open = vec![(String::new(), value)];
+    while let Some((path, value)) = open.pop() {
+        match split(value) {
+            Parts::Scalar => (),
+            Parts::List(all) => open.extend(all.into_iter().map(|inner| (path.clone(), inner))),
+            Parts::Map(all) => {
+                open.extend(all.iter().map(|(key, inner)| (path_to(&path, key), *inner)))
+            }
+        }
+        paths.insert(path);
+    }
+    paths
+}
+
+/// Only the end of a long path counts, so that a value cannot cause paths of many times its size.
+fn path_to(parent: &str, key: &[u8]) -> String {
+    let path = [parent, name_of(key).unwrap_or_default()].join(".");
+    let path = path.trim_matches('.');
+    path.chars().skip(path.chars().count().saturating_sub(PATH_CHARS_MAX)).collect()
 }
 
 impl Extras {

@@ -58,7 +58,7 @@ impl JobTask {
         entity: &EntityId,
         run: Option<Box<JobRun>>,
     ) -> Self {
-        let kind = driver.kinds.iter().find(|kind| kind.name() == entity.shard.kind());
+        let kind = driver.kind(entity.shard.kind());
         let kind = Arc::clone(kind.expect("the node has the kind of each shard"));
         let key = Name::new(entity.key.bytes().clone()).expect("the machine checks each key");
         Self { id, kind, key, run, signals: Arc::default() }

@@ -6,14 +6,15 @@
 mod job_task;
 mod turn_task;
 
+use std::any::Any;
 use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu_core::entity::store::{Attempt, Key, Shard};
 use ordu_core::entity::{
-    AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Receiver, Report,
-    Response, ShardId, Shards, TurnId,
+    AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Presence, Receiver,
+    Report, Response, ShardId, Shards, TurnId,
 };
 use ordu_core::{Map, Name, Set, Time};
 use tokio::select;
@@ -34,6 +35,7 @@ use crate::node::local::LocalProcess;
 use crate::store::Store;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::entity_trace::EntityTrace;
+use crate::telemetry::kind_meter::KindStats;
 use crate::telemetry::observer::{Activity, Fact, Work};
 use crate::telemetry::queues::{QueueView, Queues};
 use crate::util::locks::lock;
@@ -132,6 +134,15 @@ impl ShardDriver {
 
     pub(super) fn store(&self) -> &Arc<dyn Store> {
         &self.store
+    }
+
+    /// Returns `None` if the node has no store, or has stopped.
+    pub(super) fn of(node: &Node) -> Option<Arc<Self>> {
+        (node.entity_store().local_shards()? as Arc<dyn Any + Send + Sync>).downcast().ok()
+    }
+
+    pub(super) fn kind(&self, name: &str) -> Option<&Arc<EntityKind>> {
+        self.kinds.iter().find(|kind| kind.name() == name)
     }
 
     /// Runs `shard` for the child `local`.
@@ -274,6 +285,7 @@ impl ShardDriver {
             Output::DropEffect(effect) => discard(effect),
             Output::Event(event) => {
                 self.observe_deletion(&event);
+                self.count_discard(&event);
                 events::report(&self.node, &event);
             }
             Output::Run(_)
@@ -325,6 +337,14 @@ impl ShardDriver {
             driver.handle(Input::Stored { attempt: attempt.id, result });
             drop(open);
         }));
+    }
+
+    fn count_discard(&self, event: &Event) {
+        if let (EventKind::TurnDiscarded(cause), Some(key)) = (&event.kind, &event.key)
+            && let Some(kind) = self.kind(event.shard.kind())
+        {
+            kind.meter().count_discard(event.at, key, cause);
+        }
     }
 
     /// Shows a deletion from outside to a simulation, as a turn without code.
@@ -427,6 +447,15 @@ impl LocalShards for ShardDriver {
         self.read(|machine| machine.report(read_clocks(&self.node)))
     }
 
+    fn kind_stats(&self) -> Vec<(String, KindStats)> {
+        let now = read_clocks(&self.node);
+        let reports = self.read(|machine| machine.report_kinds(now));
+        let stats = |(kind, report): (&Arc<EntityKind>, _)| {
+            (kind.name().to_owned(), kind.meter().stats(now.time(), report))
+        };
+        self.kinds.iter().zip(reports).map(stats).collect()
+    }
+
     fn queues(&self, now: Time) -> Queues {
         let mut queues = Queues::default();
         for view in self.read(|machine| Vec::from_iter(machine.mailboxes(now))) {
@@ -474,6 +503,11 @@ impl LocalShards for ShardDriver {
 impl Ownership {
     pub(super) fn id(&self) -> ShardId {
         self.id
+    }
+
+    pub(super) fn presence(&self, key: &Key) -> Option<Presence> {
+        let now = self.driver.node.runtime().now();
+        self.driver.read(|machine| machine.presence(now, self.id, key))
     }
 
     pub(super) async fn released(&self) {

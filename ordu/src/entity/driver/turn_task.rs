@@ -91,6 +91,9 @@ impl TurnTask {
         let is_late =
             matches!(self.turn.work, Work::Call { latest_start, .. } if latest_start <= now);
         let ShardProcess { local, kind, .. } = &*self.signals.shard;
+        if matches!(self.turn.work, Work::Call { .. } | Work::Timer(_) | Work::Message(_)) {
+            kind.meter().count_turn(now, &self.turn.entity.key);
+        }
         let gate = Gate::new(Arc::clone(&self.signals) as _);
         let Turn { generation, seed, .. } = *self.turn;
         let state = self.turn.state.clone();

@@ -57,14 +57,4 @@ pub trait Entity:
         let _ = cx;
         async {}
     }
-
-    /// Returns JSON text that shows the entity to operators, in
-    /// [`Admin::inspect_entity`](crate::admin::Admin::inspect_entity). By default, an entity shows
-    /// nothing.
-    ///
-    /// Every member of the cluster can read the text, so leave out secrets. A text of more than
-    /// 64 KiB is not sent. The start hook of a sleeping entity does not run before this method.
-    fn inspect(&self) -> Option<String> {
-        None
-    }
 }

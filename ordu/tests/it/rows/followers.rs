@@ -82,7 +82,7 @@ async fn followers_continue_through_leaves_and_crashes_and_delay_no_leave() {
     for (number, crashes) in [(1, false), (2, true)] {
         room.fill(1, 0).timeout(30 * SECOND).await.unwrap();
         expect(&mut follower, [number]).await;
-        let owner = client.admin().inspect_entity("room", "7").await.unwrap().unwrap().node;
+        let owner = client.admin().entities("room").locate("7").await.unwrap().node;
         let owner = nodes.remove(nodes.iter().position(|node| *node.id() == owner).unwrap());
         let mut local = owner.entity::<Room>("7").messages();
         expect(&mut local, 1..=number).await;

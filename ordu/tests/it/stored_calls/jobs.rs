@@ -168,7 +168,7 @@ async fn long_job_outlasts_the_sleep_of_its_entity_and_writes_nothing_meanwhile(
     let (world, attempts, node) = lone_node().await;
     agent(&node, 1).begin(Task::Wait(70 * SECOND)).await.unwrap();
     assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![]));
-    let view = node.admin().inspect_entity("agent", "1").await.unwrap().unwrap();
+    let view = node.admin().entities("agent").read("1").await.unwrap();
     assert_eq!((&*view.jobs[0].name, view.jobs[0].waits_until), ("work", None));
     let records = node.stats().entities.committed_records as u32;
     pass(65).await;
@@ -241,9 +241,9 @@ async fn cancellation_says_whether_the_job_never_began_has_finished_or_is_in_dou
     agent(&node, 5).begin(Task::WaitUntilTold).await.unwrap();
     let before = attempts.count();
     assert_eq!(cancelled(6, Task::Decline, 1).await, [JobOutcome::NeverBegan(JobEnd::Cancelled)]);
-    assert_eq!(node.admin().cancel_job("agent", "5", "work").await, Ok(true));
+    assert_eq!(node.admin().entities("agent").cancel_job("5", "work").await, Ok(true));
     pass(5).await;
-    assert_eq!(node.admin().cancel_job("agent", "5", "work").await, Ok(false));
+    assert_eq!(node.admin().entities("agent").cancel_job("5", "work").await, Ok(false));
     assert_eq!(attempts.count(), before);
 }
 

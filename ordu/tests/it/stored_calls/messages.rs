@@ -288,13 +288,13 @@ async fn failed_message_holds_back_only_its_sender_and_shows_in_health() {
     assert!(oldest.to_string().starts_with(text), "{oldest}");
     assert!((13..=26).contains(&oldest.failures), "{oldest:?}");
 
-    let admin = node.admin();
-    assert_eq!(admin.discard_message("account", "shop", "no id").await, Ok(false));
-    assert_eq!(admin.discard_message("account", "shop", &oldest.id).await, Ok(true));
-    assert_eq!(admin.retry_message("account", "shop", &oldest.id).await, Ok(false));
+    let admin = node.admin().entities("account");
+    assert_eq!(admin.discard_message("shop", "no id").await, Ok(false));
+    assert_eq!(admin.discard_message("shop", &oldest.id).await, Ok(true));
+    assert_eq!(admin.retry_message("shop", &oldest.id).await, Ok(false));
     bank.is_unlucky.store(false, Relaxed);
-    let other = admin.failed_messages().remove(0);
-    assert_eq!(admin.retry_message("account", "shop", &other.id).await, Ok(true));
+    let other = node.admin().failed_messages().remove(0);
+    assert_eq!(admin.retry_message("shop", &other.id).await, Ok(true));
     sleep(SECOND / 10).await;
     assert_eq!(shop.deposits().await, Ok(vec![1, 3, 2, 13, 4]));
     assert_eq!((codes(&node).await, world.rows().await), (vec![], 0));
@@ -326,7 +326,7 @@ async fn message_waits_for_a_node_with_its_kind_and_its_sender_says_so_after_a_r
     let problem = problems(&node).await.remove(0).to_string();
     assert!(problem.contains("to archive \"main\"") && problem.contains("no member"), "{problem}");
     let id = node.admin().failed_messages().remove(0).id;
-    assert_eq!(node.admin().discard_message("archive", "main", &id).await, Ok(true));
+    assert_eq!(node.admin().entities("archive").discard_message("main", &id).await, Ok(true));
     let _archive = started(world.node("c").entity::<Archive>(()).seeds(["b"])).await;
     pass(10).await;
     assert_eq!((node.entity::<Archive>("main").files().await, codes(&node).await), (Ok(1), vec![]));

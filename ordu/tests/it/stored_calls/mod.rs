@@ -2,6 +2,7 @@
 
 mod jobs;
 mod messages;
+mod operators;
 mod refusals;
 mod schedules;
 
@@ -60,9 +61,9 @@ impl World {
     }
 }
 
-/// Returns the node that runs the entity `key` of `kind` first. That entity must exist.
+/// Returns the node that runs the entity `key` of `kind` first.
 async fn owner_first(mut nodes: [Node; 2], kind: &str, key: &str) -> [Node; 2] {
-    let owner = nodes[0].admin().inspect_entity(kind, key).await.unwrap().unwrap().node;
+    let owner = nodes[0].admin().entities(kind).locate(key).await.unwrap().node;
     nodes.sort_by_key(|node| *node.id() != owner);
     nodes
 }

@@ -206,7 +206,7 @@ async fn record_has_the_previous_version_only_within_twice_the_limit() {
     let node = Deploys::new().next::<Compressed>().await;
     let stored_bytes = async |length| {
         node.entity::<Compressed>("0").set(length).await.unwrap();
-        node.admin().inspect_entity("page", "0").await.unwrap().unwrap().bytes
+        node.admin().entities("page").read("0").await.unwrap().bytes
     };
     assert!(2 * ENTITY_BYTES_MAX - 100 < stored_bytes(2 * ENTITY_BYTES_MAX - 100).await);
     assert!(stored_bytes(2 * ENTITY_BYTES_MAX).await < 1_000);

@@ -1,0 +1,39 @@
+// The pieces of which the panel and the sheet consist.
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { count } from "./format.js";
+
+/** The browser takes seconds to lay out megabytes of text. */
+const JSON_CHARACTERS_MAX = 50_000;
+
+/** Returns a list of terms and values, without the terms that have no value. */
+export function facts(entries) {
+  const known = Object.entries(entries).filter(([, value]) => (value ?? "") !== "");
+  return html`<dl>${known.map(([term, value]) => html`<dt>${term}</dt><dd>${value}</dd>`)}</dl>`;
+}
+
+export function table(heading, columns, rows) {
+  if (rows.length === 0) return nothing;
+  return html`<h3>${heading}</h3>
+    <table aria-label=${heading}>
+      <thead><tr>${columns.map((column) => html`<th scope="col">${column}</th>`)}</tr></thead>
+      <tbody>${rows.map((row) => html`<tr>${row.map((cell) => html`<td>${cell}</td>`)}</tr>`)}
+      </tbody>
+    </table>`;
+}
+
+export function figure(value, text) {
+  return html`<p><b>${value}</b> ${text}</p>`;
+}
+
+export function link(text, click) {
+  return html`<button class="link" @click=${click}>${text}</button>`;
+}
+
+export function jsonBlock(label, value) {
+  const json = JSON.stringify(value, null, 2);
+  const rest = json.length - JSON_CHARACTERS_MAX;
+  const text = json.slice(0, JSON_CHARACTERS_MAX);
+  return html`<pre tabindex="0" role="group" aria-label="${label} as JSON">${text}</pre>
+    ${rest > 0 ? html`<p class="quiet">${count(rest, "more character")} not shown.</p>` : ""}`;
+}

@@ -1,0 +1,173 @@
+//! The commands for single entities.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::path::Path;
+use std::{env, process};
+
+use ordu_console::model::{Entity, Entry, Json, Line, Repair, Reply, Rows};
+
+use crate::client::Failure;
+use crate::{Run, entity_text, text};
+
+impl Run<'_> {
+    pub(crate) fn entity(&self) -> Result<(), Failure> {
+        let entity = self.client.get("entity", &self.query([]))?;
+        self.print(&entity, || entity_text::entity(&entity))
+    }
+
+    pub(crate) fn state(&self) -> Result<(), Failure> {
+        let (state, tag) = self.read_state()?;
+        writeln!(io::stderr(), "tag {tag}")?;
+        self.print(&state, || entity_text::json(&state))
+    }
+
+    pub(crate) fn rows(&self) -> Result<(), Failure> {
+        let last = self.number("last");
+        let mut after = None;
+        loop {
+            let query = self.query([
+                ("path", self.option("path")),
+                ("after", after.as_deref()),
+                ("last", last.as_deref()),
+                ("limit", Some("1000")),
+            ]);
+            let page: Rows = self.client.get("rows", &query)?;
+            page.entries.iter().try_for_each(|entry| self.print_entry(entry))?;
+            after = page.next;
+            if after.is_none() || last.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) fn follow(&self) -> Result<(), Failure> {
+        let after = self.number("after");
+        let query = self.query([("path", self.option("path")), ("after", after.as_deref())]);
+        self.client.stream("follow", &query, None, |line, _| {
+            if let Line::Entry(entry) = line { self.print_entry(entry) } else { Ok(()) }
+        })
+    }
+
+    pub(crate) fn call(&self) -> Result<(), Failure> {
+        let arguments = parse(self.value("arguments").as_bytes())?;
+        let key = ("idempotency_key", self.option("idempotency-key"));
+        let query = self.query([("method", self.option("method")), key]);
+        let reply: Reply = self.client.post("call", &query, &arguments)?;
+        self.print(&reply, || text::line(&reply.text) + &entity_text::json(&reply.reply))
+    }
+
+    pub(crate) fn edit(&self) -> Result<(), Failure> {
+        if let Some(file) = self.option("file") {
+            return self.replace(&parse(open(file)?)?, &self.value("tag"));
+        }
+        let (old, tag) = self.read_state()?;
+        // Only its owner can read the file.
+        let file = tempfile::Builder::new().prefix("ordu-").suffix(".json").tempfile()?;
+        fs::write(&file, format!("{old:#}\n"))?;
+        loop {
+            run_editor(file.path())?;
+            let result = parse(&*fs::read(&file)?).and_then(|new| self.replace(&new, &tag));
+            match result {
+                Err(mistake) if mistake.exit_status() == 2 && io::stdin().is_terminal() => {
+                    confirm(&format!("{mistake}. Edit it again?"))?;
+                }
+                Err(failure) => {
+                    let (_, path) = file.keep().map_err(io::Error::from)?;
+                    writeln!(io::stderr(), "your text is in {}", path.display())?;
+                    return Err(failure);
+                }
+                Ok(()) => return Ok(()),
+            }
+        }
+    }
+
+    /// `repairs` are those of a timer, a job and a message.
+    pub(crate) fn repair_work(&self, repairs: [fn(String) -> Repair; 3]) -> Result<(), Failure> {
+        let [of_timer, of_job, of_message] = repairs;
+        let name = self.value("name");
+        self.repair(&match self.option("work") {
+            Some("timer") => of_timer(name),
+            Some("job") => of_job(name),
+            Some(_) | None => of_message(name),
+        })
+    }
+
+    pub(crate) fn delete(&self) -> Result<(), Failure> {
+        if !self.options.get_flag("yes") {
+            confirm(&format!("Delete {} {} for good?", self.value("kind"), self.value("key")))?;
+        }
+        self.repair(&Repair::Delete)
+    }
+
+    fn repair(&self, repair: &Repair) -> Result<(), Failure> {
+        self.report(&self.client.post("repair", &self.query([]), repair)?)
+    }
+
+    fn replace(&self, state: &Json, tag: &str) -> Result<(), Failure> {
+        self.report(&self.client.post("state", &self.query([("tag", Some(tag))]), state)?)
+    }
+
+    fn read_state(&self) -> Result<(Json, String), Failure> {
+        let Entity { state, tag, problem, .. } = self.client.get("entity", &self.query([]))?;
+        let reason = problem.unwrap_or_else(|| "the entity has no stored state".to_owned());
+        Ok((state, tag.ok_or(Failure::Unmet(reason))?))
+    }
+
+    fn print_entry(&self, entry: &Entry) -> Result<(), Failure> {
+        self.print(entry, || entity_text::entry(entry))
+    }
+
+    fn number(&self, name: &str) -> Option<String> {
+        self.options.get_one::<u64>(name).map(u64::to_string)
+    }
+
+    /// Returns the parameters that name the entity, and then `more`.
+    fn query<'a, const N: usize>(
+        &'a self,
+        more: [(&'a str, Option<&'a str>); N],
+    ) -> Vec<(&'a str, Option<&'a str>)> {
+        ["kind", "key"].map(|name| (name, self.option(name))).into_iter().chain(more).collect()
+    }
+}
+
+/// The path `-` is the standard input.
+pub(crate) fn open(path: &str) -> Result<Box<dyn BufRead>, Failure> {
+    if path == "-" {
+        return Ok(Box::new(io::stdin().lock()));
+    }
+    let file = File::open(path).map_err(|error| unreadable(path, &error))?;
+    Ok(Box::new(BufReader::new(file)))
+}
+
+pub(crate) fn unreadable(path: &str, error: &io::Error) -> Failure {
+    Failure::Usage(format!("cannot read {path}: {error}"))
+}
+
+/// Fails unless a person agrees.
+pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::Usage(format!("{question} Then add --yes")));
+    }
+    write!(io::stderr(), "{} [y/N] ", text::line(question).trim_end())?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    let agrees = ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
+    if agrees { Ok(()) } else { Err(Failure::Unmet("nothing has changed".into())) }
+}
+
+fn parse(text: impl io::Read) -> Result<Json, Failure> {
+    serde_json::from_reader(text).map_err(|error| Failure::Usage(format!("invalid JSON: {error}")))
+}
+
+fn run_editor(file: &Path) -> Result<(), Failure> {
+    let mut editors = ["VISUAL", "EDITOR"].into_iter().flat_map(env::var);
+    let editor = editors.find(|editor| !editor.is_empty()).unwrap_or_default();
+    let mut words = editor.split_whitespace();
+    let advice = || Failure::Usage("set EDITOR, or give --file and --tag".into());
+    match process::Command::new(words.next().ok_or_else(advice)?).args(words).arg(file).status() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(_) => Err(Failure::Unmet("the editor has failed; nothing has changed".into())),
+        Err(error) => Err(Failure::Usage(format!("cannot run {editor}: {error}"))),
+    }
+}

@@ -1,0 +1,169 @@
+//! Kinds and entities for people.
+
+use std::slice;
+
+use ordu_console::model::{
+    Backlog, Collection, Entity, Entry, Job, Json, Kind, Message, Method, Place, Timer,
+};
+
+use crate::client::Failure;
+use crate::text::{kind_numbers, line, table};
+
+/// The length of the lists of notable entities.
+const LISTED_MAX: usize = 10;
+
+/// The output with `--json` has the whole arguments.
+const CALL_CHARS_MAX: usize = 80;
+
+pub(crate) fn kinds(kinds: &[Kind]) -> String {
+    let methods = kinds
+        .iter()
+        .flat_map(|kind| kind.methods.iter().map(|method| [kind.name.clone(), signature(method)]));
+    let failing = kinds.iter().flat_map(|kind| {
+        kind.failing.iter().map(|(key, reason)| [format!("{} {key}", kind.name), reason.clone()])
+    });
+    kind_numbers(kinds)
+        + &section(["KIND", "METHOD"], methods)
+        + &section(["FAILING", "WHY"], failing)
+}
+
+pub(crate) fn kind(kind: &Kind, backlog: &Result<Backlog, Failure>) -> String {
+    let text = kinds(slice::from_ref(kind))
+        + &ranking(["BUSIEST", "TURNS/S"], &kind.busiest)
+        + &ranking(["LARGEST", "BYTES"], &kind.largest);
+    let Backlog { messages, with_messages, jobs, with_jobs, complete, .. } = match backlog {
+        Ok(backlog) => backlog,
+        Err(failure) => return text + "\n" + &line(&format!("The backlog is unknown: {failure}")),
+    };
+    let bound = if *complete { "" } else { "at least " };
+    text + &format!("\nMessages that wait: {bound}{messages}\nEntities with a job: {bound}{jobs}\n")
+        + &ranking(["WITH MESSAGES", "COUNT"], with_messages)
+        + &section(["WITH A JOB"], with_jobs.iter().take(LISTED_MAX).map(|key| [key.clone()]))
+}
+
+pub(crate) fn entity(entity: &Entity) -> String {
+    let mut text = entity.place.as_ref().map_or_else(|| line("No owner has answered"), place);
+    text.extend(entity.problem.iter().map(|problem| line(&format!("Problem: {problem}"))));
+    text += &match entity.tag.as_ref().zip(entity.version) {
+        Some((tag, version)) => {
+            format!("\nState (version {version}, tag {tag}):\n{}", json(&entity.state))
+        }
+        None => line("It has no stored state"),
+    };
+    let now = entity.time_ms;
+    text += &section(["ROWS", "SORT", "ENTRIES"], entity.collections.iter().map(collection));
+    text += &section(
+        ["TIMER", "RUNS", "DUE", "REPEATS", "RETRY"],
+        entity.timers.iter().map(|own| timer(own, now)),
+    );
+    text += &section(
+        ["JOB", "RUNS", "ATTEMPTS", "NEXT", "ID", "FAILURE"],
+        entity.jobs.iter().map(|own| job(own, now)),
+    );
+    text += &section(
+        ["MESSAGE", "FROM", "RUNS", "SENT", "FAILURE"],
+        entity.inbox.iter().map(|own| message(own, now)),
+    );
+    text + if entity.has_more_messages { "Further messages can follow.\n" } else { "" }
+}
+
+fn place(Place { node, shard, awake, turn, waiting, timer_failure, .. }: &Place) -> String {
+    let mode = if *awake { "Awake" } else { "Asleep" };
+    let mut text = line(&format!("{mode} in shard {shard} on {node}"));
+    if let Some(turn) = turn {
+        let time = duration(turn.for_ms);
+        text +=
+            &line(&format!("It has run {} for {time}, and {waiting} wait behind it", turn.runs));
+    }
+    text.extend(timer_failure.iter().map(|reason| line(&format!("Problem: {reason}"))));
+    text
+}
+
+fn collection(Collection { path, is_log, entries, .. }: &Collection) -> [String; 3] {
+    [path.clone(), if *is_log { "log" } else { "map" }.to_owned(), entries.to_string()]
+}
+
+fn timer(timer: &Timer, now: u64) -> [String; 5] {
+    [
+        timer.name.clone(),
+        call(&timer.method, &timer.arguments),
+        moment(timer.due_ms, now),
+        timer.period_ms.map(duration).or(timer.schedule.clone()).unwrap_or_default(),
+        timer.retry_ms.map(|at| moment(at, now)).unwrap_or_default(),
+    ]
+}
+
+fn job(job: &Job, now: u64) -> [String; 6] {
+    let running = if job.ending { "ending" } else { "running" };
+    [
+        job.name.clone(),
+        call(&job.method, &job.arguments),
+        job.attempts.to_string(),
+        job.retry_ms.map_or_else(|| running.to_owned(), |at| moment(at, now)),
+        job.id.clone(),
+        job.failure.clone().unwrap_or_default(),
+    ]
+}
+
+fn message(message: &Message, now: u64) -> [String; 5] {
+    [
+        message.id.clone(),
+        message.sender.clone().unwrap_or_else(|| "outside".to_owned()),
+        call(&message.method, &message.arguments),
+        message.sent_ms.map(|at| moment(at, now)).unwrap_or_default(),
+        message.failure.clone().unwrap_or_default(),
+    ]
+}
+
+pub(crate) fn entry(entry: &Entry) -> String {
+    let key = entry.raw_key.clone().unwrap_or_else(|| entry.key.to_string());
+    line(&format!("{key}  {}", entry.value))
+}
+
+/// Returns indented JSON that is safe for a terminal, and still means the same.
+pub(crate) fn json(value: &Json) -> String {
+    let mut text = String::new();
+    for letter in format!("{value:#}\n").chars() {
+        match letter {
+            '\u{7f}'..='\u{9f}' => text += &format!("\\u{:04x}", u32::from(letter)),
+            _ => text.push(letter),
+        }
+    }
+    text
+}
+
+fn signature(Method { name, parameters, only_reads, .. }: &Method) -> String {
+    let parameters = Vec::from_iter(parameters.iter().map(|(name, ty)| format!("{name}: {ty}")));
+    format!("{name}({}){}", parameters.join(", "), if *only_reads { ", which reads" } else { "" })
+}
+
+fn call(method: &str, arguments: &Json) -> String {
+    let text = format!("{method} {arguments}");
+    match text.char_indices().nth(CALL_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}
+
+fn moment(at_ms: u64, now_ms: u64) -> String {
+    let distance = duration(at_ms.abs_diff(now_ms));
+    if at_ms < now_ms { format!("{distance} ago") } else { format!("in {distance}") }
+}
+
+fn duration(ms: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s")];
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| 2 * length <= ms).unwrap_or((1, "ms"));
+    format!("{} {unit}", ms / length)
+}
+
+fn ranking(headings: [&str; 2], entities: &[(String, impl ToString)]) -> String {
+    let first = entities.iter().take(LISTED_MAX);
+    section(headings, first.map(|(key, amount)| [key.clone(), amount.to_string()]))
+}
+
+/// Returns a table after an empty line, or nothing without rows.
+fn section<const N: usize>(headings: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let mut rows = rows.peekable();
+    if rows.peek().is_none() { String::new() } else { format!("\n{}", table(headings, rows)) }
+}

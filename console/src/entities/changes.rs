@@ -1,0 +1,125 @@
+//! The routes that change one entity, and the one that deletes a kind.
+
+use axum::extract::{Request, State};
+use ordu::Name;
+use ordu::admin::{EntityAdmin, EntityAdminError, MethodCall};
+use serde::Deserialize;
+
+use crate::entities::VALUE_BYTES_MAX;
+use crate::entities::desk::{SharedDesk, key_of, not_found, required};
+use crate::entities::lines::{LineWriter, respond};
+use crate::http::{Answer, bad_request, body, body_within, json, parameters};
+use crate::model::{ApiError, Json, Line, Outcome, Repair, Reply};
+
+pub(super) async fn replace(State(desk): SharedDesk, request: Request) -> Answer {
+    let [kind, key, tag] = parameters(request.uri(), ["kind", "key", "tag"])?;
+    let change = desk.change(kind)?;
+    change.check_in_use()?;
+    let key = &key_of(key)?;
+    // A proxy can make the header `ETag` weak.
+    let tag = u64::from_str_radix(required(tag, "tag")?.trim_matches(['W', '/', '"']), 16);
+    let tag = tag.map_err(|_| bad_request("tag must be that of the state as it was shown"))?;
+    let state = body_within::<Json>(request, VALUE_BYTES_MAX).await?.to_stored();
+    let replace = async |admin: EntityAdmin| {
+        admin.replace(key.clone(), tag, &state).await?;
+        Ok(("replaced the state of".to_owned(), ()))
+    };
+    let (text, ()) = change.run("replace", Some(key), replace).await?;
+    Ok(json(&Outcome::new(text)))
+}
+
+pub(super) async fn call(State(desk): SharedDesk, request: Request) -> Answer {
+    let [kind, key, method, idempotency_key] =
+        parameters(request.uri(), ["kind", "key", "method", "idempotency_key"])?;
+    let change = desk.change(kind)?;
+    let key = &key_of(key)?;
+    let idempotency_key = idempotency_key.map(Name::new).transpose().map_err(bad_request)?;
+    let arguments = body_within::<Json>(request, VALUE_BYTES_MAX).await?.to_stored();
+    let call = &MethodCall { method: required(method, "method")?, arguments };
+    let run = async |admin: EntityAdmin| {
+        let reply = admin.call(key.clone(), call, idempotency_key).await?;
+        Ok((format!("called {} of", call.method), reply))
+    };
+    let (text, reply) = change.run(&format!("call {}", call.method), Some(key), run).await?;
+    Ok(json(&if desk.may_read() {
+        Reply { text, reply: Json::from_stored(&reply) }
+    } else {
+        Reply { text: format!("{text}; this console may not read the reply"), ..Reply::default() }
+    }))
+}
+
+pub(super) async fn repair(State(desk): SharedDesk, request: Request) -> Answer {
+    let [kind, key] = parameters(request.uri(), ["kind", "key"])?;
+    let change = desk.change(kind)?;
+    let key = &key_of(key)?;
+    let repair: &Repair = &body(request).await?;
+    // A message can wait for a kind that no member has.
+    if !matches!(repair, Repair::CancelMessage(_)) {
+        change.check_in_use()?;
+    }
+    let (verb, done, subject) = match repair {
+        Repair::RetryTimer(name) => ("retry", "retried", format!("failed timer {name}")),
+        Repair::CancelTimer(name) => ("cancel", "cancelled", format!("timer {name}")),
+        Repair::RetryJob(name) => ("retry", "retried", format!("waiting job {name}")),
+        Repair::CancelJob(name) => ("cancel", "cancelled", format!("job {name}")),
+        Repair::RetryMessage(id) => ("retry", "retried", format!("message {id}")),
+        Repair::CancelMessage(id) => ("cancel", "cancelled", format!("message {id}")),
+        Repair::Delete => ("delete", "deleted", "state".to_owned()),
+    };
+    let run = async |admin| match carry_out(&admin, key.clone(), repair).await? {
+        true => Ok((format!("{done} the {subject} of"), ())),
+        false => Err(not_found(format!("the entity has no {subject} now"))),
+    };
+    let (text, ()) = change.run(&format!("{verb} {subject}"), Some(key), run).await?;
+    Ok(json(&Outcome::new(text)))
+}
+
+/// Returns whether the entity has had the subject of the repair.
+async fn carry_out(
+    admin: &EntityAdmin,
+    key: Name,
+    repair: &Repair,
+) -> Result<bool, EntityAdminError> {
+    match repair {
+        Repair::RetryTimer(name) => admin.retry_timer(key, name).await,
+        Repair::CancelTimer(name) => admin.cancel_timer(key, name).await,
+        Repair::RetryJob(name) => admin.retry_job(key, name).await,
+        Repair::CancelJob(name) => admin.cancel_job(key, name).await,
+        Repair::RetryMessage(id) => admin.retry_message(key, id).await,
+        Repair::CancelMessage(id) => admin.discard_message(key, id).await,
+        Repair::Delete => admin.delete(key).await,
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Confirmation {
+    confirm: String,
+}
+
+pub(super) async fn delete_kind(State(desk): SharedDesk, request: Request) -> Answer {
+    let [kind] = parameters(request.uri(), ["kind"])?;
+    let change = desk.change(kind)?;
+    if body::<Confirmation>(request).await?.confirm != change.kind() {
+        return Err(bad_request("`confirm` must repeat the name of the kind"));
+    }
+    if change.check_in_use().is_ok() {
+        return Err(EntityAdminError::KindInUse(change.kind().to_owned()).into());
+    }
+    Ok(respond(|writer| async move {
+        let (_, entities) = change.run("delete", None, |admin| delete_all(admin, &writer)).await?;
+        writer.write_line(&Line::End { entities, failed: 0 }).await
+    }))
+}
+
+async fn delete_all(admin: EntityAdmin, writer: &LineWriter) -> Result<(String, u64), ApiError> {
+    let mut deletion = admin.delete_kind()?;
+    loop {
+        deletion = deletion.step().await?;
+        let entities = deletion.deleted_entities();
+        if deletion.is_done() {
+            return Ok((format!("deleted {entities} entities of"), entities));
+        }
+        writer.write_line(&Line::Progress { entities, rows: deletion.read_rows() }).await?;
+    }
+}

@@ -1,0 +1,247 @@
+//! The only way from a request to the entities. It checks the rights, and logs each change.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use ordu::admin::{EntityAdmin, EntityAdminError};
+use ordu::{CallError, Name, RequestError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::convert::text::{key_text, parse_key};
+use crate::http::bad_request;
+use crate::live::{Live, kind_names};
+use crate::model::{ApiError, ErrorCode, Kind};
+
+/// How many exports and followed logs run at once.
+const STREAMS_MAX: usize = 16;
+
+/// How many changes run at once. Each can hold a large state.
+const CHANGES_MAX: usize = 8;
+
+pub(super) type SharedDesk = State<Arc<Desk>>;
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Rights {
+    reads: bool,
+    changes: bool,
+    private_timers: bool,
+}
+
+impl Rights {
+    pub(crate) fn with_reads(self) -> Self {
+        Self { reads: true, ..self }
+    }
+
+    pub(crate) fn with_private_timers(self) -> Self {
+        Self { private_timers: true, ..self }
+    }
+
+    pub(crate) fn with_changes(self) -> Self {
+        Self { changes: true, ..self }
+    }
+}
+
+pub(crate) struct Desk {
+    live: Option<Arc<Live>>,
+    rights: Rights,
+    streams: Arc<Semaphore>,
+    changes: Arc<Semaphore>,
+}
+
+/// The right to make one change to a kind.
+pub(super) struct Change {
+    live: Arc<Live>,
+    admin: EntityAdmin,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Desk {
+    pub(crate) fn new(live: Option<Arc<Live>>, rights: Rights) -> Self {
+        Self {
+            live,
+            rights,
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            changes: Arc::new(Semaphore::new(CHANGES_MAX)),
+        }
+    }
+
+    pub(super) fn may_read(&self) -> bool {
+        self.rights.reads
+    }
+
+    pub(super) fn may_change(&self) -> bool {
+        self.rights.changes
+    }
+
+    pub(super) fn may_import_private_timers(&self) -> bool {
+        self.rights.private_timers
+    }
+
+    pub(super) async fn kinds(&self) -> Result<Vec<Kind>, ApiError> {
+        let kinds = self.live()?.kinds().await.into_iter();
+        Ok(kinds.map(|kind| if self.rights.reads { kind } else { kind.without_keys() }).collect())
+    }
+
+    /// Also serves a kind that no member has, if the store has an entity of it.
+    pub(super) async fn reader(&self, kind: Option<String>) -> Result<EntityAdmin, ApiError> {
+        let admin = self.readable()?.node().admin().entities(&required(kind, "kind")?);
+        if admin.is_in_use() || !admin.keys(None, 1).await?.is_empty() {
+            return Ok(admin);
+        }
+        Err(unknown_kind(&admin))
+    }
+
+    /// Returns a reader for each kind that a member has.
+    pub(super) fn readers(&self) -> Result<Vec<EntityAdmin>, ApiError> {
+        let node = self.readable()?.node();
+        Ok(kind_names(node).iter().map(|kind| node.admin().entities(kind)).collect())
+    }
+
+    pub(super) fn change(&self, kind: Option<String>) -> Result<Change, ApiError> {
+        let live = Arc::clone(self.live()?);
+        if !self.rights.changes {
+            return Err(forbidden("change", "allow_entity_changes"));
+        }
+        let admin = live.node().admin().entities(&required(kind, "kind")?);
+        let _place = Arc::clone(&self.changes).try_acquire_owned().map_err(|_| {
+            ApiError::new(ErrorCode::Unavailable, format!("{CHANGES_MAX} changes run; try again"))
+        })?;
+        Ok(Change { live, admin, _place })
+    }
+
+    pub(super) fn open_stream(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let message = format!("{STREAMS_MAX} exports or logs are open; end one of them");
+        let permit = Arc::clone(&self.streams).try_acquire_owned();
+        permit.map_err(|_| ApiError::new(ErrorCode::TooManyStreams, message))
+    }
+
+    fn readable(&self) -> Result<&Arc<Live>, ApiError> {
+        let live = self.live()?;
+        if self.rights.reads { Ok(live) } else { Err(forbidden("read", "allow_entity_reads")) }
+    }
+
+    fn live(&self) -> Result<&Arc<Live>, ApiError> {
+        self.live.as_ref().ok_or_else(|| ApiError::unsupported("show entities"))
+    }
+}
+
+impl Change {
+    pub(super) fn kind(&self) -> &str {
+        self.admin.kind()
+    }
+
+    /// Fails unless a member has the kind.
+    pub(super) fn check_in_use(&self) -> Result<(), ApiError> {
+        if self.admin.is_in_use() { Ok(()) } else { Err(unknown_kind(&self.admin)) }
+    }
+
+    /// Runs `work`, which returns what it has done in words, and its result.
+    ///
+    /// The log has the `operation` before it begins, because the client or the node can go away. It
+    /// has only the code of an error, whose text can quote a value.
+    pub(super) async fn run<T, F: Future<Output = Result<(String, T), ApiError>>>(
+        self,
+        operation: &str,
+        key: Option<&Name>,
+        work: impl FnOnce(EntityAdmin) -> F,
+    ) -> Result<(String, T), ApiError> {
+        let mut audit = Audit::begin(&self, operation, key);
+        let result = work(self.admin.clone()).await;
+        audit.end(result.as_ref().map(|(done, _)| &**done));
+        result.map(|(done, result)| (format!("{done} {}", audit.subject()), result))
+    }
+}
+
+/// The records of one change, in the log and in the timeline.
+struct Audit<'a> {
+    change: &'a Change,
+    operation: &'a str,
+    key: Option<String>,
+    has_ended: bool,
+}
+
+impl<'a> Audit<'a> {
+    fn begin(change: &'a Change, operation: &'a str, key: Option<&Name>) -> Self {
+        let key = key.map(|key| key_text(key.as_bytes()));
+        let audit = Self { change, operation, key, has_ended: false };
+        audit.log("an operator begins a change", None);
+        audit
+    }
+
+    /// An error leaves a change open if it may have taken effect, or if it has many entities.
+    fn end(&mut self, result: Result<&str, &ApiError>) {
+        match result {
+            Ok(done) => {
+                self.log("the change is made", Some(done));
+                self.change.live.note_action(format!("{done} {}", self.subject()));
+            }
+            Err(error) if error.code == ErrorCode::TimedOut || self.key.is_none() => return,
+            Err(error) => self.log("the change is refused", Some(&format!("{:?}", error.code))),
+        }
+        self.has_ended = true;
+    }
+
+    fn subject(&self) -> String {
+        match &self.key {
+            Some(key) => format!("{} {key}", self.change.kind()),
+            None => format!("the kind {}", self.change.kind()),
+        }
+    }
+
+    fn log(&self, message: &str, result: Option<&str>) {
+        let Self { operation, key, .. } = self;
+        let kind = self.change.kind();
+        tracing::warn!(target: "ordu::audit", operation, kind, key, result, "{message}");
+    }
+}
+
+impl Drop for Audit<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.log("the change has broken off, and may have had an effect", None);
+            let text =
+                format!("may have changed {}: {} has broken off", self.subject(), self.operation);
+            self.change.live.note_action(text);
+        }
+    }
+}
+
+pub(super) fn required(parameter: Option<String>, name: &str) -> Result<String, ApiError> {
+    parameter.ok_or_else(|| bad_request(format!("give the parameter `{name}`")))
+}
+
+pub(super) fn key_of(parameter: Option<String>) -> Result<Name, ApiError> {
+    parse_key(&required(parameter, "key")?)
+}
+
+pub(super) fn not_found(message: String) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, message)
+}
+
+fn unknown_kind(admin: &EntityAdmin) -> ApiError {
+    not_found(format!("no member runs entities of kind {:?}", admin.kind()))
+}
+
+fn forbidden(verb: &str, method: &str) -> ApiError {
+    let message = format!("this console may not {verb} entities; see `Console::{method}`");
+    ApiError::new(ErrorCode::Forbidden, message)
+}
+
+impl From<EntityAdminError> for ApiError {
+    #[allow(clippy::wildcard_enum_match_arm, reason = "each other error can pass")]
+    fn from(error: EntityAdminError) -> Self {
+        use EntityAdminError::{Call, Invalid, KindInUse, NoPublicMethod, Stale, UnknownKind};
+        let code = match &error {
+            UnknownKind(_) | NoPublicMethod(_) => ErrorCode::NotFound,
+            Invalid { .. } => ErrorCode::BadRequest,
+            Stale => ErrorCode::Stale,
+            KindInUse(_) | Call(CallError::Discarded { .. } | CallError::IdempotencyKeyReused) => {
+                ErrorCode::Refused
+            }
+            Call(CallError::Request(RequestError::TooLarge { .. })) => ErrorCode::TooLarge,
+            Call(error) if !error.is_safe_to_retry() => ErrorCode::TimedOut,
+            _ => ErrorCode::Unavailable,
+        };
+        Self::new(code, error)
+    }
+}

@@ -1,0 +1,148 @@
+//! Writes all entities of a kind as JSON lines, while the cluster serves.
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use axum::extract::State;
+use axum::http::Uri;
+use ordu::Name;
+use ordu::admin::{EntityAdmin, Entries, StoredCollection, StoredEntity, StoredState};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::convert::text::key_text;
+use crate::entities::desk::SharedDesk;
+use crate::entities::lines::{LineWriter, encode, respond};
+use crate::entities::views;
+use crate::http::{Answer, parameters};
+use crate::model::{ApiError, ExportedEntity, Json, Line};
+
+const PAGE: usize = 1_000;
+const ENTITIES_AT_ONCE: usize = 32;
+
+/// An entity that changes during its export is read again so often, unless a part of it has left.
+const ATTEMPTS: usize = 10;
+const HELD_BYTES_MAX: usize = 8 << 20;
+
+pub(super) async fn export(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [kind] = parameters(&uri, ["kind"])?;
+    let admin = desk.reader(kind).await?;
+    let place = desk.open_stream()?;
+    Ok(respond(|writer| {
+        Export { admin, writer, held: Vec::new(), has_begun: false, entities: 0, failed: 0 }
+            .run(place)
+    }))
+}
+
+struct Export {
+    admin: EntityAdmin,
+    writer: LineWriter,
+    /// The last lines of the current entity. They leave only if all of it fits together.
+    held: Vec<u8>,
+    /// Whether earlier lines of it have left.
+    has_begun: bool,
+    entities: u64,
+    failed: u64,
+}
+
+impl Export {
+    async fn run(mut self, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
+        self.writer.write_line(&Line::Export { kind: self.admin.kind().to_owned() }).await?;
+        let mut keys = self.admin.keys(None, PAGE).await?;
+        while !keys.is_empty() {
+            for keys in keys.chunks(ENTITIES_AT_ONCE) {
+                for entity in self.admin.read_all(keys).await? {
+                    self.write_entity(entity).await?;
+                }
+            }
+            keys = self.admin.keys(keys.last(), PAGE).await?;
+        }
+        self.writer.write_line(&Line::End { entities: self.entities, failed: self.failed }).await
+    }
+
+    async fn write_entity(&mut self, mut entity: StoredEntity) -> Result<(), ApiError> {
+        self.has_begun = false;
+        for _ in 0..ATTEMPTS {
+            let Some(state) = &entity.state else { break };
+            if self.try_entity(&entity, state).await? {
+                self.entities += 1;
+                return self.writer.write(mem::take(&mut self.held)).await;
+            }
+            if self.has_begun {
+                break;
+            }
+            entity = self.admin.read(entity.key).await?;
+        }
+        let reason = match (entity.defect, entity.state) {
+            (Some(defect), _) => defect,
+            (None, Some(_)) => "its entries have changed during the export; repeat it".to_owned(),
+            // It was deleted after its key was listed.
+            (None, None) => return Ok(()),
+        };
+        self.failed += 1;
+        self.writer
+            .write_line(&Line::Failure { key: key_text(entity.key.as_bytes()), reason })
+            .await
+    }
+
+    /// Returns whether the entries fit the state.
+    async fn try_entity(
+        &mut self,
+        entity: &StoredEntity,
+        state: &StoredState,
+    ) -> Result<bool, ApiError> {
+        self.held = encode(&Line::Entity(ExportedEntity {
+            key: key_text(entity.key.as_bytes()),
+            version: Some(state.version()),
+            state: Json::from_stored(state.value()),
+            timers: entity.timers.iter().map(views::timer).collect(),
+            jobs: entity.jobs.iter().map(views::job).collect(),
+            inbox: entity.messages.iter().map(views::message).collect(),
+        }));
+        let mut has_map = false;
+        for collection in state.collections().iter().filter(|found| 0 < found.entries()) {
+            has_map |= collection.numbers().is_none();
+            if !self.try_entries(&entity.key, state, collection).await? {
+                return Ok(false);
+            }
+        }
+        // The entries of a log never change.
+        if !has_map {
+            return Ok(true);
+        }
+        let maps = |state: &StoredState| {
+            let all = state.collections().into_iter().filter(|found| found.numbers().is_none());
+            BTreeSet::from_iter(all.map(|map| (map.id(), map.entries())))
+        };
+        let later = self.admin.read(entity.key.clone()).await?.state;
+        Ok(later.is_some_and(|later| maps(&later) == maps(state)))
+    }
+
+    async fn try_entries(
+        &mut self,
+        key: &Name,
+        state: &StoredState,
+        collection: &StoredCollection,
+    ) -> Result<bool, ApiError> {
+        let mut which = Entries::First;
+        let mut count = 0;
+        loop {
+            let page = self.admin.entries(key, state, collection, which, PAGE).await?;
+            let Some(last) = page.last() else { return Ok(count == collection.entries()) };
+            which = Entries::After(last.raw_key.clone());
+            count += page.len() as u64;
+            if collection.entries() < count {
+                return Ok(false);
+            }
+            if HELD_BYTES_MAX < self.held.len() {
+                self.has_begun = true;
+                self.writer.write(mem::take(&mut self.held)).await?;
+            }
+            for entry in &page {
+                self.held.extend(encode(&Line::Entry(views::entry(collection, entry))));
+            }
+            if count == collection.entries() && collection.numbers().is_some() {
+                return Ok(true);
+            }
+        }
+    }
+}

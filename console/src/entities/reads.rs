@@ -1,0 +1,219 @@
+//! The routes that show entities.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::Uri;
+use axum::http::header::{CONTENT_TYPE, ETAG};
+use axum::response::IntoResponse;
+use futures_util::future::{OptionFuture, try_join_all};
+use ordu::Name;
+use ordu::admin::{EntityAdmin, Entries, Pending, StoredCollection, StoredState};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep};
+
+use crate::convert::text::{key_text, parse_key};
+use crate::entities::desk::{SharedDesk, key_of, not_found, required};
+use crate::entities::lines::{LineWriter, encode, respond};
+use crate::entities::views;
+use crate::hex::{from_hex, to_hex};
+use crate::http::{Answer, JSON, bad_request, json, limit_of, parameters};
+use crate::live::now_ms;
+use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Line, Rows};
+
+const PAGE_DEFAULT: usize = 100;
+const PAGE_MAX: usize = 1_000;
+
+/// The store has all that matters, so a missing owner must not hold a page up.
+const OWNER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A follower begins with so many entries, and looks for further ones so often.
+const FOLLOW_BEGINS_WITH: u64 = 10;
+const FOLLOW_PERIOD: Duration = Duration::from_millis(250);
+
+/// Proxies close silent connections.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+pub(super) async fn kinds(State(desk): SharedDesk) -> Answer {
+    Ok(json(&desk.kinds().await?))
+}
+
+pub(super) async fn keys(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [kind, after, limit] = parameters(&uri, ["kind", "after", "limit"])?;
+    let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
+    let after = after.as_deref().map(parse_key).transpose()?;
+    let keys = desk.reader(kind).await?.keys(after.as_ref(), limit).await?;
+    let keys = Vec::from_iter(keys.iter().map(|key| key_text(key.as_bytes())));
+    Ok(json(&Keys { next: keys.get(limit - 1).cloned(), keys }))
+}
+
+pub(super) async fn backlog(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [kind, limit] = parameters(&uri, ["kind", "limit"])?;
+    let limit = limit_of(limit, PAGE_DEFAULT, PAGE_MAX)?;
+    let admin = desk.reader(kind).await?;
+    let (messages, jobs) =
+        tokio::try_join!(admin.backlog(Pending::Messages), admin.backlog(Pending::Jobs))?;
+    let shown = |(key, count): &(Name, usize)| (key_text(key.as_bytes()), *count);
+    Ok(json(&Backlog {
+        messages: messages.entities.iter().map(|(_, count)| count).sum(),
+        with_messages: messages.entities.iter().take(limit).map(shown).collect(),
+        jobs: jobs.entities.len(),
+        with_jobs: jobs.entities.iter().take(limit).map(shown).map(|(key, _)| key).collect(),
+        complete: messages.is_complete && jobs.is_complete,
+    }))
+}
+
+pub(super) async fn find(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [key] = parameters(&uri, ["key"])?;
+    let key = key_of(key)?;
+    let readers = desk.readers()?;
+    let entities = try_join_all(readers.iter().map(|admin| admin.read(key.clone()))).await?;
+    let found = readers.iter().zip(entities).filter(|(_, entity)| !entity.is_absent());
+    Ok(json(&Vec::from_iter(found.map(|(admin, _)| admin.kind()))))
+}
+
+pub(super) async fn entity(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [kind, key] = parameters(&uri, ["kind", "key"])?;
+    let key = key_of(key)?;
+    let admin = desk.reader(kind).await?;
+    let quick = admin.clone().timeout(OWNER_TIMEOUT);
+    let locate = OptionFuture::from(admin.is_in_use().then(|| quick.locate(key.clone())));
+    let (entity, place) = tokio::join!(admin.read(key.clone()), locate);
+    let entity = entity?;
+    let place = place.and_then(Result::ok).map(views::place);
+    // An entity can hang in its first turn.
+    if entity.is_absent() && place.as_ref().is_none_or(|place| place.turn.is_none()) {
+        return Err(no_state(&admin, &key));
+    }
+    let state = entity.state.as_ref();
+    let collections = state.map(StoredState::collections).unwrap_or_default();
+    Ok(json(&Entity {
+        time_ms: now_ms(),
+        may_change: desk.may_change(),
+        place,
+        state: state.map(|state| Json::from_stored(state.value())).unwrap_or_default(),
+        tag: state.map(tag_of),
+        version: state.map(StoredState::version),
+        problem: entity.defect.or_else(|| admin.check(state?)),
+        bytes: entity.bytes,
+        collections: collections.iter().map(views::collection).collect(),
+        timers: entity.timers.iter().map(views::timer).collect(),
+        jobs: entity.jobs.iter().map(views::job).collect(),
+        inbox: entity.messages.iter().map(views::message).collect(),
+        has_more_messages: entity.has_more_messages,
+    }))
+}
+
+/// Returns the text for an editor. A parser in the client could reorder its fields.
+pub(super) async fn state(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [kind, key] = parameters(&uri, ["kind", "key"])?;
+    let state = read_state(&desk.reader(kind).await?, &key_of(key)?).await?;
+    let headers = [(CONTENT_TYPE, JSON.to_owned()), (ETAG, format!("\"{}\"", tag_of(&state)))];
+    Ok((headers, format!("{:#}\n", Json::from_stored(state.value()))).into_response())
+}
+
+pub(super) async fn rows(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [kind, key, path, after, limit, last] =
+        parameters(&uri, ["kind", "key", "path", "after", "limit", "last"])?;
+    let which = match (after.as_deref().map(from_hex), &last) {
+        (None, None) => Entries::First,
+        (None, Some(_)) => Entries::Last,
+        (Some(Some(raw_key)), None) => Entries::After(raw_key.into()),
+        (Some(_), _) => return Err(bad_request("give `last`, or a page's `next` as `after`")),
+    };
+    let limit = limit_of(last.or(limit), PAGE_DEFAULT, PAGE_MAX)?;
+    let admin = desk.reader(kind).await?;
+    let key = key_of(key)?;
+    let state = read_state(&admin, &key).await?;
+    let collection = collection_at(&state, &required(path, "path")?)?;
+    let page = admin.entries(&key, &state, &collection, which, limit).await?;
+    Ok(json(&Rows {
+        entries: page.iter().map(|entry| views::entry(&collection, entry)).collect(),
+        // Only a map with the key `()` has no digits, and it has no further entry.
+        next: page.last().map(|entry| to_hex(&entry.raw_key)).filter(|next| !next.is_empty()),
+    }))
+}
+
+pub(super) async fn follow(State(desk): SharedDesk, uri: Uri) -> Answer {
+    let [kind, key, path, after] = parameters(&uri, ["kind", "key", "path", "after"])?;
+    let after = after.map(|number| number.parse::<u64>()).transpose();
+    let after = after.map_err(|_| bad_request("after must be the number of an entry"))?;
+    let admin = desk.reader(kind).await?;
+    let key = key_of(key)?;
+    let log = collection_at(&read_state(&admin, &key).await?, &required(path, "path")?)?;
+    let numbers = log.numbers().ok_or_else(|| bad_request("only a log can be followed"))?;
+    let recent = numbers.end.saturating_sub(FOLLOW_BEGINS_WITH).max(numbers.start);
+    let follower = Follower { admin, key, log, after: after.unwrap_or(recent - 1) };
+    let place = desk.open_stream()?;
+    Ok(respond(|writer| follower.run(writer, place)))
+}
+
+struct Follower {
+    admin: EntityAdmin,
+    key: Name,
+    log: StoredCollection,
+    /// The number of the last entry that the client has.
+    after: u64,
+}
+
+impl Follower {
+    async fn run(mut self, writer: LineWriter, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
+        let mut written_at = Instant::now();
+        loop {
+            let lines = self.read().await?;
+            if lines.is_empty() && written_at.elapsed() < SILENCE_MAX {
+                sleep(FOLLOW_PERIOD).await;
+                continue;
+            }
+            writer.write(if lines.is_empty() { b"\n".into() } else { lines }).await?;
+            written_at = Instant::now();
+        }
+    }
+
+    /// Fails rather than skip an entry.
+    async fn read(&mut self) -> Result<Vec<u8>, ApiError> {
+        let state = read_state(&self.admin, &self.key).await?;
+        let log = collection_at(&state, self.log.path())?;
+        if ![0, log.id()].contains(&self.log.id()) {
+            return Err(ApiError::new(ErrorCode::Stale, "another log has replaced this one"));
+        }
+        self.log = log;
+        let which = Entries::After(self.after.to_be_bytes().into());
+        let mut lines = Vec::new();
+        for entry in self.admin.entries(&self.key, &state, &self.log, which, PAGE_MAX).await? {
+            self.after += 1;
+            if *entry.raw_key != self.after.to_be_bytes() {
+                let message = format!("the log has dropped its entry {}", self.after);
+                return Err(ApiError::new(ErrorCode::Stale, message));
+            }
+            lines.extend(encode(&Line::Entry(views::entry(&self.log, &entry))));
+        }
+        Ok(lines)
+    }
+}
+
+async fn read_state(admin: &EntityAdmin, key: &Name) -> Result<StoredState, ApiError> {
+    let entity = admin.read(key.clone()).await?;
+    match entity.defect {
+        Some(defect) => Err(ApiError::new(ErrorCode::Refused, defect)),
+        None => entity.state.ok_or_else(|| no_state(admin, key)),
+    }
+}
+
+/// The first slash of `path` is optional.
+fn collection_at(state: &StoredState, path: &str) -> Result<StoredCollection, ApiError> {
+    let all = state.collections();
+    let found = all.iter().find(|found| [found.path(), &found.path()[1..]].contains(&path));
+    found.cloned().ok_or_else(|| {
+        let paths = Vec::from_iter(all.iter().take(PAGE_DEFAULT).map(StoredCollection::path));
+        not_found(format!("the state has no map or log at {path:?}, but at {paths:?}"))
+    })
+}
+
+fn tag_of(state: &StoredState) -> String {
+    format!("{:016x}", state.tag())
+}
+
+fn no_state(admin: &EntityAdmin, key: &Name) -> ApiError {
+    not_found(format!("{} {} has no stored state", admin.kind(), key_text(key.as_bytes())))
+}

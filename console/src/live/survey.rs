@@ -1,0 +1,102 @@
+//! What the members say about themselves. They are asked only while a client looks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu::inspect::{Finding, MemberReport};
+use ordu::{Node, NodeId};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::model::{Health, Problem, Severity};
+
+/// At the first age, a survey is repeated. At the second, it is not shown any more.
+const AGE: Duration = Duration::from_secs(2);
+const AGE_MAX: Duration = Duration::from_secs(6);
+
+/// How long a member may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) type Reports = BTreeMap<NodeId, Option<MemberReport>>;
+
+type Latest = Option<(Instant, Arc<Reports>)>;
+
+#[derive(Default)]
+pub(super) struct Surveys {
+    latest: watch::Sender<Latest>,
+    /// The task that asks holds it.
+    asking: Arc<Mutex<()>>,
+}
+
+impl Surveys {
+    /// Returns a recent survey. Without one, it waits for the next, but only for `patience`.
+    pub(super) async fn recent(&self, node: &Node, patience: Duration) -> Option<Arc<Reports>> {
+        let younger_than = |age, latest: &Latest| {
+            latest.clone().filter(|(at, _)| at.elapsed() < age).map(|(_, reports)| reports)
+        };
+        let mut latest = self.latest.subscribe();
+        let is_due = younger_than(AGE, &latest.borrow()).is_none();
+        if is_due && let Ok(asking) = Arc::clone(&self.asking).try_lock_owned() {
+            let survey = node.admin().survey().timeout(TIMEOUT);
+            let sender = self.latest.clone();
+            tokio::spawn(async move {
+                let reports = Arc::new(survey.await);
+                sender.send_replace(Some((Instant::now(), reports)));
+                drop(asking);
+            });
+        }
+        let is_recent = |latest: &Latest| younger_than(AGE_MAX, latest).is_some();
+        drop(timeout(patience, latest.wait_for(is_recent)).await);
+        younger_than(AGE_MAX, &latest.borrow())
+    }
+}
+
+/// Returns the `own` findings of the `observer`, with those of the other members. Equal ones share
+/// an entry, and errors come first.
+pub(super) fn health(
+    observer: &NodeId,
+    own: &ordu::inspect::Health,
+    reports: Option<&Reports>,
+) -> Health {
+    let mut found = Vec::<(Problem, Vec<&str>)>::new();
+    let others = reports.into_iter().flatten().filter(|(node, _)| *node != observer);
+    let others = others.map(|(node, report)| (node, problems_of(report.as_ref())));
+    let mut of_observer = Vec::from_iter(own.findings().iter().map(problem));
+    if reports.is_none() {
+        of_observer.push(warning("no-report", "some members have not reported their health yet"));
+    }
+    for (node, problems) in [(observer, of_observer)].into_iter().chain(others) {
+        for problem in problems {
+            match found.iter_mut().find(|(known, _)| *known == problem) {
+                Some((_, nodes)) => nodes.push(node.as_str()),
+                None => found.push((problem, vec![node.as_str()])),
+            }
+        }
+    }
+    found.sort_by_key(|(problem, _)| problem.severity != Severity::Error);
+    let named = |(mut problem, nodes): (Problem, Vec<&str>)| {
+        if nodes != [observer.as_str()] {
+            problem.text = format!("on {}: {}", nodes.join(", "), problem.text);
+        }
+        problem
+    };
+    Health { ready: own.is_ready, problems: found.into_iter().map(named).collect() }
+}
+
+fn problems_of(report: Option<&MemberReport>) -> Vec<Problem> {
+    let Some(report) = report else {
+        return vec![warning("no-report", "the node has not reported its health")];
+    };
+    let unready = (!report.is_ready).then(|| warning("not-ready", "the node is not ready"));
+    report.findings.iter().map(problem).chain(unready).collect()
+}
+
+fn problem(finding: &Finding) -> Problem {
+    let severity = if finding.is_warning { Severity::Warning } else { Severity::Error };
+    Problem { code: finding.code.clone(), severity, text: finding.text.clone() }
+}
+
+fn warning(code: &str, text: &str) -> Problem {
+    Problem { code: code.to_owned(), severity: Severity::Warning, text: text.to_owned() }
+}

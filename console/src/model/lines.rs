@@ -1,0 +1,84 @@
+//! The responses with one JSON value on each line.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::entities::{Entry, Job, Message, Timer};
+use crate::model::json::Json;
+use crate::model::requests::ApiError;
+
+/// A line of an export, of a followed log, or of the deletion of a kind. In JSON, it is an object
+/// with one field, as in `{"entity": {"key": "7", "state": 0}}`. An empty line means nothing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Line {
+    /// Begins an export, which is complete only with its [end](Self::End).
+    Export {
+        /// The kind of its entities.
+        kind: String,
+    },
+    /// An entity. The entries of its maps and logs follow.
+    Entity(ExportedEntity),
+    /// An entry of the last entity, or of the followed log.
+    Entry(Entry),
+    /// The export lacks an entity, or the rest of the last one.
+    Failure {
+        /// The key of that entity.
+        key: String,
+        /// Why it is missing.
+        reason: String,
+    },
+    /// How far a deletion has come.
+    Progress {
+        /// The deleted entities.
+        entities: u64,
+        /// The rows of all kinds that it has read.
+        rows: u64,
+    },
+    /// The last line of an export or a deletion.
+    End {
+        /// The exported or the deleted entities.
+        entities: u64,
+        /// The number of [failures](Self::Failure).
+        failed: u64,
+    },
+    /// The last line of a response that ends early.
+    Error(ApiError),
+}
+
+/// An entity in an export. An import needs only its key and its state.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ExportedEntity {
+    /// Its key.
+    pub key: String,
+    /// The version of the kind that has written the state. Default: that of the observer.
+    pub version: Option<u32>,
+    /// Its state.
+    pub state: Json,
+    /// Its timers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub timers: Vec<Timer>,
+    /// Its jobs. An import refuses an entity with any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<Job>,
+    /// Its first messages. An import refuses an entity with any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inbox: Vec<Message>,
+}
+
+/// The result of an import.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Imported {
+    /// The entities that it has created.
+    pub created: u64,
+    /// Those that existed, and have stayed as they were.
+    pub existing: u64,
+    /// The keys of the first 100 of these.
+    pub existing_keys: Vec<String>,
+    /// Those that it has refused, or that the export lacks.
+    pub failed: u64,
+    /// The keys of the first 100 of these, each with the reason.
+    pub failures: Vec<(String, String)>,
+}

@@ -1,0 +1,206 @@
+//! The routes of entities, as curl uses them.
+
+use ordu::store::MemoryStore;
+use ordu_console::Console;
+use ordu_console::model::{Entity, Health, Imported, Kind, Severity, Snapshot};
+use serde_json::{Value, json};
+use tokio::io::AsyncBufReadExt;
+
+use crate::cluster::{TIMEOUT, builder, serve, started, wait_until};
+use crate::http::{Http, JSON, Response};
+use crate::rooms::{Room, hotel};
+
+const ROOM: &str = "kind=room&key=1";
+
+async fn post(http: &Http, route: &str, body: &str) -> Response {
+    http.send("POST", &format!("api/{route}"), &[JSON], body).await
+}
+
+async fn import(http: &Http, lines: &str) -> Response {
+    http.send("POST", "api/import?kind=room", &["Content-Type: application/x-ndjson"], lines).await
+}
+
+async fn export(http: &Http) -> String {
+    http.get("api/export?kind=room").await.body
+}
+
+async fn show(http: &Http) -> Entity {
+    http.get(&format!("api/entity?{ROOM}")).await.json()
+}
+
+#[tokio::test]
+async fn reading_and_changing_are_separate_rights_and_off_by_default() {
+    let (node, all) = hotel(&MemoryStore::new()).await;
+    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+    let before = export(&all).await;
+    let console = Console::new(node);
+    let none = serve(console.clone()).await;
+    let reader = serve(console.clone().allow_entity_reads()).await;
+    let changer = serve(console.allow_entity_changes()).await;
+
+    let of_kind = ["keys", "backlog", "export"].map(|route| format!("{route}?kind=room"));
+    let of_entity = ["entity?", "state?", "rows?path=diary&", "follow?path=diary&"];
+    let of_entity = of_entity.map(|route| format!("{route}{ROOM}"));
+    for route in of_kind.into_iter().chain(of_entity).chain(["find?key=1".into()]) {
+        let path = format!("api/{route}");
+        assert_eq!(reader.open("GET", &path, &[], "").await.0.status, 200, "{path}");
+        assert_eq!(none.get(&path).await.error(), "403 forbidden", "{path}");
+        assert_eq!(changer.get(&path).await.error(), "403 forbidden", "{path}");
+    }
+    let Entity { state, tag, .. } = show(&all).await;
+    for (route, body) in [
+        (format!("state?{ROOM}&tag={}", tag.unwrap()), &*state.to_string().replace("Ada", "Eve")),
+        (format!("call?{ROOM}&method=book"), r#"{"guest":"Eve"}"#),
+        (format!("repair?{ROOM}"), r#""delete""#),
+        ("delete-kind?kind=old".into(), r#"{"confirm":"old"}"#),
+        ("import?kind=room".into(), ""),
+    ] {
+        assert_eq!(post(&none, &route, body).await.error(), "403 forbidden", "{route}");
+        assert_eq!(post(&reader, &route, body).await.error(), "403 forbidden", "{route}");
+    }
+    assert_eq!(export(&all).await, before);
+
+    let call = format!("call?{ROOM}&method=guest");
+    assert_eq!(post(&all, &call, "{}").await.json::<Value>()["reply"], "Ada");
+    assert_eq!(post(&changer, &call, "{}").await.json::<Value>()["reply"], Value::Null);
+    for (http, path, has_keys) in
+        [(&reader, "kinds", true), (&none, "kinds", false), (&none, "snapshot", false)]
+    {
+        assert_eq!(http.get(&format!("api/{path}")).await.body.contains(r#"[["1","#), has_keys);
+    }
+}
+
+#[tokio::test]
+async fn import_checks_timers_fields_and_the_number_of_entities() {
+    let (node, all) = hotel(&MemoryStore::new()).await;
+    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+    let before = export(&all).await;
+    let changer = serve(Console::new(node).allow_entity_changes()).await;
+    let second = before.replace(r#""key":"1""#, r#""key":"2""#);
+    assert!(import(&changer, &second).await.body.contains("allow_private_timers"));
+    let misspelt = second.replace(r#""method":"leave""#, r#""method":"leaf""#);
+    assert!(import(&all, &misspelt).await.body.contains("leaf"));
+    let misspelt = second.replace(r#""guest""#, r#""gust":0,"guest""#);
+    assert!(import(&all, &misspelt).await.body.contains("no field `gust`"));
+    let shortened = before.replace(r#""entities":1"#, r#""entities":2"#);
+    assert!(import(&all, &shortened).await.body.contains("entities are missing"));
+    assert_eq!(export(&all).await, before);
+}
+
+#[tokio::test]
+async fn bad_changes_say_what_is_wrong_and_change_nothing() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+    let before = export(&http).await;
+    let Entity { state, tag, .. } = show(&http).await;
+    let state = state.to_string();
+    let edit = &*format!("state?tag={}&", tag.unwrap());
+    for (route, body, status, text) in [
+        (edit, &state[..9], 400, "column 9"),
+        (edit, &state.replace("\"Ada\"", "7"), 400, "guest: invalid type"),
+        (edit, &state.replacen('{', r#"{"len":0,"#, 1), 400, "no field `len`"),
+        (edit, &state.replace(r#""len":0"#, r#""len":1"#), 400, "a map or a log"),
+        (edit, &"[".repeat(1_000), 400, "recursion"),
+        ("state?tag=0&", &state, 412, "has changed"),
+        ("state?", &state, 400, "`tag`"),
+        ("call?method=leave&", "{}", 404, "no public method"),
+        ("call?method=cleaned&", "{}", 404, "no public method"),
+        ("call?method=$versions&", "{}", 404, "no public method"),
+        ("call?method=book&", "{}", 400, "missing field `guest`"),
+        ("call?method=guest&", r#"{"of":1}"#, 400, "no parameter `of`"),
+        ("call?method=flood&", "{}", 409, "under water"),
+        ("repair?", r#"{"retry_timer":"leave"}"#, 404, "no failed timer leave"),
+        ("repair?", r#"{"cancel_job":"clean"}"#, 404, "no job clean"),
+        ("repair?", r#"{"cancel_message":"zz"}"#, 404, "no message zz"),
+        ("repair?", r#""burn""#, 400, "retry_timer"),
+    ] {
+        let response = post(&http, &format!("{route}{ROOM}"), body).await;
+        assert!(response.status == status && response.body.contains(text), "{body}: {response:?}");
+    }
+    let deletion = post(&http, "delete-kind?kind=room", r#"{"confirm":"room"}"#).await;
+    assert_eq!(deletion.error(), "409 refused");
+    assert_eq!(export(&http).await, before);
+    assert!(node.health().await.problems.is_empty());
+
+    post(&http, &format!("{edit}{ROOM}"), &state.replace("Ada", "Eve")).await.json::<Value>();
+    assert_eq!(export(&http).await, before.replace("Ada", "Eve"));
+}
+
+#[tokio::test]
+async fn import_that_is_cut_anywhere_fails_and_its_repetition_completes_it() {
+    let (node, source) = hotel(&MemoryStore::new()).await;
+    for key in [&b"1"[..], b"\xff\n", b"$hex:31"] {
+        let room = node.entity::<Room>(key);
+        room.book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+        room.write("x".repeat(100_000), 4).timeout(TIMEOUT).await.unwrap();
+        room.stock("tea".into()).timeout(TIMEOUT).await.unwrap();
+    }
+    let lines = export(&source).await;
+    assert!(lines.contains(r#"{"entry":{"path":"/bar","key":["tea",2],"value":6}}"#));
+    let (_node, target) = hotel(&MemoryStore::new()).await;
+    for (end, _) in lines.trim_end().match_indices('\n') {
+        assert_eq!(import(&target, &lines[..end + 5]).await.error(), "400 bad_request");
+        assert!(import(&target, &lines[..end]).await.body.contains("cut off"));
+    }
+    let Imported { created, existing, .. } = import(&target, &lines).await.json();
+    assert_eq!([created, existing], [1, 2]);
+    assert!(export(&target).await == lines);
+}
+
+#[tokio::test]
+async fn import_names_each_refused_entity_and_takes_the_others() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+    node.entity::<Room>("1").order_cleaning().timeout(TIMEOUT).await.unwrap();
+    let state = show(&http).await.state;
+    let lines = [
+        export(&http).await,
+        json!({"entity": {"key": "2", "state": {"guest": 7}}}).to_string(),
+        json!({"entity": {"key": "3", "state": state}}).to_string(),
+    ];
+    let response = import(&http, &lines.join("\n")).await;
+    let Imported { created, failures, .. } = serde_json::from_str(&response.body).unwrap();
+    assert_eq!((response.status, created), (422, 1));
+    assert!(failures[0].1.contains("its jobs") && failures[1].1.contains("guest"), "{failures:?}");
+}
+
+#[tokio::test]
+async fn follower_gets_each_entry_and_learns_of_a_deletion() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    let room = node.entity::<Room>("1");
+    room.write("old".into(), 20).timeout(TIMEOUT).await.unwrap();
+    let (_, reader) = http.open("GET", &format!("api/follow?{ROOM}&path=diary"), &[], "").await;
+    let mut lines = reader.lines();
+    let mut next = async || loop {
+        if let Ok(line) = lines.next_line().await.unwrap().unwrap().parse::<Value>() {
+            return line;
+        }
+    };
+    room.write("new".into(), 1_100).timeout(TIMEOUT).await.unwrap();
+    for number in 11..=1_120 {
+        assert_eq!(next().await["entry"]["key"], number);
+    }
+    post(&http, &format!("repair?{ROOM}"), r#""delete""#).await.json::<Value>();
+    assert_eq!(next().await["error"]["code"], "not_found");
+}
+
+#[tokio::test]
+async fn node_without_entities_shows_the_errors_and_the_numbers_of_the_others() {
+    let (a, _) = hotel(&MemoryStore::new()).await;
+    let b = started(builder("b").seeds([a.local_addr()])).await;
+    let http = serve(Console::new(b.clone()).allow_entity_reads()).await;
+    b.entity::<Room>("1").flood().timeout(TIMEOUT).send().await.unwrap();
+    let has_error = |health: Health| {
+        health.problems.first().is_some_and(|problem| {
+            problem.severity == Severity::Error && problem.text.starts_with("on a: ")
+        })
+    };
+    wait_until("the health", async || has_error(http.get("api/health").await.json())).await;
+    let headline = async || has_error(http.get("api/overview").await.json::<Snapshot>().health);
+    wait_until("the headline", headline).await;
+    let kinds: Vec<Kind> = http.get("api/kinds").await.json();
+    assert_eq!(
+        kinds[0].failing,
+        [("1".into(), r#"message "flood": the room is under water"#.into())]
+    );
+}

@@ -1,0 +1,77 @@
+//! An entity with all that a console shows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ordu::store::MemoryStore;
+use ordu::{Job, JobOutcome, JobResult, Log, Map, Node, Turn};
+use ordu_console::Console;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{builder, serve, started};
+use crate::http::Http;
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Room {
+    guest: String,
+    /// JSON has no such keys, and JavaScript no such numbers.
+    codes: BTreeMap<u64, Option<Option<f32>>>,
+    diary: Log<String>,
+    bar: Map<(String, u8), u32>,
+}
+
+#[ordu::entity(kind = "room")]
+impl Room {
+    pub(crate) fn book(&mut self, guest: String, cx: &mut Turn<Self>) {
+        self.guest = guest;
+        self.codes = [(1, Some(Some(0.1))), (u64::MAX, Some(None))].into();
+        cx.set_periodic_timer("leave", DAY, cx.handle().leave());
+    }
+
+    pub(crate) fn guest(&self) -> String {
+        self.guest.clone()
+    }
+
+    pub(crate) fn write(&mut self, text: String, times: usize) {
+        self.diary.extend(vec![text; times]);
+    }
+
+    pub(crate) async fn stock(&mut self, drink: String) {
+        self.bar.insert((drink, 2), 6).await;
+    }
+
+    pub(crate) fn order_cleaning(&mut self, cx: &mut Turn<Self>) {
+        cx.start_job("clean", cx.handle().clean().backoff(DAY, DAY), cx.handle().cleaned());
+    }
+
+    pub(crate) fn flood(&mut self, cx: &mut Turn<Self>) {
+        cx.fail("the room is under water");
+    }
+
+    #[ordu(job)]
+    async fn clean(job: &Job<Self>) -> JobResult<()> {
+        if job.attempt() == 1 { Err(std::io::Error::other("no broom").into()) } else { Ok(()) }
+    }
+
+    #[ordu(reply)]
+    fn cleaned(&mut self, _outcome: JobOutcome<()>) {
+        self.diary.append("clean".into());
+    }
+
+    fn leave(&mut self) {
+        self.guest.clear();
+    }
+}
+
+/// Starts the node `a` with rooms, and a console with all rights.
+pub(crate) async fn hotel(store: &MemoryStore) -> (Node, Http) {
+    let node = started(builder("a").store(store.clone()).shards(2).entity::<Room>(())).await;
+    (node.clone(), with_all_rights(node).await)
+}
+
+pub(crate) async fn with_all_rights(node: Node) -> Http {
+    let console = Console::new(node).allow_entity_reads().allow_entity_changes();
+    serve(console.allow_private_timers()).await
+}

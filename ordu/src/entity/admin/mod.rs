@@ -1,0 +1,269 @@
+//! What operators do to entities. Reads go to the store, and changes to the owner of the entity.
+
+mod deletion;
+mod error;
+mod import;
+mod reads;
+mod stored;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu_core::entity::Action;
+use ordu_core::{Blob, Name, NameError};
+
+use crate::call::entity::{self, Query};
+use crate::call::fence::check_write;
+use crate::call::shard::EntityPlace;
+use crate::encoding::{Data, encode};
+pub use crate::entity::admin::deletion::KindDeletion;
+pub use crate::entity::admin::error::EntityAdminError;
+pub use crate::entity::admin::import::{EntityImport, EntryKey};
+pub use crate::entity::admin::reads::{Backlog, Entries};
+pub use crate::entity::admin::stored::{
+    MethodCall, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState, StoredTimer,
+};
+use crate::entity::driver::ShardDriver;
+use crate::entity::edit::{Edit, Splice, Verdict};
+use crate::entity::kind::EntityKind;
+pub use crate::entity::kind::PublicMethod;
+use crate::entity::placement::has_kind;
+use crate::entity::{store_calls, stranded};
+use crate::node::Node;
+use crate::node::operation::TIMEOUT;
+use crate::store::{Key, Shard, Store, StoreError};
+use crate::telemetry::failed_message::parse_id;
+
+type Result<T> = std::result::Result<T, EntityAdminError>;
+
+/// Shows and repairs the entities of one kind without their type, from
+/// [`Admin::entities`](crate::admin::Admin::entities). The console builds on it.
+///
+/// All values are [MessagePack](https://msgpack.org), with the names of fields and variants.
+///
+/// A read goes to the store, so it needs a node with the store. It wakes nothing and waits for no
+/// turn, and works although no release can decode the entity. A change goes to the owner of the
+/// entity, and takes effect at most once. It needs the kind on this node if it checks a value.
+///
+/// # Errors
+///
+/// Each method fails with an [`EntityAdminError`].
+#[derive(Clone, Debug)]
+pub struct EntityAdmin {
+    node: Node,
+    kind: String,
+    timeout: Duration,
+}
+
+impl EntityAdmin {
+    pub(crate) fn new(node: &Node, kind: &str) -> Self {
+        Self { node: node.clone(), kind: kind.to_owned(), timeout: TIMEOUT }
+    }
+
+    /// Sets how long each request to the store or to an entity may take. Default: 5 s.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Returns the name of the kind.
+    pub fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// Returns whether a member has the kind. One that is down counts too.
+    pub fn is_in_use(&self) -> bool {
+        has_kind(&self.node, &self.kind)
+    }
+
+    /// Returns the methods with `pub` or `pub(..)` in the release of this node, without those that
+    /// take a reply or return a log.
+    pub fn methods(&self) -> Result<Vec<PublicMethod>> {
+        Ok(self.code()?.public_methods().to_vec())
+    }
+
+    /// Asks the owner what the entity does now. It works on any node, and waits for no turn.
+    pub async fn locate(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+    ) -> Result<EntityPlace> {
+        self.ask(Name::new(key)?, Query::Locate).await
+    }
+
+    /// Calls one of the [methods](Self::methods), and returns its reply. See
+    /// [`EntityCall::idempotency_key`](crate::EntityCall::idempotency_key) for that parameter.
+    pub async fn call(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        call: &MethodCall,
+        idempotency_key: Option<Name>,
+    ) -> Result<Blob> {
+        let key = Name::new(key)?;
+        let method = self.methods()?.into_iter().find(|method| method.name() == call.method);
+        let method = method.ok_or_else(|| EntityAdminError::NoPublicMethod(call.method.clone()))?;
+        let checked = method.check_arguments(&self.node, &call.arguments);
+        checked.map_err(|reason| EntityAdminError::invalid("arguments", reason))?;
+        if !method.only_reads() {
+            check_write(&self.kind, method.name(), idempotency_key.is_some())?;
+        }
+        let query =
+            Query::Entity(Action::Call { message: call.encode(&self.kind), idempotency_key });
+        Ok(entity::perform(&self.node, self.kind.clone(), key, query, self.timeout).await?)
+    }
+
+    /// Replaces the state that has this [`tag`](StoredState::tag) by `value`, of the same version.
+    ///
+    /// The edit is a turn, so it waits for the earlier calls. The entity goes to sleep without its
+    /// stop hook. The value must decode on the owner, add no unknown field, and have the maps and
+    /// logs of the old state. Its first and its last change must lie within about 1 MiB.
+    pub async fn replace(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        tag: u64,
+        value: &[u8],
+    ) -> Result<()> {
+        let StoredEntity { key, state, .. } = self.read(key).await?;
+        let old = state.filter(|old| old.tag() == tag).ok_or(EntityAdminError::Stale)?;
+        let splice = Splice::between(old.value(), value);
+        self.edit(key, &Edit::Replace { tag, splice }).await.map(drop)
+    }
+
+    /// Deletes the state, the rows and the timers, as
+    /// [`EntityHandle::delete`](crate::EntityHandle::delete) does. Returns whether they existed.
+    pub async fn delete(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> Result<bool> {
+        self.ask(Name::new(key)?, Query::Entity(Action::Delete)).await
+    }
+
+    /// Ends the pause of a timer that has failed. Returns whether there is one. This is a turn like
+    /// [`replace`](Self::replace).
+    pub async fn retry_timer(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        name: &str,
+    ) -> Result<bool> {
+        Ok(self.edit(Name::new(key)?, &Edit::RetryTimer(name.into())).await? == Verdict::Done)
+    }
+
+    /// Like [`retry_timer`](Self::retry_timer), but removes any timer.
+    pub async fn cancel_timer(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        name: &str,
+    ) -> Result<bool> {
+        Ok(self.edit(Name::new(key)?, &Edit::CancelTimer(name.into())).await? == Verdict::Done)
+    }
+
+    /// Ends the pause of a job between two attempts. Returns whether such a job waits.
+    pub async fn retry_job(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        name: &str,
+    ) -> Result<bool> {
+        self.ask(Name::new(key)?, Query::Entity(Action::RetryJob(name.into()))).await
+    }
+
+    /// Cancels a job, as [`Turn::cancel_job`](crate::Turn::cancel_job) does. It also reaches the
+    /// jobs of a deleted entity. Returns whether there is such a job.
+    pub async fn cancel_job(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        name: &str,
+    ) -> Result<bool> {
+        self.ask(Name::new(key)?, Query::Entity(Action::CancelJob(name.into()))).await
+    }
+
+    /// Ends the pause of the [failed message](crate::inspect::FailedMessage) `id`. Returns whether
+    /// that message still waits.
+    pub async fn retry_message(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        id: &str,
+    ) -> Result<bool> {
+        let action = Action::Repair { message: parse_id(id), discards: false };
+        self.ask(Name::new(key)?, Query::Entity(action)).await
+    }
+
+    /// Like [`retry_message`](Self::retry_message), but removes the message. **It never takes
+    /// effect, and its sender gets no reply.** The later messages of that sender then run.
+    ///
+    /// If no member has the kind, this needs a node with the store.
+    /// After a failover, the result can be `false` although this operation has removed the message.
+    pub async fn discard_message(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        id: &str,
+    ) -> Result<bool> {
+        let key = Name::new(key)?;
+        let message = parse_id(id);
+        if self.is_in_use() || !self.node.is_ready() {
+            return self.ask(key, Query::Entity(Action::Repair { message, discards: true })).await;
+        }
+        let row = (&*self.kind, Key::new(key.as_bytes()), message);
+        let deadline = self.node.runtime().now() + self.timeout;
+        Ok(stranded::discard(&self.node, &*self.store()?, row, deadline).await?)
+    }
+
+    /// Prepares the creation of an entity with this state and these timers. Without a `version`,
+    /// the state has that of this node. A timer can name a private method. Nothing is written yet.
+    pub fn import(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        version: Option<u32>,
+        state: Blob,
+        timers: Vec<StoredTimer>,
+    ) -> Result<EntityImport> {
+        EntityImport::new(self, Name::new(key)?, version, state, timers)
+    }
+
+    /// Prepares the deletion of all entities of a kind that no member has. Nothing is written yet.
+    pub fn delete_kind(&self) -> Result<KindDeletion> {
+        KindDeletion::new(self)
+    }
+
+    /// Turns a refusal into an error.
+    async fn edit(&self, key: Name, edit: &Edit) -> Result<Verdict> {
+        check_write(&self.kind, "edit", false)?;
+        let edit = encode(edit).expect("an edit has only plain fields");
+        match self.ask(key, Query::Entity(Action::Edit(edit.into()))).await? {
+            Verdict::Stale => Err(EntityAdminError::Stale),
+            Verdict::Invalid(reason) => Err(EntityAdminError::invalid("state", reason)),
+            verdict @ (Verdict::Done | Verdict::Needless | Verdict::Cleared) => Ok(verdict),
+        }
+    }
+
+    async fn ask<T: Data>(&self, key: Name, query: Query) -> Result<T> {
+        Ok(entity::operation(&self.node, &self.kind, Ok(key), query).timeout(self.timeout).await?)
+    }
+
+    fn code(&self) -> Result<Arc<EntityKind>> {
+        let kind = ShardDriver::of(&self.node).and_then(|driver| driver.kind(&self.kind).cloned());
+        kind.ok_or_else(|| EntityAdminError::UnknownKind(self.kind.clone()))
+    }
+
+    fn store(&self) -> Result<Arc<dyn Store>> {
+        let store = self.node.entity_store();
+        store
+            .store()
+            .filter(|_| !store.standing().has_wrong_store())
+            .ok_or(EntityAdminError::NoStore)
+    }
+
+    fn shard_of(&self, key: &Key) -> Shard {
+        let count = self.node.entity_store().shards();
+        Shard::new(&self.kind, key.shard(count), count)
+    }
+
+    fn shards(&self) -> Vec<Shard> {
+        let count = self.node.entity_store().shards();
+        (0..count).map(|number| Shard::new(&self.kind, number, count)).collect()
+    }
+
+    async fn limited<T>(
+        &self,
+        operation: impl Future<Output = std::result::Result<T, StoreError>>,
+    ) -> Result<T> {
+        let deadline = self.node.runtime().now() + self.timeout;
+        let result = store_calls::limited(&self.node, deadline, operation).await;
+        result.map_err(|failure| EntityAdminError::Store(failure.to_string()))
+    }
+}

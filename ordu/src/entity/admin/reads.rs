@@ -1,0 +1,159 @@
+//! Reads entities from the store.
+
+use std::cmp::Reverse;
+
+use ordu_core::entity::{Pending, Rows, WaitingMessage};
+use ordu_core::{Blob, Map, Name, NameError};
+
+use crate::collections::entry_number;
+use crate::collections::stored::StoredCollection;
+use crate::encoding::encode;
+use crate::entity::admin::stored::{StoredEntity, StoredEntry, StoredState};
+use crate::entity::admin::{EntityAdmin, Result};
+use crate::entity::decoded::Decoded;
+use crate::store::{Key, Read, Selection};
+
+const PAGE_MAX: usize = 1_000;
+const MESSAGES_SHOWN: usize = 100;
+
+/// So many records share an operation of the store. Each can have megabytes.
+const RECORDS_AT_ONCE: usize = 32;
+
+/// A backlog counts so many rows in all shards together.
+const BACKLOG_MAX: usize = 16_384;
+
+/// Which entries [`EntityAdmin::entries`] reads.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Entries {
+    /// Those with the lowest keys.
+    First,
+    /// Those that follow this [raw key](StoredEntry::raw_key).
+    After(Blob),
+    /// Those with the highest keys.
+    Last,
+}
+
+/// The entities with messages or with jobs, from [`EntityAdmin::backlog`].
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// Each entity with the number of its rows. The highest is first.
+    pub entities: Vec<(Name, usize)>,
+    /// Whether there are no others. Each shard counts only its share of 16,384 rows.
+    pub is_complete: bool,
+}
+
+impl EntityAdmin {
+    /// Returns the keys of up to `limit` entities with a state, and at most 1,000. They follow
+    /// `after` in the order of their hashes. An empty page is the end.
+    pub async fn keys(&self, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
+        let store = self.store()?;
+        let after = after.map(|after| Key::new(after.as_bytes()));
+        let keys =
+            self.limited(store.scan(&self.kind, after.as_ref(), limit.min(PAGE_MAX))).await?;
+        Ok(keys.iter().flat_map(|key| Name::new(key.bytes().clone())).collect())
+    }
+
+    /// Reads the state, the timers, the jobs and the first 100 messages of an entity.
+    pub async fn read(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+    ) -> Result<StoredEntity> {
+        Ok(self.read_all(&[Name::new(key)?]).await?.pop().expect("a store answers each read"))
+    }
+
+    /// Like [`read`](Self::read), with one round trip for 32 entities.
+    pub async fn read_all(&self, keys: &[Name]) -> Result<Vec<StoredEntity>> {
+        let store = self.store()?;
+        let range = WaitingMessage::rows();
+        let inbox = Selection::Range { range, is_reversed: false, limit: MESSAGES_SHOWN };
+        let mut entities = Vec::new();
+        for keys in keys.chunks(RECORDS_AT_ONCE) {
+            let record = Selection::One(Blob::default());
+            let both = |key| [&record, &inbox].map(|rows| self.read_of(key, rows.clone()));
+            let reads = Vec::from_iter(keys.iter().flat_map(both));
+            let mut pages = self.limited(store.read(&reads)).await?.into_iter();
+            for key in keys {
+                let mut next = || pages.next().expect("a store answers each read");
+                let record = next().into_bytes();
+                let messages = Rows::from_page(&inbox, next().rows);
+                entities.push(StoredEntity::new(key.clone(), record, messages));
+            }
+        }
+        Ok(entities)
+    }
+
+    /// Returns why the release of this node cannot decode `state`; `None` if it can.
+    pub fn check(&self, state: &StoredState) -> Option<String> {
+        self.decode(state).err()
+    }
+
+    /// Returns entries of a map or a log in the `state` of the entity `key`, in their order: up to
+    /// `limit`, 1,000 and about 256 KiB. An empty page is the end. A later turn can have changed them.
+    pub async fn entries(
+        &self,
+        key: &Name,
+        state: &StoredState,
+        collection: &StoredCollection,
+        which: Entries,
+        limit: usize,
+    ) -> Result<Vec<StoredEntry>> {
+        let rows = state.generation().collection(collection.id());
+        let mut range = collection.rows(state.generation());
+        if let Entries::After(raw_key) = &which {
+            range.start = range.start.max(rows.row(&[raw_key, &[0][..]].concat()));
+        }
+        if range.is_empty() || collection.entries() == 0 {
+            return Ok(Vec::new());
+        }
+        let is_reversed = which == Entries::Last;
+        let selection = Selection::Range { range, is_reversed, limit: limit.clamp(1, PAGE_MAX) };
+        let pages = self.limited(self.store()?.read(&[self.read_of(key, selection)])).await?;
+
+        let is_log = collection.numbers().is_some();
+        let decoded = if is_log { None } else { self.decode(state).ok() };
+        let key_of = |raw_key: &[u8]| {
+            if is_log {
+                return encode(&entry_number(raw_key)?).ok().map(Blob::from);
+            }
+            let decoded = decoded.as_ref()?;
+            let keys = decoded.codec_of(collection)?.keys?;
+            decoded.run(|| (keys.to_value)(raw_key)).ok()
+        };
+        let entry = |(row, value)| {
+            let raw_key = rows.key(&row);
+            StoredEntry { key: key_of(raw_key), raw_key: raw_key.into(), value }
+        };
+        let mut entries = Vec::from_iter(pages.into_iter().flat_map(|page| page.rows).map(entry));
+        if is_reversed {
+            entries.reverse();
+        }
+        Ok(entries)
+    }
+
+    /// Finds the entities that have messages or jobs, in one round trip. It reads no other entity.
+    pub async fn backlog(&self, pending: Pending) -> Result<Backlog> {
+        let shards = self.shards();
+        let limit = BACKLOG_MAX / shards.len();
+        let queries = Vec::from_iter(shards.iter().map(|shard| pending.query(shard, limit)));
+        let pages = self.limited(self.store()?.due(&queries)).await?;
+        let is_complete = pages.iter().all(|page| page.len() < limit);
+        let mut counts = Map::<Name, usize>::new();
+        for key in pages.iter().flatten().flat_map(|row| Name::new(row.key.bytes().clone())) {
+            *counts.get_or_default(key) += 1;
+        }
+        let mut entities = Vec::from_iter(counts);
+        entities.sort_by_key(|(_, count)| Reverse(*count));
+        Ok(Backlog { entities, is_complete })
+    }
+
+    fn decode(&self, state: &StoredState) -> std::result::Result<Decoded, String> {
+        let kind = self.code().map_err(|error| error.to_string())?;
+        Decoded::new(&self.node, &kind, state.generation(), Some(state.packed()))
+    }
+
+    fn read_of(&self, name: &Name, rows: Selection) -> Read {
+        let key = Key::new(name.as_bytes());
+        Read { shard: self.shard_of(&key), key, rows }
+    }
+}
