@@ -1,11 +1,13 @@
 //! The connections. An operation owns its socket and polls it, so a dropped operation closes it.
 //! The usual pools would hand that connection out again, while it still waits for its answer.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::store::StoreError;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::timeout;
 use tokio_postgres::{Client, Error};
 
 use crate::connection::Connection;
@@ -13,11 +15,17 @@ use crate::connector::Connector;
 
 const DEFAULT_SIZE: usize = 6;
 
+/// How long an operation without a new connection waits for one that is in use.
+const SHARING_WAIT: Duration = Duration::from_secs(1);
+
 pub(crate) struct Pool {
     connector: Connector,
     /// Each running operation holds one.
     permits: Semaphore,
     idle: Mutex<Vec<Connection>>,
+    /// Each operation with a connection holds a clone.
+    busy: Arc<()>,
+    returned: Notify,
 }
 
 /// Closes the idle connections when it is dropped. They probably share the fate of a failed one,
@@ -26,7 +34,13 @@ struct Suspicion<'a>(&'a Pool);
 
 impl Pool {
     pub(crate) fn new(connector: Connector) -> Self {
-        Self { connector, permits: Semaphore::new(DEFAULT_SIZE), idle: Mutex::default() }
+        Self {
+            connector,
+            permits: Semaphore::new(DEFAULT_SIZE),
+            idle: Mutex::default(),
+            busy: Arc::default(),
+            returned: Notify::new(),
+        }
     }
 
     pub(crate) fn connector_mut(&mut self) -> &mut Connector {
@@ -57,13 +71,34 @@ impl Pool {
     ) -> Result<T, StoreError> {
         let mut connection = match self.reuse() {
             Some(connection) => connection,
-            None => self.connector.connect().boxed().await?,
+            None => self.connect().boxed().await?,
         };
+        let _busy = Arc::clone(&self.busy);
         let suspicion = Suspicion(self);
         let result = connection.run(operation).await?;
         std::mem::forget(suspicion);
         self.idle().push(connection);
+        self.returned.notify_one();
         Ok(result)
+    }
+
+    /// A server at its limit refuses a further connection, and still serves the open ones.
+    async fn connect(&self) -> Result<Connection, StoreError> {
+        let error = match self.connector.connect().await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
+        };
+        let share = async {
+            loop {
+                let is_busy = 1 < Arc::strong_count(&self.busy);
+                let connection = self.reuse();
+                if connection.is_some() || !is_busy {
+                    return connection;
+                }
+                self.returned.notified().await;
+            }
+        };
+        timeout(SHARING_WAIT, share).await.ok().flatten().ok_or(error)
     }
 
     fn reuse(&self) -> Option<Connection> {

@@ -62,7 +62,8 @@ impl Parameters {
                 parameters.values.insert((*name).into(), value);
             }
         }
-        parameters.read_url(url).ok_or_else(malformed)?;
+        // A URL from a file of secrets often ends with a line break.
+        parameters.read_url(url.trim()).ok_or_else(malformed)?;
         Ok(parameters)
     }
 

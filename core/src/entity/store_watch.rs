@@ -26,6 +26,10 @@ const UNFIT_TICKS: u32 = 5;
 /// For so many ticks, a node stays doubtful after an answer.
 const RECOVERY_TICKS: u32 = 5;
 
+/// A way flaps after so many failed probes, until so many succeed in a row.
+const FLAPPING_FAILURES: u32 = 4;
+const STEADY_PROBES: u32 = 3;
+
 /// One probe waits for a slow store. After some ticks, short ones pass a connection that hangs.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
@@ -44,6 +48,7 @@ pub struct StoreWatch {
     last_tick: Option<Time>,
     silent_ticks: u32,
     recovery_ticks: u32,
+    flapping: Flapping,
     /// A probe has the number of its tick.
     ticks: u64,
     /// The number of the last probe with an answer.
@@ -69,8 +74,8 @@ pub enum Obstacle {
     /// No probe has an answer yet, or the store has notes of nodes that may still run.
     #[error("this node still checks whether other nodes use it")]
     Unchecked,
-    /// No operation has succeeded quickly for 2 s.
-    #[error("it has answered no operation of this node within 1.5 s lately")]
+    /// No write has succeeded quickly for 2 s, or the way to the store flaps.
+    #[error("the writes of this node have failed lately, or have taken over 1.5 s")]
     OutOfReach,
     /// A side of the [rivals](StoreWatch::rivals) keeps the shards.
     #[error("nodes that this one cannot reach use it too, and keep the shards")]
@@ -88,6 +93,7 @@ impl StoreWatch {
             last_tick: None,
             silent_ticks: 0,
             recovery_ticks: 0,
+            flapping: Flapping::default(),
             ticks: 0,
             answered: 0,
             long_probe: None,
@@ -104,7 +110,7 @@ impl StoreWatch {
             self.silent_ticks = self.silent_ticks.saturating_add(1);
         }
         self.recovery_ticks = self.recovery_ticks.saturating_sub(1);
-        if DOUBTFUL_TICKS <= self.silent_ticks {
+        if DOUBTFUL_TICKS <= self.silent_ticks || self.flapping.is_suspected() {
             self.recovery_ticks = RECOVERY_TICKS;
         }
     }
@@ -122,7 +128,7 @@ impl StoreWatch {
         };
         let number = *place.insert(self.ticks);
         let up = up.iter().copied().collect();
-        let is_able = is_able && self.silent_ticks < UNFIT_TICKS;
+        let is_able = is_able && !self.is_out_of_reach();
         let heartbeat = self.sides.heartbeat(number, own, &up, is_able);
         Some(Probe { number, own, up, heartbeat, timeout })
     }
@@ -131,13 +137,18 @@ impl StoreWatch {
     pub fn handle_probe(&mut self, probe: Probe, notes: Option<Vec<(u64, Blob)>>) {
         self.long_probe.take_if(|number| *number == probe.number);
         self.short_probe.take_if(|number| *number == probe.number);
-        if let Some(notes) = notes.filter(|_| self.answered < probe.number) {
+        if probe.number < self.answered {
+            return;
+        }
+        self.flapping.record(notes.is_some());
+        if let Some(notes) = notes {
             self.answered = probe.number;
             self.sides.handle_notes(probe.own, &probe.up, notes);
         }
     }
 
-    /// Records that an operation has succeeded after `latency`. That includes the probes.
+    /// Records that a probe, or a commit with writes, has succeeded after `latency`. A read does not
+    /// count, because a node that can only read cannot serve.
     pub fn handle_success(&mut self, latency: Duration) {
         if latency < LATENCY_MAX {
             self.silent_ticks = 0;
@@ -151,7 +162,7 @@ impl StoreWatch {
 
     /// Returns why the node is not ready.
     pub fn obstacle(&self) -> Option<Obstacle> {
-        if UNFIT_TICKS <= self.silent_ticks {
+        if self.is_out_of_reach() {
             Some(Obstacle::OutOfReach)
         } else if self.may_own() {
             None
@@ -176,6 +187,43 @@ impl StoreWatch {
     /// Returns the sorted nodes that use the store, but are not connected with this one.
     pub fn rivals(&self) -> &[NodeId] {
         self.sides.rivals()
+    }
+
+    fn is_out_of_reach(&self) -> bool {
+        UNFIT_TICKS <= self.silent_ticks || self.flapping.is_certain()
+    }
+}
+
+/// Notices probes that fail again and again, although some succeed between them. It counts since
+/// the last [`STEADY_PROBES`] successes in a row.
+#[derive(Debug, Default)]
+struct Flapping {
+    failures: u32,
+    successes_in_a_row: u32,
+    /// Whether a failure has followed a failure and a success.
+    has_relapsed: bool,
+}
+
+impl Flapping {
+    fn record(&mut self, is_success: bool) {
+        if is_success {
+            self.successes_in_a_row = self.successes_in_a_row.saturating_add(1);
+        } else {
+            self.has_relapsed |= 0 < self.failures && 0 < self.successes_in_a_row;
+            self.failures = self.failures.saturating_add(1);
+            self.successes_in_a_row = 0;
+        }
+        if STEADY_PROBES <= self.successes_in_a_row {
+            *self = Self::default();
+        }
+    }
+
+    fn is_suspected(&self) -> bool {
+        self.has_relapsed
+    }
+
+    fn is_certain(&self) -> bool {
+        self.has_relapsed && FLAPPING_FAILURES <= self.failures
     }
 }
 

@@ -66,9 +66,13 @@ fn begin_probe(node: &Node, driver: &Arc<ShardDriver>) {
 
 async fn send(node: Node, driver: Arc<ShardDriver>, probe: Probe) {
     let store = node.entity_store();
-    let deadline = node.runtime().now() + probe.timeout();
+    let began = node.runtime().now();
+    let deadline = began + probe.timeout();
     let heartbeat = ShardDriver::store(&driver).heartbeat(probe.heartbeat());
     let notes = store_calls::limited(&node, deadline, heartbeat).await;
+    if notes.is_ok() {
+        store.standing().record_success(node.runtime().now().since(began));
+    }
     store.gauges().set_check_failure(notes.as_ref().err().map(ToString::to_string));
     store.standing().with_watch(|watch| watch.handle_probe(probe, notes.ok()));
     if !store.standing().may_own() {

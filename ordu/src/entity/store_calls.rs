@@ -25,6 +25,7 @@ pub(super) async fn run(
             Operation::Due(queries) => store.due(queries).await.map(Answer::Due),
         }
     };
+    let began = node.runtime().now();
     let began_in_outage = node.entity_store().standing().obstacle() == Some(Obstacle::OutOfReach);
     let answer = select! {
         biased;
@@ -33,6 +34,7 @@ pub(super) async fn run(
     };
     let records = written_records(attempt);
     if 0 < records {
+        node.entity_store().standing().record_success(node.runtime().now().since(began));
         let latency = node.runtime().now().since(attempt.since);
         node.entity_store().gauges().count_commit(latency, records);
     }
@@ -51,19 +53,14 @@ pub(super) fn written_records(attempt: &Attempt) -> usize {
     writes.filter(|(id, _)| id.is_record() && !id.key.bytes().is_empty()).count()
 }
 
-/// Turns a panic or an endless wait of the store into a failure, and logs each failure. Each
-/// success shows that the node reaches the store.
+/// Turns a panic or an endless wait of the store into a failure, and logs each failure.
 pub(super) async fn limited<T>(
     node: &Node,
     deadline: Time,
     operation: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, Failure> {
-    let began = node.runtime().now();
     let error = match node.scheduler().limit(deadline, pin!(catch_future(operation))).await {
-        Some(Ok(Ok(result))) => {
-            node.entity_store().standing().record_success(node.runtime().now().since(began));
-            return Ok(result);
-        }
+        Some(Ok(Ok(result))) => return Ok(result),
         Some(Ok(Err(error))) => Failure::Error(error.to_string()),
         Some(Err(text)) => Failure::Error(format!("it panicked: {text}")),
         // The node has stopped.

@@ -39,8 +39,16 @@ pub enum Fault {
     Delay(Duration),
     /// The operation fails without an effect.
     Refuse,
+    /// Like `Refuse` if the operation writes. A read succeeds at once.
+    ReadOnly,
     /// The operation fails at once, and takes effect after this time.
     LoseAnswer(Duration),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Access {
+    Read,
+    Write,
 }
 
 #[derive(Clone, Default)]
@@ -97,12 +105,16 @@ impl MemoryStore {
 
     async fn run<T: Send + 'static>(
         &self,
+        access: Access,
         operation: impl FnOnce(&mut MemoryTables) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let Some(FaultSource { runtime, next }) = &self.faults else {
             return Ok(operation(&mut lock(&self.content)));
         };
-        let Some(fault) = next() else { return Ok(operation(&mut lock(&self.content))) };
+        let applies = |fault: &Fault| *fault != Fault::ReadOnly || access == Access::Write;
+        let Some(fault) = next().filter(applies) else {
+            return Ok(operation(&mut lock(&self.content)));
+        };
         let (Fault::Delay(delay) | Fault::LoseAnswer(delay)) = fault else {
             return Err(StoreError::new("the test has refused the operation"));
         };
@@ -220,7 +232,7 @@ fn lowest_key() -> Key {
 impl Store for MemoryStore {
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
         let proposed = proposed.clone();
-        self.run(|content| content.manifest.get_or_insert(proposed).clone()).await
+        self.run(Access::Write, |content| content.manifest.get_or_insert(proposed).clone()).await
     }
 
     async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
@@ -230,22 +242,31 @@ impl Store for MemoryStore {
             "a batch opens each shard once"
         );
         let shards = shards.to_vec();
-        self.run(move |content| content.open(shards, step)).await
+        self.run(Access::Write, move |content| content.open(shards, step)).await
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
         let reads = reads.to_vec();
-        self.run(move |content| reads.iter().map(|read| content.read(read)).collect()).await
+        self.run(Access::Read, move |content| reads.iter().map(|read| content.read(read)).collect())
+            .await
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
         let commits = commits.to_vec();
-        self.run(|content| commits.into_iter().map(|commit| content.commit(commit)).collect()).await
+        let only_checks = commits.iter().all(|commit| commit.writes.is_empty());
+        let access = if only_checks { Access::Read } else { Access::Write };
+        self.run(access, |content| {
+            commits.into_iter().map(|commit| content.commit(commit)).collect()
+        })
+        .await
     }
 
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
         let queries = queries.to_vec();
-        self.run(move |content| queries.iter().map(|query| content.due(query)).collect()).await
+        self.run(Access::Read, move |content| {
+            queries.iter().map(|query| content.due(query)).collect()
+        })
+        .await
     }
 
     async fn scan(
@@ -256,7 +277,7 @@ impl Store for MemoryStore {
     ) -> Result<Vec<Key>, StoreError> {
         let kind = Arc::from(kind);
         let after = after.cloned();
-        self.run(move |content| content.scan(&kind, after, limit)).await
+        self.run(Access::Read, move |content| content.scan(&kind, after, limit)).await
     }
 
     async fn export(
@@ -269,12 +290,12 @@ impl Store for MemoryStore {
             let rows = content.rows.range((start, Unbounded)).take(limit);
             rows.map(|(id, row)| (id.clone(), row.clone())).collect()
         };
-        self.run(find).await
+        self.run(Access::Read, find).await
     }
 
     async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
         let heartbeat = heartbeat.clone();
-        self.run(|content| content.heartbeat(heartbeat)).await
+        self.run(Access::Write, |content| content.heartbeat(heartbeat)).await
     }
 }
 

@@ -132,9 +132,30 @@ async fn assert_counts(node: &Node, expected: u64) {
     assert_eq!(counts, vec![Ok(expected); 32]);
 }
 
+/// No outage lasts long enough to count alone.
+#[tokio::test(start_paused = true)]
+async fn flapping_way_to_the_store_moves_shards_unless_all_nodes_have_it() {
+    let down = Some(Fault::Refuse);
+    for (faults, shards) in [([down, None, None], [0, 3, 3]), ([down; 3], [2; 3])] {
+        let cluster = Cluster::new().await;
+        for round in 0..10 {
+            cluster.set_faults(faults);
+            sleep(Duration::from_millis(1_500)).await;
+            cluster.set_faults([None; 3]);
+            sleep(Duration::from_millis(500)).await;
+            if 0 < round {
+                assert_eq!(cluster.shards(), shards);
+                assert_eq!(cluster.readiness().await, faults.map(|fault| fault.is_none()));
+            }
+        }
+        pass(2).await;
+        assert_eq!(cluster.readiness().await, [true; 3]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn node_that_loses_the_store_fails_no_call() {
-    for fault in [Fault::Refuse, HANG, Fault::Delay(Duration::from_secs(2))] {
+    for fault in [Fault::Refuse, Fault::ReadOnly, HANG, Fault::Delay(Duration::from_secs(2))] {
         let cluster = Cluster::new().await;
         assert_counts(&cluster.nodes[1], 1).await;
 

@@ -78,6 +78,15 @@ async fn pool_has_its_size_and_one_connection_serves_a_node() {
 }
 
 #[tokio::test]
+async fn operations_share_the_one_connection_that_the_server_allows() {
+    let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
+    server.sql("CREATE USER shop PASSWORD 'secret' CONNECTION LIMIT 1");
+    let store = Postgres::new(format!("{}?user=shop&password=secret\n", server.url()));
+    store.export(None, 1).await.unwrap();
+    try_join_all((0..3).map(|_| store.export(None, 1))).await.unwrap();
+}
+
+#[tokio::test]
 async fn node_follows_a_password_that_changes() {
     let Some(server) = TestServer::start(&[NO_FSYNC]) else { return };
     server.sql("CREATE USER shop SUPERUSER PASSWORD 'first'");

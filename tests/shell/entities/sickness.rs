@@ -112,7 +112,7 @@ fn draw(sick: usize, hosts: usize) -> Sickness {
         0..2 => Sickness::BrokenLink(peer),
         2 => Sickness::LastLink(peer),
         3 => Sickness::Isolation,
-        4 => Sickness::Store(Fault::Refuse),
+        4 => Sickness::Store([Fault::Refuse, Fault::ReadOnly][peer % 2]),
         5 => Sickness::Store(Fault::Delay(Duration::from_millis(1_200))),
         6 => Sickness::Store(Fault::Delay(8 * SECOND)),
         _ => Sickness::ClockAhead,

@@ -216,7 +216,7 @@ where
     pub(super) fn set_lasting_store_fault(&self, index: usize, fault: Option<Fault>) {
         let mut machine = self.machine(index);
         machine.lasting_store_fault = fault;
-        machine.disk.set_full(fault == Some(Fault::Refuse));
+        machine.disk.set_full(matches!(fault, Some(Fault::Refuse | Fault::ReadOnly)));
         let delay = if let Some(Fault::Delay(delay)) = fault { delay } else { Duration::ZERO };
         machine.disk.set_delay(delay);
     }
