@@ -136,19 +136,22 @@ impl StoreWatch {
     /// Ends `probe` with the notes that the store has returned, or with `None` after a failure.
     pub fn handle_probe(&mut self, probe: Probe, notes: Option<Vec<(u64, Blob)>>) {
         self.long_probe.take_if(|number| *number == probe.number);
-        self.short_probe.take_if(|number| *number == probe.number);
+        let is_short = self.short_probe.take_if(|number| *number == probe.number).is_some();
         if probe.number < self.answered {
             return;
         }
-        self.flapping.record(notes.is_some());
+        // A short probe also fails on a store that is steady, but slow.
+        if notes.is_some() || !is_short {
+            self.flapping.record(notes.is_some());
+        }
         if let Some(notes) = notes {
             self.answered = probe.number;
             self.sides.handle_notes(probe.own, &probe.up, notes);
         }
     }
 
-    /// Records that a probe, or a commit with writes, has succeeded after `latency`. A read does not
-    /// count, because a node that can only read cannot serve.
+    /// Records that a probe, or a commit with writes, has succeeded after `latency`. A read does
+    /// not count, because a node that can only read cannot serve.
     pub fn handle_success(&mut self, latency: Duration) {
         if latency < LATENCY_MAX {
             self.silent_ticks = 0;

@@ -47,8 +47,8 @@ pub struct KindStats {
     pub message_delay: Duration,
     /// The keys with the most turns a second. A rate can be too low by 2 % of all turns of a node.
     pub busiest: Vec<(Blob, f64)>,
-    /// The keys with the most bytes of state, timers and jobs, of those that their present owner has
-    /// used. The entries of maps and logs do not count.
+    /// The keys with the most bytes of state, timers and jobs, of those that their present owner
+    /// has used. The entries of maps and logs do not count.
     pub largest: Vec<(Blob, usize)>,
     /// The keys with a failing timer, job or message, or with a recent discarded turn, and why.
     pub failing: Vec<(Blob, String)>,

@@ -105,8 +105,8 @@ impl Client {
         self.read(self.send(request.with_header("Content-Type", "application/x-ndjson"))?)
     }
 
-    /// Passes each line of a response to `take`, with its text. With a `body`, the request is a POST.
-    /// Fails unless the lines have their end.
+    /// Passes each line of a response to `take`, with its text. With a `body`, the request is a
+    /// POST. Fails unless the lines have their end.
     pub(crate) fn stream(
         &self,
         route: &str,

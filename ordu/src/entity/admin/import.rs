@@ -29,11 +29,12 @@ pub enum EntryKey {
     Raw(Blob),
 }
 
-/// The creation of one entity, from [`EntityAdmin::import`]. It never changes an entity that exists.
+/// The creation of one entity, from [`EntityAdmin::import`]. It never changes an entity that
+/// exists.
 ///
 /// No call sees a part of the entity. One with up to 256 KiB takes a single turn. A larger one
-/// refuses its calls from its first turn to its last. If that import is dropped or fails, this lasts
-/// until another import finishes, or until the entity is deleted.
+/// refuses its calls from its first turn to its last. If that import is dropped or fails, this
+/// lasts until another import finishes, or until the entity is deleted.
 #[must_use = "the entity does not serve before `finish`"]
 pub struct EntityImport {
     admin: EntityAdmin,

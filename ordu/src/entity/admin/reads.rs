@@ -89,7 +89,8 @@ impl EntityAdmin {
     }
 
     /// Returns entries of a map or a log in the `state` of the entity `key`, in their order: up to
-    /// `limit`, 1,000 and about 256 KiB. An empty page is the end. A later turn can have changed them.
+    /// `limit`, 1,000 and about 256 KiB. An empty page is the end. A later turn can have changed
+    /// them.
     pub async fn entries(
         &self,
         key: &Name,

@@ -171,7 +171,8 @@ impl StoredState {
         &self.value
     }
 
-    /// Returns a hash of the state, by which [an edit](super::EntityAdmin::replace) notices a change.
+    /// Returns a hash of the state, by which [an edit](super::EntityAdmin::replace) notices a
+    /// change.
     pub fn tag(&self) -> u64 {
         tag_of(self.generation, &self.packed)
     }
