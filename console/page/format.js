@@ -7,6 +7,8 @@ const WALL_CLOCK_MS = 1e11;
 
 export const number = new Intl.NumberFormat("en").format;
 
+const NO_BREAK_SPACE = "\u00a0";
+
 export function count(amount, one, many = `${one}s`) {
   return `${number(amount)} ${amount === 1 ? one : many}`;
 }
@@ -22,7 +24,8 @@ export function duration(ms) {
 }
 
 export function moment(atMs, nowMs) {
-  return atMs < nowMs ? `${duration(nowMs - atMs)} ago` : `in ${duration(atMs - nowMs)}`;
+  const text = atMs < nowMs ? `${duration(nowMs - atMs)} ago` : `in ${duration(atMs - nowMs)}`;
+  return text.replaceAll(" ", NO_BREAK_SPACE);
 }
 
 export function time(ms) {

@@ -172,8 +172,9 @@ impl<'a> Audit<'a> {
     fn end(&mut self, result: Result<&str, &ApiError>) {
         match result {
             Ok(done) => {
-                self.log("the change is made", Some(done));
-                self.change.live.note_action(format!("{done} {}", self.subject()));
+                let action = format!("{done} {}", self.subject());
+                self.log("the change is made", Some(&action));
+                self.change.live.note_action(action);
             }
             Err(error) if error.code == ErrorCode::TimedOut || self.key.is_none() => return,
             Err(error) => self.log("the change is refused", Some(&format!("{:?}", error.code))),

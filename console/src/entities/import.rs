@@ -69,7 +69,7 @@ async fn run(
         result = result.and(import.count_next().await);
     }
     result.map_err(|ApiError { code, message }| {
-        let advice = "the entities so far stay, and a repeated import continues with the others";
+        let advice = "the entities so far stay; remove the cause, and repeat the import";
         ApiError::new(code, format!("{message}; {advice}"))
     })?;
     Ok((format!("imported {} entities of", import.tally.created), import.tally))

@@ -30,6 +30,7 @@ impl Cli {
     async fn run(&self, words: &str) -> (i32, String, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ordu"));
         command.args(words.split(' ')).env("ORDU_URL", &self.url).env("ORDU_TOKEN", self.token);
+        command.env("VISUAL", "true");
         let output = tokio::task::spawn_blocking(move || command.output()).await;
         let Output { status, stdout, stderr } = output.expect("no panic").expect("ordu starts");
         let text = |bytes| String::from_utf8(bytes).expect("the output is text");
@@ -186,6 +187,7 @@ async fn commands_show_and_repair_an_entity() {
     let edit = format!("edit room 1&2 --file {} --{}", file.path().display(), tag.trim());
     assert_eq!(cli.text(&edit).await, "replaced the state of room 1&2\n");
     assert_eq!(cli.run(&edit).await.0, 1);
+    assert!(cli.run("edit room 1&2").await.2.contains("saved no change"));
     assert_eq!(cli.json("call room 1&2 guest").await["reply"], "Eve\u{1b}\u{9b}");
 
     cli.text("cancel room 1&2 timer leave").await;

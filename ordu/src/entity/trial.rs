@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::entity::EntityRecord;
+use ordu_core::entity::{EntityRecord, PackedState};
 use ordu_core::{Blob, Map};
 
 use crate::collections::listing::Listing;
@@ -14,6 +14,7 @@ use crate::entity::decoded::Decoded;
 use crate::entity::kind::EntityKind;
 use crate::entity::store_calls;
 use crate::node::Node;
+use crate::process::state::UNFINISHED_IMPORT;
 use crate::store::{Key, Read, Selection, Shard, Store, StoreError};
 use crate::telemetry::problem::Problem;
 
@@ -128,5 +129,8 @@ async fn decode_sample(
 
 fn decode_record(node: &Node, kind: &EntityKind, bytes: &Blob) -> Result<Decoded, String> {
     let record = EntityRecord::decode(bytes)?;
-    Decoded::new(node, kind, record.generation(), record.state())
+    // A cut import says nothing about this release.
+    let is_whole =
+        |state: &&Blob| !PackedState::decode(state).is_ok_and(|it| it.kind() == UNFINISHED_IMPORT);
+    Decoded::new(node, kind, record.generation(), record.state().filter(is_whole))
 }

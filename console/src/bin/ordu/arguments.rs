@@ -132,7 +132,7 @@ fn entity_changes() -> [Command; 7] {
         ),
         of_entity("retry", "End the pause of a failed timer, job or message").args(work()),
         of_entity("cancel", "Cancel a timer, a job or a message").args(work()),
-        of_entity("delete", "Delete the state, the entries and the timers of an entity").arg(yes()),
+        of_entity("delete", "Delete an entity, but not its jobs and messages").arg(yes()),
         of_kind("delete-kind", "Delete all entities of a kind that no member has").arg(yes()),
         of_kind("import", "Create the missing entities of an export")
             .arg(Arg::new("file").default_value("-").help("The JSON lines; - is standard input")),

@@ -64,17 +64,22 @@ impl Run<'_> {
         let (old, tag) = self.read_state()?;
         // Only its owner can read the file.
         let file = tempfile::Builder::new().prefix("ordu-").suffix(".json").tempfile()?;
-        fs::write(&file, format!("{old:#}\n"))?;
+        let shown = format!("{old:#}\n");
+        fs::write(&file, &shown)?;
         loop {
             run_editor(file.path())?;
-            let result = parse(&*fs::read(&file)?).and_then(|new| self.replace(&new, &tag));
+            let edited = fs::read(&file)?;
+            if edited == shown.as_bytes() {
+                return Err(Failure::Unmet("the editor has saved no change".into()));
+            }
+            let result = parse(&*edited).and_then(|new| self.replace(&new, &tag));
             match result {
                 Err(mistake) if mistake.exit_status() == 2 && io::stdin().is_terminal() => {
                     confirm(&format!("{mistake}. Edit it again?"))?;
                 }
                 Err(failure) => {
                     let (_, path) = file.keep().map_err(io::Error::from)?;
-                    writeln!(io::stderr(), "your text is in {}", path.display())?;
+                    writeln!(io::stderr(), "your text for the tag {tag} is in {}", path.display())?;
                     return Err(failure);
                 }
                 Ok(()) => return Ok(()),
@@ -95,7 +100,8 @@ impl Run<'_> {
 
     pub(crate) fn delete(&self) -> Result<(), Failure> {
         if !self.options.get_flag("yes") {
-            confirm(&format!("Delete {} {} for good?", self.value("kind"), self.value("key")))?;
+            let [kind, key] = ["kind", "key"].map(|name| self.value(name));
+            confirm(&format!("Its jobs and messages stay. Delete {kind} {key} for good?"))?;
         }
         self.repair(&Repair::Delete)
     }

@@ -206,9 +206,11 @@ pub(crate) fn line(text: &str) -> String {
     harmless(text) + "\n"
 }
 
-/// Replaces control characters. Text from the cluster must not send commands to the terminal.
+/// Replaces control characters. Text from the cluster must not send commands to the terminal, or
+/// change the direction of its line.
 fn harmless(text: &str) -> String {
-    text.replace(char::is_control, " ")
+    let sets_direction = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.replace(|c: char| c.is_control() || sets_direction(c), " ")
 }
 
 /// Aligns the columns. An empty cell shows a dash.

@@ -95,10 +95,10 @@ async fn edited(admin: &EntityAdmin, field: &str, value: Value) -> (u64, Vec<u8>
     (state.tag(), rmp_serde::to_vec(&fields).unwrap())
 }
 
-/// Begins meter 2 as a copy of meter 1, with its first `readings`.
-async fn begin_copy(admin: &EntityAdmin, readings: usize) -> EntityImport {
+/// Begins the meter `key` as a copy of meter 1, with its first `readings`.
+async fn begin_copy(admin: &EntityAdmin, key: &str, readings: usize) -> EntityImport {
     let state = admin.read("1").await.unwrap().state.unwrap();
-    let mut import = admin.import("2", None, state.value().clone(), Vec::new()).unwrap();
+    let mut import = admin.import(key, None, state.value().clone(), Vec::new()).unwrap();
     for (key, value) in entries(admin, "1").await.into_iter().take(readings) {
         import = import.add("/readings", EntryKey::Raw(key), value).await.unwrap();
     }
@@ -219,20 +219,32 @@ async fn failed_timer_fires_at_once_after_a_correction_and_a_retry() {
 async fn large_import_serves_no_call_before_its_end_and_leaves_no_row_of_an_earlier_one() {
     let (world, node, admin) = lone_node().await;
     meter(&node, "1").fill(2_000_000, 1_000).await.unwrap();
-    let error = begin_copy(&admin, 999).await.finish().await.unwrap_err();
+    let error = begin_copy(&admin, "2", 999).await.finish().await.unwrap_err();
     assert_eq!(error.to_string(), "invalid entries: /readings has got 999 of 1000");
     let error = meter(&node, "2").add(1).await.unwrap_err();
     assert!(error.to_string().contains("repeat the import"), "{error}");
     meter(&node, "2").add(5).send().await.unwrap();
 
-    let overtaken = begin_copy(&admin, 1_000).await;
-    assert_eq!(begin_copy(&admin, 1_000).await.finish().await, Ok(true));
+    let overtaken = begin_copy(&admin, "2", 1_000).await;
+    assert_eq!(begin_copy(&admin, "2", 1_000).await.finish().await, Ok(true));
     assert_eq!(overtaken.finish().await, Err(EntityAdminError::Stale));
     pass(70).await;
-    assert_eq!(begin_copy(&admin, 1_000).await.finish().await, Ok(false));
+    assert_eq!(begin_copy(&admin, "2", 1_000).await.finish().await, Ok(false));
     assert_eq!(meter(&node, "2").add(0).await, Ok(17));
     assert!(entries(&admin, "2").await == entries(&admin, "1").await);
     assert_eq!(world.rows().await, 2_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cut_imports_keep_no_node_from_getting_ready() {
+    let (world, node, admin) = lone_node().await;
+    meter(&node, "1").fill(2_000_000, 1_000).await.unwrap();
+    for key in ["2", "3"] {
+        begin_copy(&admin, key, 999).await.finish().await.unwrap_err();
+    }
+    let newcomer = world.node("b").entity::<Meter>(()).seeds(["a"]).start().await.unwrap();
+    pass(30).await;
+    assert!(newcomer.is_ready());
 }
 
 #[tokio::test(start_paused = true)]
