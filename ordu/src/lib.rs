@@ -93,7 +93,7 @@ pub mod fuzz {
 /// What `ordu-sim` needs to watch and to repeat the work of processes.
 #[doc(hidden)]
 pub mod simulation {
-    pub use crate::builder::sandbox::{Sandbox, entity_sandbox, idle_node, process_sandbox};
+    pub use crate::builder::sandbox::{Sandbox, WAITS, entity_sandbox, idle_node, process_sandbox};
     pub use crate::builder::sandbox_rows::SandboxRows;
     pub use crate::encoding::message::parts_of;
     pub use crate::encoding::parts::digest;

@@ -1,5 +1,7 @@
 //! A simulated Ordu cluster that is determined by one seed.
 //!
+//! To test your own processes, see the module `kit`. It needs none of the default features.
+//!
 //! A [`World`] contains several machines and the network between them. Each machine has a node of
 //! `ordu-core`, its own clocks and model processes. The network can delay, lose and repeat frames,
 //! and links can be cut. The world is a single value that runs in one thread on virtual time. One
@@ -29,7 +31,7 @@
 //!
 //! A [`World`] drives the state machines alone, step by step. Every promise is checked at every
 //! step, every fault is available, and thousands of clusters take minutes. It does not cover the
-//! shell: tasks, mailboxes, timers, sockets and cryptography.
+//! shell: tasks, mailboxes, timers, sockets and cryptography. It needs the feature `world`.
 //!
 //! With the feature `madsim` and `--cfg madsim`, the module `kit` runs complete nodes with real
 //! processes, on both transports and a simulated runtime. It checks what users and processes
@@ -43,6 +45,7 @@
 //! `ORDU_SEED_BASE` sets the first seed, and `ORDU_SEED` selects a single seed.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(not(feature = "world"), allow(dead_code, reason = "the tiers share `base` and `plan`"))]
 
 #[cfg(all(feature = "madsim", not(madsim)))]
 compile_error!(
@@ -53,22 +56,30 @@ compile_error!(
 mod base;
 #[cfg(all(feature = "madsim", madsim))]
 pub mod embedding;
+#[cfg(feature = "world")]
 pub mod fuzz;
+#[cfg(feature = "world")]
 pub mod invariants;
 #[cfg(all(feature = "madsim", madsim))]
 pub mod kit;
 #[cfg(feature = "console")]
 pub mod page;
 pub mod plan;
+#[cfg(feature = "world")]
 mod run;
+#[cfg(feature = "world")]
 mod search;
 #[cfg(all(feature = "madsim", madsim))]
 pub mod shell;
+#[cfg(feature = "world")]
 mod state;
+#[cfg(feature = "world")]
 mod world;
 
+#[cfg(feature = "world")]
 pub use crate::base::behaviour::{Behaviour, Replies, Starting};
 pub use crate::base::host::{Host, N1, N2, N3, N4, N5};
+#[cfg(feature = "world")]
 pub use crate::base::machine::{Machine, MachineMaker};
 pub use crate::base::network::byzantine::Byzantine;
 pub use crate::base::network::tampering::{Tamper, TamperedMessage};
@@ -78,13 +89,23 @@ pub use crate::base::pace::Pace;
 pub use crate::base::seeds::{SEED_BASE_VARIABLE, SEED_FACTOR_VARIABLE, SEED_VARIABLE, seeds};
 pub use crate::base::shorthands::{name, named, register, scope, spec};
 pub use crate::base::verdict::{Class, Verdict, Violation};
+#[cfg(feature = "world")]
 pub use crate::invariants::marks::{Mark, Marks};
+#[cfg(feature = "world")]
 pub use crate::run::{Report, Tally, replay, run, run_traced};
+#[cfg(feature = "world")]
 pub use crate::search::failure::{Failure, FailureError, hex};
+#[cfg(feature = "world")]
 pub use crate::search::{explain, shrink, soak};
+#[cfg(feature = "world")]
 pub use crate::state::WorldState;
+#[cfg(feature = "world")]
 pub use crate::state::messages::MessageResult;
+#[cfg(feature = "world")]
 pub use crate::state::processes::Run;
+#[cfg(feature = "world")]
 pub use crate::state::requests::{REQUEST_TIMEOUT, RequestHandle};
+#[cfg(feature = "world")]
 pub use crate::world::World;
+#[cfg(feature = "world")]
 pub use crate::world::builder::WorldBuilder;

@@ -48,3 +48,17 @@ fn every_ignored_advisory_has_a_reason() {
         assert!(line.contains("reason = \""), "missing reason: {line}");
     }
 }
+
+/// The template has the dependencies that the guide gives to users of the kit.
+#[test]
+fn kit_is_light() {
+    let mut command = cargo();
+    command.args(["tree", "--locked", "--package=partition-tests", "--prefix=none"]);
+    let output = command.arg("--format={lib} {f}").current_dir(root()).output().unwrap();
+    let words =
+        BTreeSet::from_iter(str::from_utf8(&output.stdout).unwrap().split([' ', ',', '\n']));
+    assert!(words.contains("ordu_sim"), "{}", String::from_utf8_lossy(&output.stderr));
+    for heavy in ["world", "flight", "ordu_console", "clap", "criterion", "plotters"] {
+        assert!(!words.contains(heavy), "users of the kit would build {heavy}");
+    }
+}

@@ -1,6 +1,7 @@
 //! The row that each stored entity has.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::entity::cleanup::Cleanup;
 use crate::entity::dedup::DedupTable;
 use crate::entity::due_index::Band;
 use crate::entity::interface::Change;
-use crate::entity::jobs::Jobs;
+use crate::entity::jobs::{JobView, Jobs};
 use crate::entity::message::Stamp;
 use crate::entity::packed_state::counted_bytes;
 use crate::entity::rows::{Generation, RowChanges, decode_row, encode_row};
@@ -89,6 +90,11 @@ impl EntityRecord {
     /// Returns the generation that has the collections of the state.
     pub fn generation(&self) -> Generation {
         self.generation
+    }
+
+    /// Returns the jobs that have no outcome yet.
+    pub fn open_jobs(&self) -> Vec<JobView> {
+        self.jobs.views()
     }
 
     pub(super) fn exists(&self) -> bool {

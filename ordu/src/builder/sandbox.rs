@@ -34,7 +34,10 @@ use crate::telemetry::observer::Observer;
 use crate::util::locks::lock;
 
 /// A sleep takes two polls. Code that needs more polls waits for something else.
-const POLLS_MAX: usize = 10_000;
+const POLLS_MAX: usize = 1_000;
+
+/// The error of a [`Sandbox`] for code that waits for the outside world.
+pub const WAITS: &str = "it waits for something other than a call or its clock";
 
 /// One value of a process. Its sends, publications, tasks and timers have no effect. Each error is
 /// a clause about the process, such as "it did not start".
@@ -321,8 +324,7 @@ impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
 }
 
 fn finish<T>(caller: Caller, work: impl Future<Output = T>) -> Result<T, String> {
-    complete(run_as(caller, pin!(work)))
-        .ok_or_else(|| "it waits for something other than a call or its clock".to_owned())
+    complete(run_as(caller, pin!(work))).ok_or_else(|| WAITS.to_owned())
 }
 
 fn complete<T>(work: impl Future<Output = T>) -> Option<T> {

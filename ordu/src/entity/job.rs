@@ -10,6 +10,7 @@ use crate::entity::turn::shortened;
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::process::entity::Entity;
 use crate::process::entity::job::{Job, JobScope};
+use crate::telemetry::observer::{Activity, Fact};
 
 /// The largest result. It leaves room in a request for the key of its entity.
 const RESULT_BYTES_MAX: usize = REPLY_BYTES_MAX - 2_048;
@@ -18,6 +19,31 @@ const RESULT_BYTES_MAX: usize = REPLY_BYTES_MAX - 2_048;
 pub(super) type JobFn = fn(JobScope) -> BoxFuture<JobReport>;
 
 pub(super) fn run<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
+    if scope.node.observer().is_some() {
+        run_observed(scope, attempt::<E>, E::KIND)
+    } else {
+        attempt::<E>(scope)
+    }
+}
+
+fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobReport> {
+    let watch = scope.node.watch(|| {
+        Some(Activity::Attempt {
+            entity: (kind.to_owned(), scope.key.clone()),
+            job: scope.run.id,
+            number: scope.run.attempt,
+            message: scope.run.call.message.clone(),
+        })
+    });
+    let attempt = watch.around(attempt(scope));
+    Box::pin(async move {
+        let report = attempt.await;
+        watch.note(|| Fact::Returned(report.clone()));
+        report
+    })
+}
+
+fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
     Box::pin(async move {
         let message = Message::Encoded(scope.run.call.message.clone().into());
         let caller = Caller::aside(Aside::Job).with_trace(scope.run.call.trace);

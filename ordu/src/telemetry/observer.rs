@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use ordu_core::entity::{JobId, JobReport};
 use ordu_core::{Blob, CallError, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
 
 use crate::store::Shard;
@@ -73,6 +74,17 @@ pub enum Activity {
         /// Gives the ids of the collections that the turn creates.
         seed: u64,
     },
+    /// One attempt of a job.
+    Attempt {
+        /// The kind and the key of its entity.
+        entity: (String, Name),
+        /// The same in each attempt.
+        job: JobId,
+        /// Counts the attempts, from 1.
+        number: u32,
+        /// The encoded function with its arguments.
+        message: Blob,
+    },
     /// A call or a send, `to` a recipient in words. An entity has a kind and a key.
     Call {
         /// The recipient, as text for people.
@@ -130,6 +142,14 @@ pub enum Fact {
         /// The number of the commit within the epoch.
         sequence: u64,
     },
+    /// A turn has run for the timer with this name.
+    Fired(String),
+    /// A turn changes a timer or a job. The text is a clause, such as "cancels the job pay".
+    Ordered(String),
+    /// A turn has no effect, for this reason.
+    Discarded(String),
+    /// The code of an attempt has returned.
+    Returned(JobReport),
     /// A call goes to an entity as this request.
     Request(Cause),
     /// An entity has replied this.

@@ -1,16 +1,22 @@
 //! The vocabulary of both tiers: machines, clocks, networks, seeds, traces and verdicts.
 
+#[cfg(feature = "world")]
 pub(crate) mod behaviour;
 pub(crate) mod catalog;
+#[cfg(feature = "world")]
 pub(crate) mod clock;
 pub(crate) mod host;
 pub(crate) mod locks;
+#[cfg(feature = "world")]
 pub(crate) mod machine;
+pub(crate) mod message_order;
 pub(crate) mod network;
 pub(crate) mod pace;
 pub(crate) mod promises;
 pub(crate) mod seeds;
 pub(crate) mod shorthands;
 pub(crate) mod silent_panics;
+#[cfg(feature = "world")]
 pub(crate) mod trace;
+mod unsupported;
 pub(crate) mod verdict;

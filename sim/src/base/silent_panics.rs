@@ -4,6 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
+use crate::base::unsupported;
+
 thread_local! {
     static IS_SILENT: Cell<bool> = const { Cell::new(false) };
     static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
@@ -21,7 +23,10 @@ pub(crate) fn catch<R>(work: impl FnOnce() -> R) -> Result<R, String> {
             let text = info.payload().downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| info.payload().downcast_ref::<&str>().copied());
             let place = info.location().map(|place| format!(" ({place})")).unwrap_or_default();
-            LAST.set(Some(format!("{}{place}", text.unwrap_or("no message"))));
+            let text = text.unwrap_or("no message");
+            let file = info.location().map_or("", |place| place.file());
+            let text = unsupported::explain(text, file).unwrap_or_else(|| format!("{text}{place}"));
+            LAST.set(Some(text));
         }));
     });
     let was_silent = IS_SILENT.replace(true);

@@ -1,6 +1,7 @@
 //! The result of a run, and the promise that it broke.
 
-use std::fmt;
+use std::collections::BTreeMap;
+use std::fmt::{self, Debug};
 use std::process::ExitCode;
 
 use ordu_core::Time;
@@ -23,6 +24,22 @@ impl Verdict {
             Self::Failed(violation) => Some(violation),
         }
     }
+}
+
+/// The result of a check; the error is the observation that breaks the promise.
+pub(crate) type CheckResult = Result<(), String>;
+
+/// Describes the first key with different values in two maps, as an error.
+pub(crate) fn compare<K: Ord + Debug, V: PartialEq + Debug>(
+    ours: &BTreeMap<K, V>,
+    theirs: &BTreeMap<K, V>,
+) -> CheckResult {
+    if ours == theirs {
+        return Ok(());
+    }
+    let key = ours.keys().chain(theirs.keys()).find(|key| ours.get(key) != theirs.get(key));
+    let key = key.expect("the maps differ");
+    Err(format!("{key:?} is {:?} and {:?}", ours.get(key), theirs.get(key)))
 }
 
 /// A broken promise.

@@ -7,8 +7,8 @@ use ordu_conformance::history::{EXCLUSIVE, Fact, Message, Run, State, key};
 use ordu_core::{Event, Incarnation, MemberId, NodeId, ProcessId};
 
 use crate::base::host::Host;
+use crate::base::message_order::MessagesArriveOnceInOrder;
 use crate::base::promises::Breach;
-use crate::invariants::traffic::s45_messages_arrive_once_in_order::MessagesArriveOnceInOrder;
 
 #[derive(Default)]
 pub(super) struct Checker {

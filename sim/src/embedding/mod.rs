@@ -13,16 +13,14 @@ mod run;
 use std::sync::Arc;
 
 use ordu_conformance::{MissedDuty, TestApp};
-use ordu_core::{Config, Time, hash64};
+use ordu_core::{Config, Time};
 
 use crate::base::seeds::seeds;
-use crate::base::verdict::{Class, Verdict, Violation};
+use crate::base::verdict::{Class, Violation};
 use crate::embedding::machines::{Machines, ShellFn};
 use crate::kit::Counterexample;
 use crate::plan::Plan;
-use crate::run::Report;
-use crate::search::failure::Failure;
-use crate::search::shrink::shrink_with;
+use crate::plan::shrink::{FailedRun, shrink_with};
 use crate::shell::simulation::{Log, first_difference, simulate, simulate_quietly};
 
 pub use crate::embedding::machine::Machine;
@@ -82,44 +80,48 @@ impl ShellSimulation {
     pub fn random_faults(&self, count: u64) -> Result<(), Box<Counterexample>> {
         for seed in seeds(count) {
             let plan = run::draw(seed);
-            let mut report = self.report(&plan);
-            if report.verdict != Verdict::Passed || seed == seeds(count).start {
-                report = self.repeat(&plan, report);
+            let mut trial = self.trial(&plan);
+            if trial.violation.is_some() || seed == seeds(count).start {
+                trial = self.repeat(&plan, trial);
             }
-            let Some(mut failure) = Failure::of(&plan, &report, "") else { continue };
+            let Some(mut failure) = trial.into_failure(plan.clone()) else { continue };
             if failure.violation.class != Class::NonDeterminism {
-                failure = shrink_with(&failure, SHRINK_RUNS, &|plan| self.report(plan));
+                let attempt = |plan| self.trial(&plan).into_failure(plan);
+                failure = shrink_with(failure, SHRINK_RUNS, &attempt);
             }
-            let found = Counterexample::new(&plan, failure.plan, failure.violation, failure.tail);
-            return Err(Box::new(found.without_page()));
+            return Err(Box::new(Counterexample::of_log(&plan, failure)));
         }
         Ok(())
     }
 
-    /// Returns `first`, with another verdict if a second run differs from it.
-    fn repeat(&self, plan: &Plan, mut first: Report) -> Report {
-        let lines = |report: &Report| Vec::from_iter(report.tail.lines().map(String::from));
-        if let Some((a, b)) = first_difference(&lines(&first), &lines(&self.report(plan))) {
+    /// Returns `first`, with another violation if a second run differs from it.
+    fn repeat(&self, plan: &Plan, mut first: ShellTrial) -> ShellTrial {
+        if let Some((a, b)) = first_difference(&first.log, &self.trial(plan).log) {
             let reason = format!("two runs of one seed differ:\n{a}\n{b}");
             let violation = Violation::new(Class::NonDeterminism, "S31", reason, Time::ZERO);
-            first.verdict = Verdict::Failed(violation);
+            first.violation = Some(violation);
         }
         first
     }
 
-    fn report(&self, plan: &Plan) -> Report {
+    fn trial(&self, plan: &Plan) -> ShellTrial {
         let log = Log::default();
         let body = async || run::run(plan, Machines::new(Arc::clone(&self.shell)), &log).await;
-        let verdict = match simulate_quietly(plan.seed, &log, body) {
-            Ok(Ok(())) => Verdict::Passed,
-            Ok(Err(violation)) => Verdict::Failed(violation),
-            Err(panic) => {
-                let end = Time::from_millis(plan.ends_ms);
-                Verdict::Failed(Violation::new(Class::Panic, "S29", panic, end))
-            }
-        };
-        let tail = log.written().join("\n");
-        let trace_hash = hash64(tail.as_bytes());
-        Report { verdict, trace_hash, marks: <_>::default(), tally: <_>::default(), tail }
+        let result = simulate_quietly(plan.seed, &log, body).unwrap_or_else(|panic| {
+            Err(Violation::new(Class::Panic, "S29", panic, Time::from_millis(plan.ends_ms)))
+        });
+        ShellTrial { violation: result.err(), log: log.written() }
+    }
+}
+
+/// What remains of one run.
+struct ShellTrial {
+    violation: Option<Violation>,
+    log: Vec<String>,
+}
+
+impl ShellTrial {
+    fn into_failure(self, plan: Plan) -> Option<FailedRun<Vec<String>>> {
+        Some(FailedRun { plan, violation: self.violation?, record: self.log })
     }
 }

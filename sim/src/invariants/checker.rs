@@ -8,10 +8,10 @@ use ordu_core::{Command, Event, Input, Node, Output, ProcessId, Start, Time, Tim
 
 use crate::base::clock::Clock;
 use crate::base::host::Host;
+use crate::base::message_order::MessagesArriveOnceInOrder;
 use crate::invariants::leases::ProcessLeases;
 use crate::invariants::marks::{self, Mark, Marks};
 use crate::invariants::traffic::l12_converged_clusters_are_idle::IdleTraffic;
-use crate::invariants::traffic::s45_messages_arrive_once_in_order::MessagesArriveOnceInOrder;
 use crate::invariants::voter_sets::VoterSets;
 use crate::invariants::{CheckResult, Invariant, NodeContext, Watch, all_invariants};
 use crate::state::WorldState;

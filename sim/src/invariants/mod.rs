@@ -13,24 +13,21 @@ mod leases;
 pub(crate) mod marks;
 mod members;
 mod names;
-pub(crate) mod traffic;
+mod traffic;
 mod voter_sets;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use ordu_core::messages::ReadView;
 use ordu_core::{Config, Input, MemberId, Node, NodeId, Output, ProcessId, Time};
 
 use crate::base::host::Host;
+use crate::base::verdict::{CheckResult, compare};
 use crate::state::WorldState;
 
 use children::s34_replicated_children_are_on_two_nodes::ReplicatedChildrenAreOnTwoNodes;
 
 pub use crate::base::promises::{Promise, promises};
-
-/// The result of a check; the error is the observation that breaks the promise.
-pub(crate) type CheckResult = Result<(), String>;
 
 /// A machine, and the number of one incarnation of its node.
 type HostIncarnation = (Host, u64);
@@ -160,17 +157,4 @@ impl<T: Default> PerIncarnation<T> {
     fn last(&mut self, node: &NodeId) -> Option<&mut T> {
         self.0.get_mut(&Host::of(node)?).map(|(_, record)| record)
     }
-}
-
-/// Describes the first key with different values in two maps, as an error.
-pub(crate) fn compare<K: Ord + Debug, V: PartialEq + Debug>(
-    ours: &BTreeMap<K, V>,
-    theirs: &BTreeMap<K, V>,
-) -> CheckResult {
-    if ours == theirs {
-        return Ok(());
-    }
-    let key = ours.keys().chain(theirs.keys()).find(|key| ours.get(key) != theirs.get(key));
-    let key = key.expect("the maps differ");
-    Err(format!("{key:?} is {:?} and {:?}", ours.get(key), theirs.get(key)))
 }

@@ -12,6 +12,7 @@ use ordu_core::Random;
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
+use crate::kit::fake::{Fake, Service};
 
 /// At most one value of each type.
 #[derive(Clone, Default)]
@@ -22,6 +23,10 @@ impl SharedValues {
         let mut values = locked(&self.0);
         let value = values.entry(TypeId::of::<T>()).or_insert_with(|| Arc::new(T::default()));
         Arc::clone(value).downcast().expect("the key is the type")
+    }
+
+    pub(super) fn fake<T: Service>(&self) -> Fake<T> {
+        Fake::new(self.get(), self.get())
     }
 }
 
@@ -41,7 +46,12 @@ impl Testbed {
         self.host
     }
 
-    /// Returns the one `T` of this run, such as a fake of another service. It survives all faults.
+    /// Returns the way to the outside service `T`. Each run has one, which begins as its default.
+    pub fn fake<T: Service>(&self) -> Fake<T> {
+        self.values.fake()
+    }
+
+    /// Returns the one `T` of this run, such as the notes of its clients. No fault touches it.
     /// Clients and expectations see the same value.
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         self.values.get()
@@ -126,6 +136,11 @@ impl Client {
     /// Waits for `duration` of virtual time.
     pub async fn sleep(&self, duration: Duration) {
         madsim::time::sleep(duration).await;
+    }
+
+    /// Returns the way to the service that [`Testbed::fake`] describes.
+    pub fn fake<T: Service>(&self) -> Fake<T> {
+        self.values.fake()
     }
 
     /// Returns the value that [`Testbed::shared`] describes.

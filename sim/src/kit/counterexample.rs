@@ -4,9 +4,13 @@ use std::fmt;
 
 use crate::base::seeds::replay_command;
 use crate::base::verdict::Violation;
-use crate::kit::history::{after_ms, line};
+use crate::kit::diagram::Diagram;
+use crate::kit::history::{History, after_ms, line};
+use crate::kit::story::{self, Event};
 use crate::plan::Plan;
+use crate::plan::shrink::FailedRun;
 
+/// How many events a report shows of the beginning, and how many of the end.
 const EVENTS_SHOWN: usize = 30;
 
 /// The shortest run found that fails a simulation. `Display` and `Debug` print the whole report.
@@ -18,28 +22,29 @@ pub struct Counterexample {
     plan: Plan,
     story: Vec<String>,
     replay: String,
-    /// Whether `--open` shows the run.
-    has_page: bool,
+    /// `None` for a shell, which has only a log.
+    events: Option<Vec<Event>>,
 }
 
 impl Counterexample {
-    /// `plan` is what has remained of `drawn`, and `story` what happens in it.
-    pub(crate) fn new(drawn: &Plan, plan: Plan, violation: Violation, story: Vec<String>) -> Self {
-        let seed = drawn.seed;
-        let steps_before = drawn.steps.len();
+    /// `failure` is what has remained of `drawn`.
+    pub(crate) fn of_log(drawn: &Plan, failure: FailedRun<Vec<String>>) -> Self {
         Self {
-            seed,
-            steps_before,
-            violation,
-            plan,
-            story,
-            replay: replay_command(seed),
-            has_page: true,
+            seed: drawn.seed,
+            steps_before: drawn.steps.len(),
+            violation: failure.violation,
+            plan: failure.plan,
+            story: failure.record,
+            replay: replay_command(drawn.seed),
+            events: None,
         }
     }
 
-    pub(crate) fn without_page(self) -> Self {
-        Self { has_page: false, ..self }
+    pub(super) fn of_history(drawn: &Plan, failure: FailedRun<History>) -> Self {
+        let FailedRun { plan, violation, record } = failure;
+        let events = story::events(&record);
+        let record = events.iter().map(Event::to_string).collect();
+        Self { events: Some(events), ..Self::of_log(drawn, FailedRun { plan, violation, record }) }
     }
 
     /// Returns the seed that has failed.
@@ -56,11 +61,19 @@ impl Counterexample {
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
+
+    /// Returns an HTML page with the sequence diagram of the shortest run. It needs no other file.
+    /// A [shell](crate::embedding) has none.
+    pub fn diagram(&self) -> Option<String> {
+        let title = format!("{} fails on seed {}", self.violation.promise, self.seed);
+        let explanation = format!("{}\n\nreplay with: {}", self.violation.reason, self.replay);
+        Some(Diagram::new(&title, &explanation, self.events.as_ref()?).to_string())
+    }
 }
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, steps_before, violation, plan, story, replay, has_page } = self;
+        let Self { seed, steps_before, violation, plan, story, replay, events } = self;
         writeln!(f, "{} fails on seed {seed}: {}\n", violation.promise, violation.reason)?;
         let steps = plan.steps.len();
         let hosts = Vec::from_iter(plan.hosts().map(String::from)).join(", ");
@@ -75,12 +88,15 @@ impl fmt::Display for Counterexample {
         if 0 < skipped {
             writeln!(f, "{:13}and {skipped} more", "")?;
         }
-        writeln!(f, "\nThe last events of that run:")?;
-        for event in &story[story.len().saturating_sub(EVENTS_SHOWN)..] {
-            writeln!(f, "{event}")?;
+        writeln!(f, "\nThe events of that run:")?;
+        let (first, skipped, last) = story::ends(story, EVENTS_SHOWN);
+        first.iter().try_for_each(|event| writeln!(f, "{event}"))?;
+        if 0 < skipped {
+            writeln!(f, "{:13}{skipped} more events", "")?;
         }
+        last.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         write!(f, "\nreplay with: {replay}")?;
-        if *has_page {
+        if events.is_some() {
             write!(f, "\nsee it in a browser: {replay} -- -- --open")?;
         }
         Ok(())

@@ -1,9 +1,11 @@
 //! What each run of a simulation must meet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+
+use ordu::manual::Actor;
 
 use crate::kit::history::seconds;
 use crate::kit::moment::Moment;
@@ -12,6 +14,7 @@ use crate::kit::views;
 
 const EVENTUALLY_WITHIN: Duration = Duration::from_secs(120);
 const ONE_PER_SIDE_WITHIN: Duration = Duration::from_secs(20);
+const JOBS_END_WITHIN: Duration = Duration::from_secs(300);
 
 pub(super) type MomentCheck = Box<dyn FnMut(&Moment<'_>) -> Result<(), String>>;
 
@@ -22,18 +25,24 @@ type Condition = Arc<dyn Fn(&Moment<'_>) -> Result<(), String> + Send + Sync>;
 pub struct Expectation {
     label: String,
     sort: Sort,
+    /// The kinds that it does not check.
+    excepted: Vec<&'static str>,
 }
 
 #[derive(Clone)]
 enum Sort {
     Always(Condition),
     Eventually(Condition, Duration),
+    AtMostOne,
     OnePerSide(Duration),
+    MessagesArrive(Duration),
+    JobsEnd(Duration),
     History(fn(Case<'_>) -> Result<(), Finding>),
 }
 
 impl Expectation {
-    /// Sets the time limit of [`eventually`] or of [`at_most_one_per_side`].
+    /// Sets the time limit of [`eventually`], [`messages_arrive`], [`jobs_end`],
+    /// [`consistent_views`] or [`at_most_one_per_side`].
     ///
     /// # Panics
     ///
@@ -41,14 +50,33 @@ impl Expectation {
     #[must_use]
     pub fn within(mut self, limit: Duration) -> Self {
         match &mut self.sort {
-            Sort::Eventually(_, within) | Sort::OnePerSide(within) => *within = limit,
-            Sort::Always(_) | Sort::History(_) => panic!("{self} has no time limit"),
+            Sort::Eventually(_, within)
+            | Sort::OnePerSide(within)
+            | Sort::MessagesArrive(within)
+            | Sort::JobsEnd(within) => *within = limit,
+            Sort::Always(_) | Sort::AtMostOne | Sort::History(_) => {
+                panic!("{self} has no time limit")
+            }
         }
         self
     }
 
+    /// Turns the check off for the kind of `P`, as in `.expect(linearizable().except::<Cache>())`.
+    /// A message counts for the kind that receives it.
+    ///
+    /// # Panics
+    ///
+    /// Panics for [`always`], [`eventually`] and [`consistent_views`], which know no kinds.
+    #[must_use]
+    pub fn except<P: Actor>(mut self) -> Self {
+        let is_general = matches!(self.sort, Sort::Always(_) | Sort::Eventually(..));
+        assert!(!is_general, "{self} cannot leave out a kind");
+        self.excepted.push(P::KIND);
+        self
+    }
+
     fn new(label: &str, sort: Sort) -> Self {
-        Self { label: label.to_owned(), sort }
+        Self { label: label.to_owned(), sort, excepted: Vec::new() }
     }
 
     pub(super) fn label(&self) -> &str {
@@ -59,19 +87,29 @@ impl Expectation {
     pub(super) fn invariant(&self) -> Option<MomentCheck> {
         match self.sort.clone() {
             Sort::Always(holds) => Some(Box::new(move |moment| holds(moment))),
-            Sort::OnePerSide(limit) => Some(one_per_side(limit)),
-            Sort::Eventually(..) | Sort::History(_) => None,
+            Sort::OnePerSide(limit) => Some(one_per_side(limit, self.excepted.clone())),
+            Sort::AtMostOne => Some(no_duplicate(self.excepted.clone())),
+            Sort::Eventually(..)
+            | Sort::MessagesArrive(_)
+            | Sort::JobsEnd(_)
+            | Sort::History(_) => None,
         }
     }
 
     /// Returns the check that must come to pass after the repair, with its time limit.
     pub(super) fn goal(&self) -> Option<(MomentCheck, Duration)> {
-        let Sort::Eventually(holds, limit) = self.sort.clone() else { return None };
-        Some((Box::new(move |moment| holds(moment)), limit))
+        let excepted = self.excepted.clone();
+        match self.sort.clone() {
+            Sort::Eventually(holds, limit) => Some((Box::new(move |moment| holds(moment)), limit)),
+            Sort::MessagesArrive(limit) => Some((no_failed_message(excepted), limit)),
+            Sort::JobsEnd(limit) => Some((no_old_job(limit, excepted), limit)),
+            Sort::Always(_) | Sort::AtMostOne | Sort::OnePerSide(_) | Sort::History(_) => None,
+        }
     }
 
     pub(super) fn judge(&self, case: Case<'_>) -> Result<(), Finding> {
-        if let Sort::History(check) = self.sort { check(case) } else { Ok(()) }
+        let Sort::History(check) = self.sort else { return Ok(()) };
+        check(Case { excepted: &self.excepted, ..case })
     }
 }
 
@@ -91,7 +129,11 @@ impl fmt::Debug for Expectation {
 ///
 /// One value that never sleeps repeats the turns, with a new environment. It reads the same clocks
 /// and receives the same replies as the real turns. So an entity fails this check if its answers
-/// depend on anything else, such as a skipped field, a static, or its own I/O.
+/// depend on anything else, such as a skipped field or its environment.
+///
+/// No repetition can match a turn that depends on a [fake](crate::kit::Fake), on a task or a timer
+/// of tokio, on a random number or on the clock of the system. The check of an entity ends at such
+/// a turn, and the [summary](crate::kit::Summary::unjudged_entities) counts it.
 pub fn linearizable() -> Expectation {
     Expectation::new("linearizable()", Sort::History(oracle::linearizable::check))
 }
@@ -105,11 +147,54 @@ pub fn exactly_once() -> Expectation {
 /// Expects that [`eventually`] no message between entities fails. Ordu never drops such a message,
 /// so it would wait for ever, and hold back the later ones of its sender.
 pub fn messages_arrive() -> Expectation {
-    eventually("messages_arrive()", |moment| {
+    Expectation::new("messages_arrive()", Sort::MessagesArrive(EVENTUALLY_WITHIN))
+}
+
+fn no_failed_message(excepted: Vec<&'static str>) -> MomentCheck {
+    Box::new(move |moment| {
         let nodes = moment.nodes();
         let mut failed = nodes.values().flat_map(|node| node.admin().failed_messages());
-        failed.next().map_or(Ok(()), |message| Err(message.to_string()))
+        let found = failed.find(|message| !excepted.contains(&message.kind.as_str()));
+        found.map_or(Ok(()), |message| Err(message.to_string()))
     })
+}
+
+/// Expects that each job has its outcome five minutes after the repair of all faults. A job that
+/// starts in the second half of that time does not count, because correct code can keep starting
+/// jobs. A longer job needs [`within`](Expectation::within) or [`except`](Expectation::except).
+pub fn jobs_end() -> Expectation {
+    Expectation::new("jobs_end()", Sort::JobsEnd(JOBS_END_WITHIN))
+}
+
+fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
+    let mut half_time = None;
+    let mut old = BTreeSet::new();
+    Box::new(move |moment| {
+        let mut jobs = moment.jobs();
+        jobs.retain(|(entity, _)| !excepted.contains(&&*entity.kind));
+        if moment.now() <= *half_time.get_or_insert(moment.now() + limit / 2) {
+            old.extend(jobs.iter().map(|(_, job)| job.id));
+        }
+        let Some((entity, job)) = jobs.iter().find(|(_, job)| old.contains(&job.id)) else {
+            return Ok(());
+        };
+        let trouble = match job.last_error.as_str() {
+            "" => "no error; a long job needs `jobs_end().within(..)`".to_owned(),
+            error => format!("last error: {error}"),
+        };
+        let name = &job.name;
+        let attempts = job.attempts;
+        Err(format!("the job {name:?} of {entity} is open (attempts: {attempts}, {trouble})"))
+    })
+}
+
+/// Expects that no job, turn or client changes a [fake](crate::kit::Fake) twice by repeating a
+/// request.
+///
+/// A request repeats one with the same text if that one has failed, or belongs to an earlier run of
+/// the same job, call, message or timer. The check does not see the requests of spawned tasks.
+pub fn effects_once() -> Expectation {
+    Expectation::new("effects_once()", Sort::History(oracle::effects::check))
 }
 
 /// Expects that each merge of a child keeps each message of both sides, and keeps it once.
@@ -131,11 +216,11 @@ pub fn at_most_one_per_side() -> Expectation {
     Expectation::new("at_most_one_per_side()", Sort::OnePerSide(ONE_PER_SIDE_WITHIN))
 }
 
-fn one_per_side(limit: Duration) -> MomentCheck {
+fn one_per_side(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
     let mut since = BTreeMap::new();
     Box::new(move |moment| {
         let now = moment.now();
-        let pairs = moment.duplicates().into_iter();
+        let pairs = moment.duplicates(&excepted).into_iter();
         let pairs = pairs.filter(|(a, b, _)| moment.cluster.is_linked(*a, *b));
         since =
             pairs.map(|pair| (pair.clone(), since.get(&pair).copied().unwrap_or(now))).collect();
@@ -154,7 +239,11 @@ fn one_per_side(limit: Duration) -> MomentCheck {
 /// Expects that no two machines run one child, unless one of them is frozen. It is checked every
 /// 50 ms. Under partitions, it holds only in the [exclusive mode](ordu::Mode::Exclusive).
 pub fn at_most_one() -> Expectation {
-    always("at_most_one()", |moment| match moment.duplicates().first() {
+    Expectation::new("at_most_one()", Sort::AtMostOne)
+}
+
+fn no_duplicate(excepted: Vec<&'static str>) -> MomentCheck {
+    Box::new(move |moment| match moment.duplicates(&excepted).first() {
         Some((a, b, child)) => Err(format!("{a} and {b} both run {child}")),
         None => Ok(()),
     })
@@ -189,4 +278,13 @@ pub fn eventually(
     holds: impl Fn(&Moment<'_>) -> Result<(), String> + Send + Sync + 'static,
 ) -> Expectation {
     Expectation::new(label, Sort::Eventually(Arc::new(holds), EVENTUALLY_WITHIN))
+}
+
+/// Compares two values, for [`always`] and [`eventually`].
+///
+/// # Errors
+///
+/// Fails with both values if they differ.
+pub fn equal<T: PartialEq + fmt::Debug>(left: T, right: T) -> Result<(), String> {
+    if left == right { Ok(()) } else { Err(format!("{left:?} is not {right:?}")) }
 }

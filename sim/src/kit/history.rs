@@ -1,11 +1,14 @@
 //! What the code of a user has done in one run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ordu::simulation::{Cause, Reading, Work, digest, fields_of, parts_of};
 use ordu::store::Shard;
+use ordu_core::entity::{JobId, JobReport};
 use ordu_core::{Blob, CallError, ChildId, Name, ProcessId, Scope, Time};
+use rmpv::Value;
+use rmpv::decode::read_value;
 
 use crate::base::host::Host;
 
@@ -31,6 +34,10 @@ pub(super) struct History {
     pub(super) calls: Vec<CallRecord>,
     pub(super) processes: Vec<ChildRecord>,
     pub(super) merges: Vec<MergeRecord>,
+    pub(super) attempts: Vec<AttemptRecord>,
+    pub(super) requests: Vec<RequestRecord>,
+    /// The true time at which the plan begins.
+    pub(super) zero: Time,
     /// Faults, and errors of clients.
     pub(super) notes: Vec<(Tick, String)>,
 }
@@ -41,6 +48,7 @@ pub(super) struct TurnRecord {
     pub(super) host: Host,
     pub(super) release: usize,
     pub(super) process: ProcessId,
+    pub(super) kind: &'static str,
     pub(super) entity: Option<EntityId>,
     pub(super) work: Work,
     pub(super) cause: Cause,
@@ -49,18 +57,54 @@ pub(super) struct TurnRecord {
     /// What the turn has read from its clock.
     pub(super) readings: Vec<Reading>,
     pub(super) calls: Vec<usize>,
+    pub(super) has_requests: bool,
     pub(super) reply: Option<Blob>,
+    /// The name of the timer for which it runs.
+    pub(super) timer: Option<String>,
+    /// What it does with timers and jobs, as clauses.
+    pub(super) orders: Vec<String>,
+    /// Why it has no effect.
+    pub(super) discarded: Option<String>,
     /// The state that the turn has added to a commit, with its shard, epoch and sequence.
     pub(super) staged: Option<(Option<Blob>, Shard, u64, u64)>,
     /// Only the end of a run sets it.
     pub(super) has_committed: bool,
 }
 
-/// What has made a call.
-#[derive(Clone, Copy, Eq, PartialEq)]
+/// One attempt of a job.
+pub(super) struct AttemptRecord {
+    pub(super) began: Tick,
+    pub(super) host: Host,
+    pub(super) entity: EntityId,
+    pub(super) job: JobId,
+    pub(super) number: u32,
+    pub(super) message: Blob,
+    pub(super) report: Option<JobReport>,
+    pub(super) ended: Option<Tick>,
+}
+
+/// A request to a fake.
+pub(super) struct RequestRecord {
+    pub(super) began: Tick,
+    /// `None` if the caller is a task.
+    pub(super) host: Option<Host>,
+    pub(super) caller: Caller,
+    pub(super) service: String,
+    pub(super) what: String,
+    pub(super) arrived: Option<Tick>,
+    pub(super) has_effect: bool,
+    /// The reply as the caller has received it.
+    pub(super) reply: Option<String>,
+    /// When the caller has stopped waiting.
+    pub(super) ended: Option<Tick>,
+}
+
+/// What has made a call or a request.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Caller {
     Client(usize),
     Turn(usize),
+    Attempt(usize),
     Task,
 }
 
@@ -138,17 +182,43 @@ impl TurnRecord {
 impl CallRecord {
     pub(super) fn describe(&self) -> String {
         let Self { host, to, .. } = self;
-        let verb = if self.is_send { "sends to" } else { "calls" };
+        line(self.began, format_args!("{host} {} {to}: {}", self.verb(), self.summary()))
+    }
+
+    pub(super) fn verb(&self) -> &'static str {
+        if self.is_send { "sends to" } else { "calls" }
+    }
+
+    /// Returns the message and its outcome.
+    pub(super) fn summary(&self) -> String {
         let outcome = match &self.outcome {
             Some((_, Ok(_))) if self.is_send => String::new(),
             Some((_, Ok(reply))) => format!(" -> {}", show(reply)),
             Some((at, Err(error))) => format!(" fails at {}: {error}", seconds(at.at)),
             None => " never ends".to_owned(),
         };
-        line(
-            self.began,
-            format_args!("{host} {verb} {to}: {}{outcome}", show_message(&self.message)),
-        )
+        show_message(&self.message) + &outcome
+    }
+}
+
+impl RequestRecord {
+    /// Returns when the request has changed its service.
+    pub(super) fn effect(&self) -> Option<Tick> {
+        self.arrived.filter(|_| self.has_effect)
+    }
+
+    pub(super) fn has_failed_by(&self, now: Tick) -> bool {
+        self.reply.is_none() && self.ended.is_some_and(|ended| ended < now)
+    }
+
+    /// Returns the request and its outcome.
+    pub(super) fn summary(&self) -> String {
+        let what = &self.what;
+        match (&self.reply, self.ended) {
+            (Some(reply), _) => format!("{what} -> {}", shortened(reply.clone())),
+            (None, Some(ended)) => format!("{what} -> no answer, at {}", seconds(ended.at)),
+            (None, None) => format!("{what} -> no answer"),
+        }
     }
 }
 
@@ -175,46 +245,49 @@ impl History {
         calls.flat_map(|call| call.requests.iter().map(move |cause| (*cause, call))).collect()
     }
 
-    /// Returns each start of a child or an entity, and whether it has run in another process
-    /// before.
-    pub(super) fn starts(&self) -> Vec<(Tick, String, bool)> {
-        let mut starts = Vec::new();
-        for (number, process) in self.processes.iter().enumerate() {
-            let is_again = self.processes[..number].iter().any(|old| old.child == process.child);
-            let text = format!("{} starts on {}", process.describe(), process.host);
-            starts.push((process.began, text, is_again));
+    /// Returns how often a child or an entity has started in another process than before.
+    pub(super) fn restarts(&self) -> usize {
+        let children = BTreeSet::from_iter(self.processes.iter().map(|process| process.child));
+        let mut restarts = self.processes.len() - children.len();
+        for mut turns in self.entities().into_values() {
+            turns.retain(|turn| matches!(turn.work, Work::Start { .. }));
+            restarts += turns.windows(2).filter(|pair| pair[0].process != pair[1].process).count();
         }
-        for ((kind, key), turns) in self.entities() {
-            let mut last = None;
-            for turn in turns.iter().filter(|turn| matches!(turn.work, Work::Start { .. })) {
-                let has_moved =
-                    last.replace(&turn.process).is_some_and(|process| *process != turn.process);
-                starts.push((
-                    turn.began,
-                    format!("{kind} {key} wakes on {}", turn.host),
-                    has_moved,
-                ));
+        restarts
+    }
+
+    /// Returns the kind of the process or the entity for which `caller` works.
+    pub(super) fn kind_of(&self, caller: Caller) -> Option<&str> {
+        match caller {
+            Caller::Turn(turn) => Some(self.turns[turn].kind),
+            Caller::Attempt(attempt) => Some(&self.attempts[attempt].entity.0),
+            Caller::Client(_) | Caller::Task => None,
+        }
+    }
+
+    /// Returns the lifeline of `caller` in a diagram.
+    pub(super) fn party_of(&self, caller: Caller, host: Option<Host>) -> String {
+        match caller {
+            Caller::Turn(turn) => {
+                let TurnRecord { entity, process, kind, .. } = &self.turns[turn];
+                entity.as_ref().map(show_entity).unwrap_or_else(|| {
+                    let child = self.processes.iter().rfind(|child| child.id == *process);
+                    child.map_or_else(|| format!("a {kind}"), ChildRecord::describe)
+                })
             }
+            Caller::Attempt(attempt) => show_entity(&self.attempts[attempt].entity),
+            Caller::Client(_) | Caller::Task => host.map_or("a task".to_owned(), String::from),
         }
-        starts
     }
 
-    /// Returns what has happened, in words and in order.
-    pub(super) fn story(&self) -> Vec<(Time, String)> {
-        let texts = self.starts().into_iter().map(|(at, text, _)| (at, text));
-        let merges = self.merges.iter().map(|merge| {
-            let winner = &self.processes[merge.winner];
-            let loser = show_state(Some(&merge.sides[1].0));
-            (merge.at, format!("{} on {} merges {loser}", winner.describe(), winner.host))
-        });
-        let texts = texts.chain(merges).chain(self.notes.iter().cloned());
-        let mut lines = Vec::from_iter(texts.map(|(at, text)| (at, line(at, text))));
-        lines.extend(self.calls.iter().map(|call| (call.began, call.describe())));
-        lines.sort();
-        lines.into_iter().map(|(tick, line)| (tick.at, line)).collect()
+    /// Returns `caller` as the subject of a sentence.
+    pub(super) fn name_of(&self, caller: Caller, host: Option<Host>) -> String {
+        let party = self.party_of(caller, host);
+        let Caller::Attempt(attempt) = caller else { return party };
+        format!("attempt {} of {party}", self.attempts[attempt].number)
     }
 
-    /// Returns the states that turns have staged, in words. The story does not show them.
+    /// Returns the states that turns have staged, in words. The story shows only changes.
     pub(super) fn writes(&self) -> impl Iterator<Item = String> {
         let writes = self.turns.iter().filter(|turn| turn.staged.is_some());
         writes.map(|turn| format!("{} leaves {}", turn.describe(), show_state(turn.state())))
@@ -255,22 +328,44 @@ pub(super) fn show_message(message: &Blob) -> String {
     format!("{method}({})", fields.unwrap_or(&arguments))
 }
 
-pub(super) fn show(mut bytes: &[u8]) -> String {
-    fn text(value: &rmpv::Value) -> String {
-        let entry = |(key, value): &(rmpv::Value, _)| {
-            format!("{}: {}", key.as_str().map_or_else(|| text(key), str::to_owned), text(value))
-        };
-        if let Some(entries) = value.as_map() {
-            format!("{{{}}}", Vec::from_iter(entries.iter().map(entry)).join(", "))
-        } else if let Some(elements) = value.as_array() {
-            format!("[{}]", Vec::from_iter(elements.iter().map(text)).join(", "))
-        } else if value.is_nil() {
-            "()".to_owned()
-        } else {
-            value.to_string()
-        }
+pub(super) fn show_entity((kind, key): &EntityId) -> String {
+    format!("{kind} {key}")
+}
+
+/// Returns a clause with the fields that differ between two packed states, if there are any.
+pub(super) fn show_change(before: Option<&Blob>, after: Option<&Blob>) -> Option<String> {
+    if is_same_state(before, after) {
+        return None;
     }
-    let text = rmpv::decode::read_value(&mut bytes).map_or("?".to_owned(), |value| text(&value));
+    let decode = |state: Option<&Blob>| read_value(&mut &fields_of(state?)?[..]).ok();
+    let (Some(Value::Map(old)), Some(Value::Map(mut new))) = (decode(before), decode(after)) else {
+        return Some(format!("leaves {}", show_state(after)));
+    };
+    new.retain(|field| !old.contains(field));
+    Some(format!("sets {}", shortened(show_value(&Value::Map(new)))))
+}
+
+pub(super) fn show(mut bytes: &[u8]) -> String {
+    shortened(read_value(&mut bytes).map_or("?".to_owned(), |value| show_value(&value)))
+}
+
+fn show_value(value: &Value) -> String {
+    let entry = |(key, value): &(Value, _)| {
+        let key = key.as_str().map_or_else(|| show_value(key), str::to_owned);
+        format!("{key}: {}", show_value(value))
+    };
+    if let Some(entries) = value.as_map() {
+        format!("{{{}}}", Vec::from_iter(entries.iter().map(entry)).join(", "))
+    } else if let Some(elements) = value.as_array() {
+        format!("[{}]", Vec::from_iter(elements.iter().map(show_value)).join(", "))
+    } else if value.is_nil() {
+        "()".to_owned()
+    } else {
+        value.to_string()
+    }
+}
+
+fn shortened(text: String) -> String {
     let Some((end, _)) = text.char_indices().nth(VALUE_CHARS_MAX) else { return text };
     format!("{}…", &text[..end])
 }

@@ -30,14 +30,20 @@
 //! ```
 //!
 //! The process is its own oracle. Each simulation expects [`linearizable`], [`exactly_once`],
-//! [`messages_arrive`], [`lossless_merges`] and [`at_most_one_per_side`], unless it runs
-//! [without](Simulation::without) one of them. It also fails if code panics, if a node cannot
-//! decode a value, if a call reuses an id or finds its method gone, if a turn or a job makes a
-//! write that Ordu refuses as unsafe, or if two runs of one seed differ.
+//! [`effects_once`], [`messages_arrive`], [`jobs_end`], [`lossless_merges`] and
+//! [`at_most_one_per_side`], unless it runs [without](Simulation::without) one of them. It also
+//! fails if code panics, if a node cannot decode a value, if a call reuses an id or finds its
+//! method gone, if a turn or a job makes a write that Ordu refuses as unsafe, or if two runs of one
+//! seed differ. What the code is meant to do needs [`always`] or [`eventually`].
+//!
+//! Code can use the timers and the tasks of tokio, the clocks of the system, and random numbers.
+//! Sockets and threads do not work, so an outside service needs a [`Fake`].
 
 mod client;
 mod counterexample;
+mod diagram;
 mod expectation;
+mod fake;
 mod history;
 mod moment;
 mod oracle;
@@ -45,6 +51,7 @@ mod random_fault;
 mod release;
 mod runner;
 mod simulation;
+mod story;
 mod summary;
 mod views;
 mod witness;
@@ -52,9 +59,10 @@ mod witness;
 pub use crate::kit::client::{Client, Testbed};
 pub use crate::kit::counterexample::Counterexample;
 pub use crate::kit::expectation::{
-    Expectation, always, at_most_one, at_most_one_per_side, consistent_views, eventually,
-    exactly_once, linearizable, lossless_merges, messages_arrive,
+    Expectation, always, at_most_one, at_most_one_per_side, consistent_views, effects_once, equal,
+    eventually, exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive,
 };
+pub use crate::kit::fake::{Fake, FakeError, Service};
 pub use crate::kit::moment::Moment;
 pub use crate::kit::random_fault::RandomFault;
 pub use crate::kit::simulation::Simulation;

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::iter::Sum;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use ordu::manual::Actor;
 use ordu::simulation::SandboxRows;
-use ordu::store::{MemoryStore, Store};
+use ordu::store::{MemoryStore, Row, RowId, Store};
 use ordu::{Entity, Node, Process};
+use ordu_core::entity::{EntityName, EntityRecord, JobView};
 use ordu_core::{ChildId, Scope, Time};
 
 use crate::base::host::Host;
 use crate::kit::client::SharedValues;
+use crate::kit::fake::{Gateway, Service};
 use crate::kit::history::ChildRecord;
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::Status;
@@ -56,6 +59,16 @@ impl Moment<'_> {
         entities.collect()
     }
 
+    /// Returns the sum of `value` over all [entities](Self::entities) of the kind `P`.
+    pub fn sum<P: Entity, N: Sum>(&self, value: impl FnMut(&P) -> N) -> N {
+        self.entities().values().map(value).sum()
+    }
+
+    /// Returns a copy of the state of the [fake](crate::kit::Testbed::fake) `T`.
+    pub fn fake<T: Service>(&self) -> T {
+        self.values.fake().state()
+    }
+
     /// Returns the machine of each process that runs the child `name`, also of a frozen one.
     pub fn running(&self, name: &str) -> Vec<Host> {
         self.live(|process| is_named(process, name).then_some(process.host))
@@ -80,13 +93,15 @@ impl Moment<'_> {
 
     /// Returns each pair of machines that are not frozen and run the same child, with that child in
     /// words.
-    pub(super) fn duplicates(&self) -> Vec<(Host, Host, String)> {
-        let is_up = |process: &ChildRecord| self.cluster.status(process.host) == Status::Up;
+    pub(super) fn duplicates(&self, excepted: &[&str]) -> Vec<(Host, Host, String)> {
+        let counts = |process: &ChildRecord| {
+            self.cluster.status(process.host) == Status::Up && !excepted.contains(&process.kind)
+        };
         let mut children = BTreeMap::<(Scope, ChildId), Vec<Host>>::new();
         let mut pairs = Vec::new();
         self.live(|process| {
             let hosts =
-                Some(children.entry(process.child).or_default()).filter(|_| is_up(process))?;
+                Some(children.entry(process.child).or_default()).filter(|_| counts(process))?;
             pairs.extend(hosts.iter().map(|other| (*other, process.host, process.describe())));
             hosts.push(process.host);
             None::<()>
@@ -94,12 +109,27 @@ impl Moment<'_> {
         pairs
     }
 
-    /// Returns whether a message waits, or a job has no outcome. Beside the records with timers,
-    /// only their rows have a due time.
-    pub(super) fn has_stored_calls(&self) -> bool {
+    /// Returns whether a message waits, a job has no outcome, or a request travels to a fake.
+    pub(super) fn has_open_work(&self) -> bool {
+        // Beside the records with timers, only the rows of messages and jobs have a due time.
+        self.values.get::<Gateway>().is_busy()
+            || self.rows().iter().any(|(id, row)| row.due.is_some() && !id.is_record())
+    }
+
+    /// Returns the jobs that have no outcome.
+    pub(super) fn jobs(&self) -> Vec<(EntityName, JobView)> {
+        let mut jobs = Vec::new();
+        for (id, row) in self.rows().into_iter().filter(|(id, _)| id.is_record()) {
+            let Ok(record) = EntityRecord::decode(&row.bytes) else { continue };
+            let entity = EntityName { kind: id.kind, key: id.key };
+            jobs.extend(record.open_jobs().into_iter().map(|job| (entity.clone(), job)));
+        }
+        jobs
+    }
+
+    fn rows(&self) -> Vec<(RowId, Row)> {
         let rows = self.store.export(None, usize::MAX).now_or_never().and_then(Result::ok);
-        let rows = rows.expect("a store without faults answers at once");
-        rows.iter().any(|(id, row)| row.due.is_some() && !id.is_record())
+        rows.expect("a store without faults answers at once")
     }
 
     fn live<T>(&self, select: impl FnMut(&ChildRecord) -> Option<T>) -> Vec<T> {

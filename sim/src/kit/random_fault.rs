@@ -2,13 +2,24 @@
 
 use ordu_core::Random;
 
-use crate::plan::{Episodes, FaultKind, Plan, Step};
+use crate::base::host::Host;
+use crate::base::network::topology::Topology;
+use crate::plan::dice::{host_below, log_uniform, one_of};
+use crate::plan::{
+    Action, ClientRequest, Episodes, Fault, FaultKind, Plan, ServiceCondition, Step, StoreCondition,
+};
 
 /// The longest time by which a fault follows the start of a client that it aims at. A call to an
 /// entity takes about half of it.
 const AIM_MS: u64 = 16;
+/// The fewest and the most runs of clients in an overload, and the time in which they begin.
+const BURST_RUNS: (u64, u64) = (25, 200);
+const BURST_MS: u64 = 100;
+/// The longest outage, as a multiple of the duration of the run.
+const OUTAGE_FACTOR: u64 = 30;
+const HOUR_MS: i64 = 3_600_000;
 
-/// A kind of fault that recurs at random places, for random durations.
+/// A kind of fault that occurs at random places, for random durations.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum RandomFault {
     /// Links are cut for 0.1 to 60 s, in any [`Topology`](crate::Topology).
@@ -25,11 +36,22 @@ pub enum RandomFault {
     ClockErrors,
     /// For up to 20 s, the store is down, is slow or loses its answers, for one node or for all.
     StoreFaults,
+    /// For up to 30 s, [fakes](crate::kit::Fake) are down, are slow, lose their answers, or fail at
+    /// random. In half of the runs, they also fail at random between these faults.
+    ServiceFaults,
+    /// In one run of five, 25 to 200 clients begin within 100 ms, while the store is slow.
+    Overload,
+    /// In one run of four, a node runs on with a lasting fault. It loses one link, all links or its
+    /// way to the store, or that way is slow, or its clock is an hour ahead.
+    SickNodes,
+    /// In one run of ten, the fakes, the store or a node fail shortly before the last client. The
+    /// repair comes up to 30 times the [duration](crate::kit::Simulation::duration) later.
+    LongOutages,
 }
 
 impl RandomFault {
     /// All kinds of faults.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 11] = [
         Self::Partitions,
         Self::Crashes,
         Self::Leaves,
@@ -37,18 +59,28 @@ impl RandomFault {
         Self::BadLinks,
         Self::ClockErrors,
         Self::StoreFaults,
+        Self::ServiceFaults,
+        Self::Overload,
+        Self::SickNodes,
+        Self::LongOutages,
     ];
 
-    fn kind(self, random: &mut Random) -> FaultKind {
+    /// Returns the episodes of which a fault is one. A kind with a schedule of its own has none.
+    fn episodes(self) -> &'static [FaultKind] {
         match self {
-            Self::Partitions => FaultKind::Cut,
-            Self::Crashes => FaultKind::Crash,
-            Self::Leaves => FaultKind::CleanLeave,
-            Self::Freezes => FaultKind::Pause,
-            Self::BadLinks if random.below(4) == 0 => FaultKind::Flap,
-            Self::BadLinks => FaultKind::DegradedLinks,
-            Self::ClockErrors => FaultKind::WallDrift,
-            Self::StoreFaults => FaultKind::Store,
+            Self::Partitions => &[FaultKind::Cut],
+            Self::Crashes => &[FaultKind::Crash],
+            Self::Leaves => &[FaultKind::CleanLeave],
+            Self::Freezes => &[FaultKind::Pause],
+            Self::BadLinks => &[
+                FaultKind::Flap,
+                FaultKind::DegradedLinks,
+                FaultKind::DegradedLinks,
+                FaultKind::DegradedLinks,
+            ],
+            Self::ClockErrors => &[FaultKind::WallDrift],
+            Self::StoreFaults => &[FaultKind::Store],
+            Self::ServiceFaults | Self::Overload | Self::SickNodes | Self::LongOutages => &[],
         }
     }
 }
@@ -63,9 +95,10 @@ pub(super) fn draw(
     plan: &Plan,
     random: &mut Random,
 ) -> Vec<Step> {
+    let kinds = Vec::from_iter(kinds.iter().filter(|kind| !kind.episodes().is_empty()));
     let mut swarm = Vec::from_iter(kinds.iter().filter(|_| random.below(2) == 0));
     if swarm.is_empty() {
-        swarm.extend(kinds);
+        swarm.extend(&kinds);
     }
     let mut episodes = Episodes::new(plan.setup.hosts, plan.profile, plan.setup.tuning);
     let mut at_ms = random.below(2 * every_ms);
@@ -73,9 +106,141 @@ pub(super) fn draw(
         // Most faults would miss the few milliseconds of a call.
         let next = plan.steps.iter().map(|step| step.at_ms).find(|next| at_ms <= *next);
         let aimed = next.filter(|_| random.below(3) != 0).map(|ms| ms + random.below(AIM_MS));
-        let kind = swarm[random.below(swarm.len() as u64) as usize].kind(random);
+        let kind = match one_of(&swarm, random).episodes() {
+            [only] => *only,
+            several => one_of(several, random),
+        };
         episodes.draw(kind, aimed.unwrap_or(at_ms), random);
         at_ms += 1 + random.below(2 * every_ms);
     }
     episodes.into_steps()
+}
+
+/// Adds the kinds that have a schedule of their own. The steps of the result are unsorted.
+pub(super) fn add_scheduled(
+    kinds: &[RandomFault],
+    every_ms: u64,
+    plan: Plan,
+    random: &mut Random,
+) -> Plan {
+    if plan.ends_ms == 0 {
+        return plan;
+    }
+    let mut schedule = Schedule { plan };
+    // A selection of few kinds has each of them more often.
+    let occurs = |kind, one_in: u64, random: &mut Random| {
+        kinds.contains(&kind) && random.below(one_in.min(kinds.len() as u64)) == 0
+    };
+    if kinds.contains(&RandomFault::ServiceFaults) {
+        schedule.add_service_faults(every_ms, random);
+    }
+    if occurs(RandomFault::Overload, 5, random) {
+        schedule.add_overload(random);
+    }
+    if occurs(RandomFault::SickNodes, 4, random) {
+        schedule.add_sickness(random);
+    }
+    if occurs(RandomFault::LongOutages, 10, random) {
+        schedule.add_outage(random);
+    }
+    schedule.plan
+}
+
+/// A plan that gets further faults.
+struct Schedule {
+    plan: Plan,
+}
+
+impl Schedule {
+    fn add_service_faults(&mut self, every_ms: u64, random: &mut Random) {
+        let usual = one_of(&[ServiceCondition::Fine, ServiceCondition::Flaky], random);
+        let mut at_ms = 0;
+        loop {
+            self.plan.steps.push(Step::fault(at_ms, Fault::Services(usual)));
+            at_ms += 1 + random.below(every_ms.saturating_mul(4));
+            if self.plan.ends_ms <= at_ms {
+                return;
+            }
+            let slow = ServiceCondition::Slow(log_uniform((1_000, 30_000), random));
+            let faults =
+                [ServiceCondition::Down, ServiceCondition::Mute, ServiceCondition::Flaky, slow];
+            self.plan.steps.push(Step::fault(at_ms, Fault::Services(one_of(&faults, random))));
+            at_ms += log_uniform((1_000, 30_000), random);
+        }
+    }
+
+    /// Code takes no virtual time, so only a slow store makes the work pile up.
+    fn add_overload(&mut self, random: &mut Random) {
+        let clients = Vec::from_iter(self.plan.steps.iter().filter_map(|step| match step.action {
+            Action::ClientRequest {
+                client_request: ClientRequest::Client { client, .. }, ..
+            } => Some(client),
+            Action::ClientRequest { .. } | Action::Fault(_) => None,
+        }));
+        if clients.is_empty() {
+            return;
+        }
+        let at_ms = random.below(self.plan.ends_ms);
+        let slow = StoreCondition::Slow(log_uniform((100, 1_400), random));
+        self.plan.steps.push(Step::fault(at_ms, Fault::Store(None, slow)));
+        for _ in 0..log_uniform(BURST_RUNS, random) {
+            let run =
+                ClientRequest::Client { client: one_of(&clients, random), seed: random.draw() };
+            let host = host_below(self.plan.setup.hosts, random);
+            self.plan.steps.push(Step::request(at_ms + random.below(BURST_MS), host, run));
+        }
+        let end_ms = at_ms + log_uniform((1_000, 15_000), random);
+        self.plan.steps.push(Step::fault(end_ms, Fault::Store(None, StoreCondition::Fine)));
+    }
+
+    fn add_sickness(&mut self, random: &mut Random) {
+        let host = host_below(self.plan.setup.hosts, random);
+        let others: Vec<Host> = self.plan.hosts().filter(|other| *other != host).collect();
+        let faults = [
+            Fault::Cut(Topology::BrokenLink { a: host, b: one_of(&others, random) }),
+            Fault::Cut(Topology::Split { left: vec![host], right: others }),
+            Fault::Store(Some(host), StoreCondition::Down),
+            Fault::Store(Some(host), StoreCondition::Mute),
+            Fault::Store(Some(host), StoreCondition::Slow(log_uniform((500, 8_000), random))),
+            Fault::WallOffset(host, HOUR_MS),
+        ];
+        let at_ms = random.below(self.plan.ends_ms) / 2;
+        self.add_lasting(at_ms, one_of(&faults, random));
+    }
+
+    /// Few clients follow its start, because each of them may retry until the repair.
+    fn add_outage(&mut self, random: &mut Random) {
+        let faults = [
+            Fault::Services(ServiceCondition::Down),
+            Fault::Services(ServiceCondition::Mute),
+            Fault::Store(None, StoreCondition::Down),
+            Fault::Kill(host_below(self.plan.setup.hosts, random)),
+        ];
+        self.add_lasting(self.plan.ends_ms - self.plan.ends_ms / 8, one_of(&faults, random));
+        self.plan.ends_ms *= 1 + log_uniform((2, OUTAGE_FACTOR), random);
+    }
+
+    /// Adds `fault`, and removes the later steps that would end it before the repair.
+    fn add_lasting(&mut self, at_ms: u64, fault: Fault) {
+        let ends_it = |later: &Fault| match (&fault, later) {
+            (Fault::Services(_), Fault::Services(_))
+            | (Fault::Store(None, _), Fault::Store(..)) => true,
+            (Fault::Store(host, _), Fault::Store(other, _)) => host == other,
+            (Fault::Kill(host), Fault::Boot(other))
+            | (Fault::WallOffset(host, _), Fault::WallOffset(other, _)) => host == other,
+            (_, _) => false,
+        };
+        self.plan.steps.retain(|step| {
+            step.at_ms < at_ms || !matches!(&step.action, Action::Fault(later) if ends_it(later))
+        });
+        let mut times = vec![at_ms];
+        // A fault of the whole store must still end for the other nodes.
+        if matches!(fault, Fault::Store(Some(_), _)) {
+            let resets = self.plan.steps.iter().filter(|step| {
+                at_ms < step.at_ms && matches!(step.action, Action::Fault(Fault::Store(None, _)))
+            });
+            times.extend(resets.map(|step| step.at_ms));
+        }
+        self.plan.steps.extend(times.into_iter().map(|at_ms| Step::fault(at_ms, fault.clone())));
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -19,17 +19,21 @@ use crate::base::silent_panics;
 use crate::base::verdict::{Class, Violation};
 use crate::kit::client::{Client, ClientMachine, SharedValues, Testbed};
 use crate::kit::expectation::{Expectation, MomentCheck};
+use crate::kit::fake::Gateway;
 use crate::kit::history::History;
 use crate::kit::moment::Moment;
 use crate::kit::oracle::Case;
 use crate::kit::release::Release;
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
-use crate::plan::{ClientRequest, Fault, Plan, StoreCondition, zone_label};
+use crate::plan::shrink::FailedRun;
+use crate::plan::{ClientRequest, Fault, Plan, ServiceCondition, StoreCondition, zone_label};
 use crate::shell::simulation::simulate_quietly;
 use crate::shell::{Cluster, Log, MadsimRuntime, Medium};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const GOAL_INTERVAL: Duration = Duration::from_millis(250);
+const GOAL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// How long the nodes may take to find each other, and the clients to end after the repair.
 const PATIENCE: Duration = Duration::from_secs(120);
 const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
@@ -53,6 +57,7 @@ pub(super) struct Program {
     pub(super) final_check: Option<ClientCode<Vec<Client>>>,
     pub(super) medium: Medium,
     pub(super) has_stress: bool,
+    pub(super) tokio_tick: Duration,
 }
 
 /// What remains of one run.
@@ -61,7 +66,14 @@ pub(super) struct Trial {
     pub(super) history: History,
     pub(super) has_store_failed: bool,
     pub(super) unjudged_merges: usize,
+    pub(super) unjudged_entities: usize,
     pub(super) log: Log,
+}
+
+impl Trial {
+    pub(super) fn into_failure(self, plan: Plan) -> Option<FailedRun<History>> {
+        Some(FailedRun { plan, violation: self.violation?, record: self.history })
+    }
 }
 
 /// What the machines of a run share with it.
@@ -87,31 +99,44 @@ impl Program {
     pub(super) fn run(&self, plan: &Plan, witness: &Witness) -> Trial {
         let log = Log::default();
         let fixtures = Fixtures { witness: witness.clone(), ..Fixtures::default() };
+        fixtures.values.get::<Gateway>().connect(witness);
         let ended = simulate_quietly(plan.seed, &log, async || {
             let mut run = KitRun::new(self, plan, &log, &fixtures);
             let ended = run.execute(plan).await;
-            let history = witness.finish(&fixtures.store);
-            (ended.and_then(|()| self.judge(&history)), history)
+            (ended, witness.finish(&fixtures.store))
         });
         let (verdict, history) = ended.unwrap_or_else(|panic| {
             (Err(panicked(&panic, witness.now())), witness.finish(&fixtures.store))
         });
-        let unjudged_merges = *verdict.as_ref().unwrap_or(&0);
-        let has_store_failed = locked(&fixtures.conditions).has_store_failed;
-        Trial { violation: verdict.err(), history, has_store_failed, unjudged_merges, log }
+        let unjudged_merges = AtomicUsize::new(0);
+        let unjudged_entities = AtomicUsize::new(0);
+        let case = Case {
+            history: &history,
+            releases: &self.releases,
+            unjudged_merges: &unjudged_merges,
+            unjudged_entities: &unjudged_entities,
+            excepted: &[],
+            seed: plan.seed,
+            end: witness.now(),
+        };
+        Trial {
+            violation: verdict.and_then(|()| self.judge(case)).err(),
+            history,
+            has_store_failed: locked(&fixtures.conditions).has_store_failed,
+            unjudged_merges: unjudged_merges.into_inner(),
+            unjudged_entities: unjudged_entities.into_inner(),
+            log,
+        }
     }
 
-    /// Returns the number of merges that could not be judged.
-    fn judge(&self, history: &History) -> Result<usize, Violation> {
-        let unjudged_merges = &AtomicUsize::new(0);
-        let case = Case { history, releases: &self.releases, unjudged_merges };
+    fn judge(&self, case: Case<'_>) -> Result<(), Violation> {
         for expectation in &self.expectations {
             let found = expectation.judge(case);
             found.map_err(|finding| {
                 Violation::new(finding.class, expectation.label(), finding.reason, finding.at.at)
             })?;
         }
-        Ok(unjudged_merges.load(Relaxed))
+        Ok(())
     }
 }
 
@@ -146,7 +171,9 @@ impl<'a> KitRun<'a> {
             }
             shared.install(&releases, host, builder)
         };
-        let mut cluster = Cluster::boot(log, program.medium, plan.setup.hosts, describe);
+        let tick = Some(program.tokio_tick);
+        let mut cluster =
+            Cluster::boot_with_tokio(log, program.medium, plan.setup.hosts, tick, describe);
         cluster.inject(&Fault::SetNetwork(Network::lan()));
         let invariants = program
             .expectations
@@ -191,11 +218,9 @@ impl<'a> KitRun<'a> {
             Vec::from_iter(core.iter().filter_map(|&host| self.client(host, random.draw())));
         let (sender, result) = mpsc::channel();
         let witness = self.fixtures.witness.clone();
-        self.cluster.spawn_on(first, async move {
-            madsim::task::spawn_local(async move {
-                _ = sender
-                    .send(witness.follow(code(clients)).await.map_err(|error| error.to_string()));
-            });
+        self.cluster.spawn_on(first, async move || {
+            let result = witness.follow(first, code(clients)).await;
+            _ = sender.send(result.map_err(|error| error.to_string()));
         });
         let deadline = self.now() + FINAL_CHECK_TIMEOUT;
         let reason = loop {
@@ -226,8 +251,9 @@ impl<'a> KitRun<'a> {
         let mut goals = Vec::from_iter(goals);
         let mut since = repaired;
         let mut has_drained = false;
+        let mut pause = GOAL_INTERVAL;
         while self.now() < since + STABLE_FOR {
-            self.pass_until(self.now() + 5 * CHECK_INTERVAL).await?;
+            self.pass_until(self.now() + pause).await?;
             let now = self.now();
             let moment = self.moment();
             let mut failures = Vec::new();
@@ -241,7 +267,7 @@ impl<'a> KitRun<'a> {
                     PATIENCE,
                 ));
             }
-            has_drained = failures.is_empty() && (has_drained || !moment.has_stored_calls());
+            has_drained = failures.is_empty() && (has_drained || !moment.has_open_work());
             if !has_drained && now < repaired + PATIENCE {
                 since = now;
             }
@@ -255,6 +281,9 @@ impl<'a> KitRun<'a> {
                 }
                 since = now;
             }
+            // Goals read all entities, so a long wait for them looks less often.
+            let waited = if since == now { now.since(repaired) } else { Duration::ZERO };
+            pause = (waited / 16).clamp(GOAL_INTERVAL, GOAL_INTERVAL_MAX);
         }
         Ok(())
     }
@@ -285,7 +314,7 @@ impl<'a> KitRun<'a> {
         if let Some(node) = self.cluster.started(host) {
             let witness = self.fixtures.witness.clone();
             let running = self.machines[&host].begin_work();
-            self.cluster.spawn_on(host, async move {
+            self.cluster.spawn_on(host, async move || {
                 let _running = running;
                 if let Err(error) = node.leave().await {
                     witness.note(format!("the leave of {host} fails: {error}"));
@@ -309,15 +338,13 @@ impl<'a> KitRun<'a> {
         let Some(client) = self.client(host, seed).filter(|_| has_client) else { return };
         let witness = self.fixtures.witness.clone();
         let running = self.machines[&host].begin_work();
-        self.cluster.spawn_on(host, async move {
-            madsim::task::spawn_local(async move {
-                let result = witness.follow(code(client)).await;
-                // The story already shows each error of a call.
-                if let Some(error) = result.err().filter(|error| !error.is::<ordu::CallError>()) {
-                    witness.note(format!("client {number} on {host} ends with: {error}"));
-                }
-                drop(running);
-            });
+        self.cluster.spawn_on(host, async move || {
+            let result = witness.follow(host, code(client)).await;
+            // The story already shows each error of a call.
+            if let Some(error) = result.err().filter(|error| !error.is::<ordu::CallError>()) {
+                witness.note(format!("client {number} on {host} ends with: {error}"));
+            }
+            drop(running);
         });
     }
 }
@@ -368,6 +395,9 @@ impl Tier for KitRun<'_> {
                     self.leave(host);
                 }
             }
+            Fault::Services(condition) => {
+                self.fixtures.values.get::<Gateway>().set_condition(condition)
+            }
             Fault::Pause(host) => self.machines[&host].count_freeze(),
             Fault::Boot(host) => drop(self.returning.remove(&host)),
             Fault::WallOffset(_, ms) => self.wall_offset_ms = self.wall_offset_ms.max(ms),
@@ -387,6 +417,7 @@ impl Tier for KitRun<'_> {
     fn repair_links(&mut self) {
         self.fixtures.witness.note("all faults are repaired".to_owned());
         locked(&self.fixtures.conditions).store.clear();
+        self.fixtures.values.get::<Gateway>().set_condition(ServiceCondition::Fine);
         self.cluster.heal();
     }
 

@@ -3,29 +3,31 @@
 use std::error::Error;
 use std::fmt;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::{Entity, EntityConfig, NodeBuilder, Process};
-use ordu_core::{Random, Time, hash64};
+use ordu_core::{Random, Time};
 
 use crate::base::host::Host;
 use crate::base::seeds::seeds;
-use crate::base::verdict::{Class, Verdict, Violation};
+use crate::base::verdict::{Class, Violation};
 use crate::kit::client::{Client, Testbed};
 use crate::kit::counterexample::Counterexample;
 use crate::kit::expectation::{
-    Expectation, at_most_one_per_side, exactly_once, linearizable, lossless_merges, messages_arrive,
+    Expectation, at_most_one_per_side, effects_once, exactly_once, jobs_end, linearizable,
+    lossless_merges, messages_arrive,
 };
+use crate::kit::history::History;
 use crate::kit::random_fault::{self, RandomFault};
 use crate::kit::release::Release;
 use crate::kit::runner::{Program, Trial};
+use crate::kit::story;
 use crate::kit::summary::Summary;
 use crate::kit::witness::Witness;
+use crate::plan::shrink::{FailedRun, shrink_with};
 use crate::plan::{Action, ClientRequest, Fault, Plan, Step, stress};
-use crate::run::Report;
-use crate::search::failure::Failure;
-use crate::search::shrink::shrink_with;
 use crate::shell::Medium;
 use crate::shell::simulation::first_difference;
 
@@ -38,8 +40,8 @@ const RUNS_MAX: u64 = 10_000;
 /// A simulation of your own processes on a cluster with faults.
 ///
 /// Each run forms the cluster. Then clients call and faults occur, for one minute of virtual time.
-/// Then all faults are repaired, and dead nodes start again. Messages and jobs get up to two
-/// minutes to end. The run ends once the cluster has been whole for 10 s after that. Entities have
+/// Then all faults are repaired, and dead nodes start again. Messages and jobs get some minutes to
+/// end. The run ends once the cluster has been whole for 10 s after that. Entities have
 /// 6 shards, and a store in memory that takes 4 ms.
 ///
 /// The closures run on other threads. They must depend only on their arguments.
@@ -59,12 +61,14 @@ pub struct Simulation {
 
 impl Simulation {
     /// Returns a simulation of so many machines, each with one node. It runs 20 seeds, with all
-    /// kinds of [faults](Self::faults) and the five standard expectations of [the kit](crate::kit).
+    /// kinds of [faults](Self::faults) and the standard expectations of [the kit](crate::kit).
     pub fn new(machines: u16) -> Self {
         let expectations = vec![
             linearizable(),
             exactly_once(),
+            effects_once(),
             messages_arrive(),
+            jobs_end(),
             lossless_merges(),
             at_most_one_per_side(),
         ];
@@ -72,6 +76,7 @@ impl Simulation {
             program: Program {
                 releases: vec![Release::default()],
                 expectations,
+                tokio_tick: Duration::from_millis(10),
                 ..Program::default()
             },
             machines,
@@ -170,6 +175,13 @@ impl Simulation {
         self
     }
 
+    /// Sets how often each machine fires the timers of tokio. A timer is late by up to this time
+    /// and a millisecond. A longer tick makes the runs faster. Default: 10 ms. Minimum: 1 ms.
+    pub fn tokio_tick(mut self, tick: Duration) -> Self {
+        self.program.tokio_tick = tick;
+        self
+    }
+
     /// Replaces the random [faults](Self::faults) by those with which Ordu tests itself.
     ///
     /// Each run draws its network, its timeouts, small limits such as that of children on a node,
@@ -237,8 +249,9 @@ impl Simulation {
 
     /// Runs all seeds, and prints the summary to standard error.
     ///
-    /// If the program has the argument `--open`, a failure serves the page of the console until the
-    /// program ends. That needs the feature `console`.
+    /// If the program has the argument `--open`, a failure writes its
+    /// [diagram](Counterexample::diagram) beside the program, and prints the address of that file.
+    /// With the feature `console`, it then serves the page of the console until the program ends.
     ///
     /// # Panics
     ///
@@ -255,7 +268,12 @@ impl Simulation {
         };
         if std::env::args().any(|argument| argument == "--open") {
             _ = writeln!(io::stderr(), "{counterexample}\n");
-            _ = writeln!(io::stderr(), "{}", self.open(&counterexample));
+            _ = match write_diagram(&counterexample) {
+                Ok(path) => writeln!(io::stderr(), "open file://{}", path.display()),
+                Err(error) => writeln!(io::stderr(), "cannot write the diagram: {error}"),
+            };
+            #[cfg(feature = "console")]
+            self.serve_console(&counterexample);
         }
         panic!("{counterexample}")
     }
@@ -277,21 +295,16 @@ impl Simulation {
         for seed in seeds(self.seeds) {
             let plan = self.plan(seed);
             let trial = self.trial(&plan);
-            let is_telling =
-                trial.violation.as_ref().map(|violation| violation.class == Class::NonDeterminism);
-            if is_telling.map_or(summary.runs() < repeats, |is_telling| !is_telling) {
+            if trial.violation.is_some() || summary.runs() < repeats {
                 self.repeat(&plan, &trial)?;
             }
-            if let Some(failure) = Failure::of(&plan, &report(&trial), "") {
-                let run = |plan: &Plan| report(&self.trial(plan));
-                let Failure { plan: small, violation, tail, .. } =
-                    shrink_with(&failure, SHRINK_RUNS, &run);
-                return Err(Box::new(Counterexample::new(&plan, small, violation, tail)));
+            if let Some(violation) = trial.violation {
+                let failure = FailedRun { plan: plan.clone(), violation, record: trial.history };
+                return Err(Box::new(Counterexample::of_history(&plan, self.shrink(failure))));
             }
             summary.add(&trial);
             if summary.answered() == 0 && summary.runs() == seeds(self.seeds).count() {
-                let story = report(&trial).tail;
-                let lines = Vec::from_iter(story.lines().take(10)).join("\n");
+                let lines = Vec::from_iter(story_lines(&trial).into_iter().take(10)).join("\n");
                 panic!("no call was answered, so nothing was tested. The last run began:\n{lines}");
             }
         }
@@ -306,45 +319,50 @@ impl Simulation {
         self.program.run(plan, &Witness::default())
     }
 
+    fn shrink(&self, mut failure: FailedRun<History>) -> FailedRun<History> {
+        let attempt = |plan| self.trial(&plan).into_failure(plan);
+        // A long outage makes each further run slow, and few failures need it.
+        if ms(self.duration) < failure.plan.ends_ms {
+            let mut short = Plan { ends_ms: ms(self.duration), ..failure.plan.clone() };
+            short.steps.retain(|step| step.at_ms < short.ends_ms);
+            let is_same =
+                |found: &FailedRun<_>| found.violation.breaks_same_promise(&failure.violation);
+            failure = attempt(short).filter(is_same).unwrap_or(failure);
+        }
+        let slowness = failure.plan.ends_ms / ms(self.duration).max(1);
+        shrink_with(failure, SHRINK_RUNS / slowness.clamp(1, 5) as usize, &attempt)
+    }
+
     /// Runs `plan` again, and fails if anything differs.
     fn repeat(&self, plan: &Plan, first: &Trial) -> Result<(), Box<Counterexample>> {
         let second = self.trial(plan);
-        let views: [fn(&Trial) -> Vec<String>; 3] = [
-            |trial| trial.history.story().into_iter().map(|(_, line)| line).collect(),
-            |trial| trial.history.writes().collect(),
-            |trial| trial.log.written(),
-        ];
+        let views: [fn(&Trial) -> Vec<String>; 3] =
+            [story_lines, |trial| trial.history.writes().collect(), |trial| trial.log.written()];
         let found = views.iter().find_map(|view| first_difference(&view(first), &view(&second)));
         let Some((a, b)) = found else { return Ok(()) };
         let reason = format!(
             "two runs differ. The first difference is:\n  first run:  {a}\n  second run: {b}\n\
              A process or a client depends on something outside the simulation, such as a static, \
-             a file or a thread."
+             a file or `rand` before 0.9. Or a `select!` lacks `biased;`."
         );
         let violation =
             Violation::new(Class::NonDeterminism, "\"determinism\"", reason, Time::ZERO);
-        Err(Box::new(Counterexample::new(plan, plan.clone(), violation, Vec::new())))
+        let failure = FailedRun { plan: plan.clone(), violation, record: second.history };
+        Err(Box::new(Counterexample::of_history(plan, failure)))
     }
 
-    /// Serves the page on the shortest run. Returns why that has ended.
+    /// Serves the page on the shortest run. Returns only after it has printed an error.
     #[cfg(feature = "console")]
-    fn open(&self, counterexample: &Counterexample) -> String {
+    fn serve_console(&self, counterexample: &Counterexample) {
         let witness = Witness::recording();
-        let story = self.program.run(counterexample.plan(), &witness).history.story();
-        let page = crate::page::Page::of_run(
-            witness.dumps(),
-            witness.zero(),
-            story,
-            counterexample.violation(),
-        );
+        let history = self.program.run(counterexample.plan(), &witness).history;
+        let events = story::events(&history);
+        let story = events.iter().map(|event| (event.time(), event.to_string())).collect();
+        let violation = counterexample.violation();
+        let page = crate::page::Page::of_run(witness.dumps(), history.zero, story, violation);
         let announce = |url: &str| writeln!(io::stderr(), "open {url}\nCtrl-C ends the test");
         let Err(error) = page.and_then(|page| page.serve(None, announce));
-        error.to_string()
-    }
-
-    #[cfg(not(feature = "console"))]
-    fn open(&self, _: &Counterexample) -> String {
-        "--open needs the feature `console` of ordu-sim".to_owned()
+        _ = writeln!(io::stderr(), "{error}");
     }
 
     #[track_caller]
@@ -372,10 +390,11 @@ impl Simulation {
         let every_ms = ms(self.fault_interval).max(1);
         let faults = random_fault::draw(&self.random_faults, every_ms, &plan, &mut random);
         let deploys = self.draw_deploys(&plan, &mut random);
-        plan.steps
-            .extend(faults.into_iter().chain(deploys).filter(|step| step.at_ms < plan.ends_ms));
+        plan.steps.extend(faults.into_iter().chain(deploys));
+        plan = random_fault::add_scheduled(&self.random_faults, every_ms, plan, &mut random);
+        plan.steps.retain(|step| step.at_ms < plan.ends_ms);
         for step in &self.scheduled_faults {
-            assert!(step.at_ms < plan.ends_ms, "\"{}\" comes after the end", step.action);
+            assert!(step.at_ms < ms(self.duration), "\"{}\" comes after the end", step.action);
             assert!(
                 self.supports(&step.action),
                 "a simulation lacks the fault \"{}\"",
@@ -420,6 +439,7 @@ impl Simulation {
                 | Fault::BreakSession(..)
                 | Fault::WallOffset(..)
                 | Fault::Store(..)
+                | Fault::Services(_)
         )
     }
 
@@ -445,15 +465,17 @@ impl fmt::Debug for Simulation {
     }
 }
 
-fn report(trial: &Trial) -> Report {
-    let lines = trial.history.story().into_iter().map(|(_, line)| line + "\n");
-    Report {
-        verdict: trial.violation.clone().map_or(Verdict::Passed, Verdict::Failed),
-        trace_hash: hash64(trial.log.written().concat().as_bytes()),
-        marks: <_>::default(),
-        tally: <_>::default(),
-        tail: lines.collect(),
-    }
+fn story_lines(trial: &Trial) -> Vec<String> {
+    story::events(&trial.history).iter().map(ToString::to_string).collect()
+}
+
+/// Returns the path of the file, which has the name of the test and the seed.
+fn write_diagram(counterexample: &Counterexample) -> io::Result<PathBuf> {
+    let test = std::thread::current().name().unwrap_or("simulation").replace("::", "-");
+    let name = format!("{test}-{}.html", counterexample.seed());
+    let path = std::env::current_exe()?.with_file_name(name);
+    std::fs::write(&path, counterexample.diagram().unwrap_or_default())?;
+    Ok(path)
 }
 
 fn ms(duration: Duration) -> u64 {

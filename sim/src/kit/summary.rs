@@ -14,6 +14,9 @@ pub struct Summary {
     restarts: usize,
     merges: usize,
     unjudged_merges: usize,
+    unjudged_entities: usize,
+    effects: usize,
+    failed_requests: usize,
 }
 
 impl Summary {
@@ -22,7 +25,7 @@ impl Summary {
         self.runs
     }
 
-    /// Returns the number of runs in which no fault hit anything: no call failed, no operation of
+    /// Returns the number of runs in which no fault hit anything: no call, request or operation of
     /// the store failed, and no child or entity had to start in another process.
     pub fn unharmed_runs(&self) -> usize {
         self.unharmed_runs
@@ -54,31 +57,69 @@ impl Summary {
         self.unjudged_merges
     }
 
+    /// Returns the number of entities, over all runs, with a turn that
+    /// [`linearizable`](crate::kit::linearizable) cannot repeat.
+    pub fn unjudged_entities(&self) -> usize {
+        self.unjudged_entities
+    }
+
+    /// Returns the number of requests that have changed a [fake](crate::kit::Fake).
+    pub fn effects(&self) -> usize {
+        self.effects
+    }
+
+    /// Returns the number of requests to fakes that have got no answer.
+    pub fn failed_requests(&self) -> usize {
+        self.failed_requests
+    }
+
     pub(super) fn add(&mut self, trial: &Trial) {
         let history = &trial.history;
         let answered =
             history.calls.iter().filter(|call| matches!(call.outcome, Some((_, Ok(_))))).count();
         let failed = history.calls.len() - answered;
-        let restarts = history.starts().iter().filter(|(.., is_again)| *is_again).count();
+        let restarts = history.restarts();
+        let failed_requests =
+            history.requests.iter().filter(|request| request.reply.is_none()).count();
         self.runs += 1;
-        self.unharmed_runs += usize::from(failed + restarts == 0 && !trial.has_store_failed);
+        self.unharmed_runs +=
+            usize::from(failed + failed_requests + restarts == 0 && !trial.has_store_failed);
         self.answered += answered;
         self.failed += failed;
         self.restarts += restarts;
         self.merges += history.merges.len();
         self.unjudged_merges += trial.unjudged_merges;
+        self.unjudged_entities += trial.unjudged_entities;
+        self.effects += history.requests.iter().filter(|request| request.has_effect).count();
+        self.failed_requests += failed_requests;
     }
 }
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { runs, unharmed_runs, answered, failed, restarts, merges, unjudged_merges } =
-            *self;
+        let Self {
+            runs,
+            unharmed_runs,
+            answered,
+            failed,
+            restarts,
+            merges,
+            unjudged_merges,
+            unjudged_entities,
+            effects,
+            failed_requests,
+        } = *self;
         write!(
             f,
             "passed; runs: {runs}, answered calls: {answered}, failed calls: {failed}, restarts: \
              {restarts}, merges: {merges}"
         )?;
+        if 0 < effects + failed_requests {
+            write!(f, ", outside effects: {effects}, failed requests: {failed_requests}")?;
+        }
+        if 0 < unjudged_entities {
+            write!(f, "; linearizable() could not judge {unjudged_entities} entities")?;
+        }
         if 0 < unjudged_merges {
             write!(f, "; lossless_merges() could not judge {unjudged_merges} of the merges")?;
         }

@@ -9,7 +9,7 @@ use ordu::{ChildId, Name, Node, ProcessId};
 
 use crate::base::host::Host;
 use crate::base::shorthands::scope;
-use crate::invariants::compare;
+use crate::base::verdict::compare;
 use crate::kit::history::History;
 use crate::kit::moment::Moment;
 

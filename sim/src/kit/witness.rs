@@ -8,13 +8,15 @@ use std::sync::{Arc, Mutex};
 use madsim::time::TimeHandle;
 use ordu::simulation::{Activity, Fact, Observer, Reading};
 use ordu::store::MemoryStore;
+#[cfg(feature = "console")]
 use ordu_core::flight::{Dump, DumpReason, Recorder, RecorderSettings};
-use ordu_core::{Blob, CallError, CallFailure, ChildId, Config, Input, Node, Scope, Time, hash64};
+use ordu_core::{Blob, CallError, CallFailure, ChildId, Config, Scope, Time, hash64};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
 use crate::kit::history::{
-    CallRecord, Caller, ChildRecord, History, MergeRecord, Tick, TurnRecord,
+    AttemptRecord, CallRecord, Caller, ChildRecord, History, MergeRecord, RequestRecord, Tick,
+    TurnRecord,
 };
 
 /// The writer of one history. Clones write to the same one.
@@ -33,15 +35,19 @@ struct Testimony {
     /// The first error that no fault can cause, with the label of its check.
     mistake: Option<(&'static str, String)>,
     /// The inputs of each incarnation, if the run records them.
+    #[cfg(feature = "console")]
     recorders: Option<Vec<Recorder>>,
 }
 
 #[derive(Clone, Copy)]
 enum Topic {
-    Client,
+    Client(Host),
+    Attempt(usize),
     Turn(usize),
     Call(usize),
     Process(usize),
+    /// The history has ended.
+    Closed,
 }
 
 /// The observer of one incarnation.
@@ -50,14 +56,21 @@ pub(super) struct NodeWitness {
     host: Host,
     release: usize,
     has_started: AtomicBool,
+    #[cfg(feature = "console")]
     recorder: Mutex<Option<usize>>,
 }
 
 impl Witness {
     pub(super) fn of_node(&self, host: Host, release: usize) -> Arc<NodeWitness> {
         let has_started = AtomicBool::new(false);
-        let recorder = Mutex::default();
-        Arc::new(NodeWitness { witness: self.clone(), host, release, has_started, recorder })
+        Arc::new(NodeWitness {
+            witness: self.clone(),
+            host,
+            release,
+            has_started,
+            #[cfg(feature = "console")]
+            recorder: Mutex::default(),
+        })
     }
 
     pub(super) fn set_zero(&self, zero: Time) {
@@ -76,9 +89,9 @@ impl Witness {
     }
 
     /// Runs a client, so that its calls have one caller.
-    pub(super) async fn follow<T>(&self, client: impl Future<Output = T>) -> T {
+    pub(super) async fn follow<T>(&self, host: Host, client: impl Future<Output = T>) -> T {
         let mut client = pin!(client);
-        let number = locked(&self.0).add(Topic::Client);
+        let number = locked(&self.0).add(Topic::Client(host));
         poll_fn(|context| {
             locked(&self.0).current = Some(number);
             let poll = client.as_mut().poll(context);
@@ -86,6 +99,45 @@ impl Witness {
             poll
         })
         .await
+    }
+
+    /// Records that the current activity sends a request to a fake.
+    pub(super) fn begin_request(&self, service: String, what: String) -> OpenRequest<'_> {
+        let testimony = &mut *locked(&self.0);
+        let began = testimony.tick();
+        let (caller, host) = testimony.caller();
+        let History { requests, turns, .. } = &mut testimony.history;
+        if let Caller::Turn(turn) = caller {
+            turns[turn].has_requests = true;
+        }
+        requests.push(RequestRecord {
+            began,
+            host,
+            caller,
+            service,
+            what,
+            arrived: None,
+            has_effect: false,
+            reply: None,
+            ended: None,
+        });
+        OpenRequest { witness: self, number: requests.len() - 1 }
+    }
+
+    pub(super) fn note_arrival(&self, number: usize, has_effect: bool) {
+        self.update_request(number, |request, now| {
+            request.arrived = Some(now);
+            request.has_effect = has_effect;
+        });
+    }
+
+    fn update_request(&self, number: usize, update: impl FnOnce(&mut RequestRecord, Tick)) {
+        let mut testimony = locked(&self.0);
+        let now = testimony.tick();
+        // A request can outlast the history.
+        if let Some(request) = testimony.history.requests.get_mut(number) {
+            update(request, now);
+        }
     }
 
     /// Returns the first error that no fault can cause, with the label of its check.
@@ -100,8 +152,9 @@ impl Witness {
     /// Ends the history, and asks `store` which of its turns have committed.
     pub(super) fn finish(&self, store: &MemoryStore) -> History {
         let mut testimony = locked(&self.0);
-        testimony.activities.fill(Topic::Client);
+        testimony.activities.fill(Topic::Closed);
         let mut history = std::mem::take(&mut testimony.history);
+        history.zero = testimony.zero.unwrap_or_default();
         for turn in &mut history.turns {
             let Some((_, shard, epoch, sequence)) = &turn.staged else { continue };
             turn.has_committed = store.has_committed(shard, *epoch, *sequence);
@@ -110,15 +163,33 @@ impl Witness {
     }
 }
 
-#[cfg_attr(not(feature = "console"), expect(dead_code, reason = "only the page replays a run"))]
+/// A request for which its caller still waits.
+pub(super) struct OpenRequest<'a> {
+    witness: &'a Witness,
+    number: usize,
+}
+
+impl OpenRequest<'_> {
+    pub(super) fn number(&self) -> usize {
+        self.number
+    }
+
+    pub(super) fn answer(self, reply: String) {
+        self.witness.update_request(self.number, |request, _| request.reply = Some(reply));
+    }
+}
+
+impl Drop for OpenRequest<'_> {
+    fn drop(&mut self) {
+        self.witness.update_request(self.number, |request, now| request.ended = Some(now));
+    }
+}
+
+#[cfg(feature = "console")]
 impl Witness {
     /// Also records the inputs of the nodes, for [`dumps`](Self::dumps).
     pub(super) fn recording() -> Self {
         Self(Arc::new(Mutex::new(Testimony { recorders: Some(Vec::new()), ..<_>::default() })))
-    }
-
-    pub(super) fn zero(&self) -> Time {
-        locked(&self.0).zero.unwrap_or_default()
     }
 
     pub(super) fn dumps(&self) -> Vec<Dump> {
@@ -165,13 +236,23 @@ impl Testimony {
 
     /// Returns what makes the next call. If that is a turn, adds the call to it.
     fn attribute_next_call(&mut self) -> Caller {
+        let (caller, _) = self.caller();
+        if let Caller::Turn(turn) = caller {
+            self.history.turns[turn].calls.push(self.history.calls.len());
+        }
+        caller
+    }
+
+    /// Returns the current activity, with its machine unless it is a task.
+    fn caller(&self) -> (Caller, Option<Host>) {
+        let History { turns, attempts, .. } = &self.history;
         match self.current.map(|number| (number, self.activities[number])) {
-            Some((number, Topic::Client)) => Caller::Client(number),
-            Some((_, Topic::Turn(turn))) => {
-                self.history.turns[turn].calls.push(self.history.calls.len());
-                Caller::Turn(turn)
+            Some((number, Topic::Client(host))) => (Caller::Client(number), Some(host)),
+            Some((_, Topic::Turn(turn))) => (Caller::Turn(turn), Some(turns[turn].host)),
+            Some((_, Topic::Attempt(attempt))) => {
+                (Caller::Attempt(attempt), Some(attempts[attempt].host))
             }
-            Some(_) | None => Caller::Task,
+            Some(_) | None => (Caller::Task, None),
         }
     }
 
@@ -245,16 +326,35 @@ impl Observer for NodeWitness {
                     host,
                     release,
                     process,
+                    kind,
                     entity: key.map(|key| (kind.to_owned(), key)),
                     work,
                     cause,
                     seed,
                     readings: Vec::new(),
                     calls: Vec::new(),
+                    has_requests: false,
+                    timer: None,
+                    orders: Vec::new(),
+                    discarded: None,
                     reply: None,
                     staged: None,
                     has_committed: false,
                 })
+            }
+            Activity::Attempt { entity, job, number, message } => {
+                let attempts = &mut testimony.history.attempts;
+                attempts.push(AttemptRecord {
+                    began,
+                    host,
+                    entity,
+                    job,
+                    number,
+                    message,
+                    report: None,
+                    ended: None,
+                });
+                Topic::Attempt(attempts.len() - 1)
             }
             Activity::Call { to, entity, message, id, is_send } => {
                 let caller = testimony.attribute_next_call();
@@ -285,7 +385,7 @@ impl Observer for NodeWitness {
         let testimony = &mut *locked(&self.witness.0);
         let now = testimony.tick();
         let activity = activity.or(testimony.current);
-        let History { turns, calls, processes, .. } = &mut testimony.history;
+        let History { turns, calls, processes, attempts, .. } = &mut testimony.history;
         match (activity.map(|number| testimony.activities[number]), fact) {
             (_, Fact::Undecodable(what)) => {
                 let reason = format!("{} cannot decode {what}", self.host);
@@ -295,6 +395,13 @@ impl Observer for NodeWitness {
             (Some(Topic::Turn(turn)), Fact::Staged { state, shard, epoch, sequence }) => {
                 turns[turn].staged = Some((state, shard, epoch, sequence));
             }
+            (Some(Topic::Turn(turn)), Fact::Fired(timer)) => turns[turn].timer = Some(timer),
+            (Some(Topic::Turn(turn)), Fact::Ordered(clause)) => turns[turn].orders.push(clause),
+            (Some(Topic::Turn(turn)), Fact::Discarded(why)) => turns[turn].discarded = Some(why),
+            (Some(Topic::Attempt(attempt)), Fact::Returned(report)) => {
+                attempts[attempt].report = Some(report)
+            }
+            (Some(Topic::Attempt(attempt)), Fact::Ended) => attempts[attempt].ended = Some(now),
             (Some(Topic::Call(call)), Fact::Request(cause)) => calls[call].requests.push(cause),
             (Some(Topic::Call(call)), Fact::Reply(reply)) => calls[call].reply = Some((now, reply)),
             (Some(Topic::Call(call)), Fact::Outcome(outcome)) => {
@@ -333,15 +440,18 @@ impl Observer for NodeWitness {
         reading
     }
 
+    #[cfg_attr(not(feature = "console"), expect(unused_variables, reason = "nothing records"))]
     fn handle_creation(&self, config: &Config, seed: u64, now: Time) {
         self.has_started.store(true, Ordering::Relaxed);
+        #[cfg(feature = "console")]
         if let Some(recorders) = &mut locked(&self.witness.0).recorders {
             *locked(&self.recorder) = Some(recorders.len());
             recorders.push(Recorder::new(config.clone(), seed, now, RecorderSettings::default()));
         }
     }
 
-    fn handle_input(&self, now: Time, input: &Input, machine: &Node) {
+    #[cfg(feature = "console")]
+    fn handle_input(&self, now: Time, input: &ordu_core::Input, machine: &ordu_core::Node) {
         let Some(number) = *locked(&self.recorder) else { return };
         if let Some(recorders) = &mut locked(&self.witness.0).recorders {
             recorders[number].record(now, input, machine);

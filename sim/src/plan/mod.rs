@@ -3,16 +3,20 @@
 //! A plan contains everything that a run depends on, and it stays valid if steps are removed. A run
 //! skips a step that is impossible when its time comes, for example because the machine is down.
 
+#[cfg(feature = "world")]
 pub(crate) mod commands;
-mod dice;
+pub(crate) mod dice;
 mod directed;
+#[cfg(feature = "world")]
 mod draw;
 mod episode;
 pub(crate) mod interpreter;
 mod profile;
 mod references;
+pub(crate) mod shrink;
 #[cfg(feature = "madsim")]
 pub(crate) mod stress;
+#[cfg(feature = "world")]
 mod systematic;
 mod tuning;
 mod words;
@@ -37,6 +41,7 @@ pub use crate::base::catalog::UnknownName;
 pub use crate::plan::directed::Aim;
 pub use crate::plan::profile::{Profile, ProfileChoice};
 pub use crate::plan::references::PlanError;
+#[cfg(feature = "world")]
 pub use crate::plan::systematic::Protocol;
 pub use crate::plan::tuning::Tuning;
 
@@ -87,6 +92,7 @@ impl Plan {
     }
 
     /// Returns the plan that `seed` draws. The same seed always draws the same plan.
+    #[cfg(feature = "world")]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
         draw::draw(seed, profile)
     }
@@ -379,6 +385,25 @@ pub enum Fault {
     Store(Option<Host>, StoreCondition),
     /// Makes a node leave, and then starts a release of the user's code. Releases count from 1.
     Deploy(Host, usize),
+    /// Changes how the fakes of outside services work.
+    Services(ServiceCondition),
+}
+
+/// How the fakes of outside services work.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub enum ServiceCondition {
+    /// Each request is answered within 500 ms.
+    #[default]
+    Fine,
+    /// Each request fails without an effect.
+    Down,
+    /// Each request takes up to so many milliseconds longer.
+    Slow(u64),
+    /// Each request takes effect, but its caller sees an error.
+    Mute,
+    /// Of eight requests, one is lost, and one loses its answer. Two stall for up to 30 s, and one
+    /// of these fails at once.
+    Flaky,
 }
 
 /// How the store of entities works.

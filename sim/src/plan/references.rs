@@ -95,6 +95,7 @@ fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) 
         | Fault::ResetNetwork
         | Fault::CrashChild(_)
         | Fault::FinishChild(_)
+        | Fault::Services(_)
         | Fault::Store(None, _) => true,
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::base::network::topology::Topology;
-use crate::plan::{Action, ClientRequest, Fault, StoreCondition};
+use crate::plan::{Action, ClientRequest, Fault, ServiceCondition, StoreCondition};
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "only Ordu's own tests have the other steps")]
 impl fmt::Display for Action {
@@ -51,6 +51,13 @@ impl fmt::Display for Fault {
                     StoreCondition::Mute => write!(f, "the store's answers to {whom} are lost"),
                 }
             }
+            Self::Services(condition) => match condition {
+                ServiceCondition::Fine => f.write_str("outside services work"),
+                ServiceCondition::Down => f.write_str("outside services are down"),
+                ServiceCondition::Slow(ms) => write!(f, "outside services lag by up to {ms} ms"),
+                ServiceCondition::Mute => f.write_str("the answers of outside services are lost"),
+                ServiceCondition::Flaky => f.write_str("outside services fail or stall at random"),
+            },
             Self::Deploy(host, release) => write!(f, "{host} leaves, and starts release {release}"),
             other => write!(f, "{other:?}"),
         }

@@ -1,151 +1,19 @@
-//! Shrinks failures to fewer steps, machines and kinds of faults.
-//!
-//! A candidate counts if it breaks the same promise, at any time. Without a step, the random
-//! choices of the others change, so each candidate runs under several seeds. Source of the step
-//! reduction: Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", TSE 2002.
+//! Shrinks the failures of worlds to fewer steps, machines and kinds of faults.
 
-use crate::base::host::Host;
-use crate::base::network::Network;
-use crate::base::verdict::Class;
-use crate::plan::{Ending, Fate, Plan, Profile, Tuning};
-use crate::run::{Report, run};
+use crate::plan::Plan;
+use crate::plan::shrink::{FailedRun, shrink_with};
+use crate::run::run;
 use crate::search::failure::Failure;
-
-/// The number of seeds for each candidate.
-const SEEDS: u64 = 3;
-/// How long a plan continues after the violation, in milliseconds. Later steps cannot have caused
-/// it.
-const AFTER_MS: u64 = 1_000;
 
 /// Returns the smallest failure found in 1,000 runs that breaks the same promise as `failure`.
 ///
 /// The limit counts runs instead of time, so the result is the same on every machine.
 pub fn shrink(failure: &Failure) -> Failure {
-    shrink_with(failure, 1_000, &run)
+    let attempt = |plan: Plan| Failure::of(&plan, &run(&plan), &failure.commit).map(failed_run);
+    let smallest = shrink_with(failed_run(failure.clone()), 1_000, &attempt).record;
+    Failure { seed: failure.seed, steps_before: failure.steps_before, ..smallest }
 }
 
-/// Returns the smallest failure found in at most `runs_max` calls of `run`.
-pub(crate) fn shrink_with(
-    failure: &Failure,
-    runs_max: usize,
-    run: &dyn Fn(&Plan) -> Report,
-) -> Failure {
-    let mut shrinking = Shrinking { run, best: failure.clone(), runs_left: runs_max };
-    shrinking.drop_later_steps();
-    loop {
-        let before = shrinking.best.plan.clone();
-        shrinking.drop_steps();
-        shrinking.drop_tampers();
-        shrinking.drop_hosts();
-        shrinking.reset_settings();
-        shrinking.shorten_gaps();
-        if shrinking.best.plan == before || shrinking.runs_left == 0 {
-            return shrinking.best;
-        }
-    }
-}
-
-struct Shrinking<'r> {
-    run: &'r dyn Fn(&Plan) -> Report,
-    best: Failure,
-    runs_left: usize,
-}
-
-impl Shrinking<'_> {
-    /// Changes the best plan if it then still fails in the same way, and returns whether it does.
-    fn try_change(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
-        let mut candidate = self.best.plan.clone();
-        change(&mut candidate);
-        if candidate == self.best.plan {
-            return true;
-        }
-        if candidate.check().is_err() {
-            return false;
-        }
-        for more in 0..SEEDS {
-            if self.runs_left == 0 {
-                return false;
-            }
-            self.runs_left -= 1;
-            let plan = Plan { seed: candidate.seed.wrapping_add(more), ..candidate.clone() };
-            if let Some(found) = Failure::of(&plan, &(self.run)(&plan), &self.best.commit)
-                && found.violation.breaks_same_promise(&self.best.violation)
-            {
-                let seed = self.best.seed;
-                let steps_before = self.best.steps_before;
-                self.best = Failure { seed, steps_before, ..found };
-                return true;
-            }
-        }
-        false
-    }
-
-    fn drop_later_steps(&mut self) {
-        let at_ms = self.best.violation.at_us / 1_000 + AFTER_MS;
-        // Liveness is checked at the end.
-        if self.best.violation.class != Class::Liveness && at_ms < self.best.plan.ends_ms {
-            self.try_change(|plan| {
-                plan.steps.retain(|step| step.at_ms <= at_ms);
-                plan.ends_ms = at_ms;
-            });
-        }
-    }
-
-    /// Drops sequences of steps, long ones first.
-    fn drop_steps(&mut self) {
-        let mut length = self.best.plan.steps.len().div_ceil(2);
-        while length > 0 && 0 < self.runs_left {
-            let mut from = 0;
-            while from < self.best.plan.steps.len() {
-                let to = (from + length).min(self.best.plan.steps.len());
-                if !self.try_change(|plan| drop(plan.steps.drain(from..to))) {
-                    from = to;
-                }
-            }
-            length /= 2;
-        }
-    }
-
-    fn drop_tampers(&mut self) {
-        for place in (0..self.best.plan.tampers.len()).rev() {
-            self.try_change(|plan| _ = plan.tampers.remove(place));
-        }
-    }
-
-    fn drop_hosts(&mut self) {
-        for number in (1..=self.best.plan.setup.hosts).rev() {
-            self.try_change(|plan| plan.remove_host(Host::new(number)));
-        }
-    }
-
-    /// Resets the network, the clocks, the tuning and the ending to their defaults.
-    fn reset_settings(&mut self) {
-        self.try_change(|plan| plan.setup.network = Network::lan());
-        self.try_change(|plan| plan.setup.gains_ppm.clear());
-        self.try_change(|plan| plan.setup.tuning = Tuning::usual());
-        self.try_change(|plan| {
-            plan.ending = Ending { core: plan.hosts().collect(), others: Fate::Heal }
-        });
-        if self.best.plan.profile == Profile::EdgeTiming {
-            self.try_change(|plan| plan.profile = Profile::Full);
-        }
-    }
-
-    fn shorten_gaps(&mut self) {
-        for most_ms in [15_000, 5_000, 1_000] {
-            let shorten = |plan: &mut Plan| {
-                let mut taken_ms = 0;
-                let mut last_ms = 0;
-                for step in &mut plan.steps {
-                    taken_ms += (step.at_ms - last_ms).saturating_sub(most_ms);
-                    last_ms = step.at_ms;
-                    step.at_ms -= taken_ms;
-                }
-                plan.ends_ms -= taken_ms + plan.ends_ms.saturating_sub(last_ms + most_ms);
-            };
-            if !self.try_change(shorten) {
-                return;
-            }
-        }
-    }
+fn failed_run(record: Failure) -> FailedRun<Failure> {
+    FailedRun { plan: record.plan.clone(), violation: record.violation.clone(), record }
 }

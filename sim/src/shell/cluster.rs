@@ -23,6 +23,7 @@ use crate::plan::interpreter::Status;
 use crate::shell::lab::Lab;
 use crate::shell::runtime::MadsimRuntime;
 use crate::shell::simulation::Log;
+use crate::shell::tokio_bridge::TokioBridge;
 
 /// The transport between the nodes of a [`Cluster`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -62,6 +63,8 @@ struct Site {
     describe: Box<Describe>,
     machines: Mutex<Machines>,
     log: Log,
+    /// `None` if the machines have no tokio.
+    tokio_tick: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -73,6 +76,7 @@ struct Machines {
     /// The names that follow from the events of each node since its start.
     names: BTreeMap<Host, BTreeMap<Name, Holder>>,
     wall_offsets_ms: BTreeMap<Host, Arc<AtomicI64>>,
+    bridges: BTreeMap<Host, TokioBridge>,
 }
 
 /// Completes the configuration of a node, such as its kinds and timeouts.
@@ -96,6 +100,17 @@ impl Cluster {
         hosts: u16,
         describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Self {
+        Self::boot_with_tokio(log, medium, hosts, None, describe)
+    }
+
+    /// Like [`boot`](Self::boot). With a `tokio_tick`, each incarnation has a [`TokioBridge`].
+    pub(crate) fn boot_with_tokio(
+        log: &Log,
+        medium: Medium,
+        hosts: u16,
+        tokio_tick: Option<Duration>,
+        describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Self {
         let runtime = MadsimRuntime::current();
         let hub = match medium {
             Medium::Tcp => None,
@@ -110,6 +125,7 @@ impl Cluster {
             describe: Box::new(describe),
             machines: Mutex::default(),
             log: log.clone(),
+            tokio_tick,
         };
         let mut cluster = Self {
             lab: Lab::default(),
@@ -157,9 +173,12 @@ impl Cluster {
         locked(&self.site.machines).names.get(&host).cloned().unwrap_or_default()
     }
 
-    /// Runs `task` on `host`, until that machine dies.
-    pub(crate) fn spawn_on(&self, host: Host, task: impl Future<Output = ()> + Send + 'static) {
-        self.lab.spawn(host, task);
+    /// Runs `task` on `host`, until that machine dies. Its node must have started with tokio.
+    pub(crate) fn spawn_on(&self, host: Host, task: impl AsyncFnOnce() + Send + 'static) {
+        let tokio = locked(&self.site.machines).bridges[&host].clone();
+        self.lab.spawn(host, async move {
+            madsim::task::spawn_local(tokio.wrap(Box::pin(task())));
+        });
     }
 
     pub(crate) fn status(&self, host: Host) -> Status {
@@ -439,6 +458,7 @@ impl Drop for Cluster {
     /// Madsim keeps the site beyond the simulation, and the nodes must not outlive their clock.
     fn drop(&mut self) {
         locked(&self.site.machines).nodes.clear();
+        locked(&self.site.machines).bridges.clear();
     }
 }
 
@@ -447,10 +467,16 @@ impl Site {
     /// only on a copied machine.
     async fn run_node(self: Arc<Self>, host: Host, name: Host, seeds: Vec<String>) {
         let offset = Arc::clone(locked(&self.machines).wall_offsets_ms.entry(host).or_default());
-        let runtime = Arc::new(MadsimRuntime::current().with_wall_offset(offset));
+        let tokio = self.tokio_tick.map(TokioBridge::start);
+        locked(&self.machines).bridges.extend(tokio.clone().map(|tokio| (host, tokio)));
+        let runtime = MadsimRuntime::current().with_wall_offset(offset);
+        let runtime = Arc::new(runtime.with_tokio(tokio.clone()));
         let transport = self.transport(host, name, &runtime).await;
         let builder = Node::builder(name.to_string()).seeds(&seeds);
-        let builder = (self.describe)(name, builder).transport(transport);
+        let builder = {
+            let _entered = tokio.as_ref().map(TokioBridge::enter);
+            (self.describe)(name, builder).transport(transport)
+        };
         let node = builder.runtime(Arc::clone(&runtime) as Arc<dyn Runtime>).start().await;
         let node = node.unwrap_or_else(|error| panic!("{host} failed to start: {error:?}"));
 

@@ -20,6 +20,7 @@ mod cluster;
 mod lab;
 mod runtime;
 pub(crate) mod simulation;
+pub(crate) mod tokio_bridge;
 
 pub use crate::shell::cluster::{Cluster, Medium};
 pub use crate::shell::lab::Lab;

@@ -18,6 +18,8 @@ use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Time, WallTime};
 use ordu_transport_tcp::Net;
 
+use crate::shell::tokio_bridge::TokioBridge;
+
 /// The name of the machine that no fault hits.
 pub(super) const OUTSIDE: &str = "outside";
 
@@ -40,6 +42,7 @@ pub fn spawn<F: Future<Output: Send> + Send + 'static>(task: F) -> JoinHandle<F:
 pub struct MadsimRuntime {
     node: NodeHandle,
     wall_offset_ms: Arc<AtomicI64>,
+    tokio: Option<TokioBridge>,
 }
 
 impl MadsimRuntime {
@@ -51,13 +54,13 @@ impl MadsimRuntime {
     pub fn current() -> Self {
         let node = Handle::current().get_node(madsim::plugin::node());
         let node = node.expect("the caller runs on a simulated machine");
-        Self { node, wall_offset_ms: Arc::default() }
+        Self { node, wall_offset_ms: Arc::default(), tokio: None }
     }
 
     /// Returns the runtime of [`spawn`]. Panics like [`current`](Self::current).
     pub fn outside() -> Self {
         let node = Handle::current().get_node(OUTSIDE).expect("each simulation has this machine");
-        Self { node, wall_offset_ms: Arc::default() }
+        Self { node, wall_offset_ms: Arc::default(), tokio: None }
     }
 
     /// Makes the wall clock follow an offset.
@@ -65,11 +68,19 @@ impl MadsimRuntime {
     pub fn with_wall_offset(self, wall_offset_ms: Arc<AtomicI64>) -> Self {
         Self { wall_offset_ms, ..self }
     }
+
+    /// Lets all tasks use the timers and the tasks of `tokio`.
+    pub(super) fn with_tokio(self, tokio: Option<TokioBridge>) -> Self {
+        Self { tokio, ..self }
+    }
 }
 
 impl Runtime for MadsimRuntime {
     fn spawn(&self, task: BoxFuture<()>) {
-        drop(self.node.spawn(task));
+        match &self.tokio {
+            Some(tokio) => drop(self.node.spawn(tokio.wrap(task))),
+            None => drop(self.node.spawn(task)),
+        }
     }
 
     fn now(&self) -> Time {

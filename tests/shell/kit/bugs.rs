@@ -15,6 +15,8 @@ const SEEDS: u64 = 40;
 /// Checks that `buggy` fails with `words` in a few steps, and that `mended` survives its faults.
 #[track_caller]
 fn assert_mended(buggy: Simulation, words: &str, mended: Simulation) {
+    // No process here uses tokio.
+    let [buggy, mended] = [buggy, mended].map(|simulation| simulation.tokio_tick(SECOND));
     let counterexample = buggy.seeds(8 * SEEDS).check().expect_err("the bug is found");
     println!("{counterexample}");
     assert!(counterexample.to_string().contains(words), "{counterexample}");

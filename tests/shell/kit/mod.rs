@@ -1,7 +1,9 @@
 //! The kit finds what its expectations name, and accuses no correct process.
 
 mod bugs;
+mod fakes;
 mod orders;
+mod ordinary;
 mod rooms;
 
 use std::collections::{BTreeSet, HashSet};
@@ -296,13 +298,17 @@ fn entity_with_hooks_clocks_calls_and_a_cache_is_linearizable() {
     });
     let summary = simulation.seeds(24).run();
     assert!(0 < summary.restarts() && 0 < summary.failed(), "{summary}");
+    assert_eq!(summary.unjudged_entities(), 0);
 }
 
 #[test]
-fn randomness_and_statics_are_reported_with_the_first_difference() {
-    assert_fails(rooms(|room| room.roll()), Class::NonDeterminism, "room 1 is not deterministic");
-    let unchecked = rooms(|room| room.count_outside()).without(ordu_sim::kit::linearizable());
-    assert_fails(unchecked, Class::NonDeterminism, "count_outside() -> 0\n  second run:");
+fn statics_are_reported_with_the_first_difference() {
+    assert!(0 < rooms(|room| room.roll()).run().unjudged_entities());
+    assert_fails(
+        rooms(|room| room.count_outside()),
+        Class::NonDeterminism,
+        "count_outside() -> 0\n  second run:",
+    );
 }
 
 #[test]
@@ -348,12 +354,15 @@ fn open_shows_the_failure_and_its_calls_in_the_page() {
     test.args(["--exact", "kit::failure_panics_with_its_report", "--", "--open"]);
     let mut test = test.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(test.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let file = lines.find_map(|line| Some(line.strip_prefix("open file://")?.to_owned()));
     let url = lines.find(|line| line.starts_with("open http://")).expect("the page opens");
     let mut stream = TcpStream::connect(url.split('/').nth(2).unwrap()).unwrap();
     let mut page = String::new();
     stream.write_all(b"GET /api/snapshot HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     stream.read_to_string(&mut page).unwrap();
     test.kill().and_then(|()| test.wait()).unwrap();
+    let diagram = std::fs::read_to_string(file.unwrap()).unwrap();
+    assert!(diagram.contains("<b>child cart/7</b>"), "{diagram}");
     for part in ["loses a message", "calls child cart/7: add(item: ", "a cut begins"] {
         assert!(page.contains(part), "{part:?} is not in {page}");
     }

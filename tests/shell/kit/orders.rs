@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use ordu::{Job, JobOutcome, JobResult, Turn};
 use ordu_sim::Class;
-use ordu_sim::kit::{Simulation, eventually, messages_arrive};
+use ordu_sim::kit::{Simulation, eventually, jobs_end, messages_arrive};
 use serde::{Deserialize, Serialize};
 
 use crate::kit::{SECOND, assert_fails};
@@ -132,14 +132,17 @@ fn final_check_follows_the_end_of_all_jobs() {
 }
 
 #[test]
-fn job_that_outlasts_the_run_is_no_failure() {
-    calm(|order| order.place(3_600)).run();
+fn long_job_fails_unless_its_limit_allows_it() {
+    let within =
+        |seconds| calm(|order| order.place(140)).expect(jobs_end().within(seconds * SECOND));
+    assert_fails(within(20), Class::Liveness, "the job \"pay\" of order");
+    within(150).run();
 }
 
 #[test]
 fn message_that_keeps_failing_is_named() {
     assert_fails(calm(|order| order.sabotage()), Class::Liveness, "`burn` from order");
-    calm(|order| order.sabotage()).without(messages_arrive()).run();
+    calm(|order| order.sabotage()).expect(messages_arrive().except::<Stock>()).run();
 }
 
 #[test]

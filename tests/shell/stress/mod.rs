@@ -34,6 +34,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(130);
 fn simulation(medium: Medium) -> Simulation {
     add_kinds(Simulation::new(5))
         .medium(medium)
+        .tokio_tick(SECOND)
         // A merge adds the counts, and a winner that keeps failing merges no loser.
         .without(lossless_merges())
         .without(at_most_one_per_side())

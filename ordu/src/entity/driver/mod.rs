@@ -4,6 +4,7 @@
 //! carries out the outputs without the lock, because they run code of users.
 
 mod job_task;
+mod turn_facts;
 mod turn_task;
 
 use std::mem;

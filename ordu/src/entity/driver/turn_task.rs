@@ -15,7 +15,7 @@ use tokio::select;
 use tokio::sync::SetOnce;
 
 use crate::collections::turn_rows::{RowSource, TurnRows};
-use crate::entity::driver::{Duty, ShardDriver, ShardProcess};
+use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
@@ -108,6 +108,9 @@ impl TurnTask {
             }
         };
         let (later, watch) = run.into_rest();
+        if driver.node.observer().is_some() {
+            turn_facts::note(&watch, &self.turn, &outcome, driver.node.cluster_time());
+        }
         let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
         let mut next = None;
         let value = self.turn.value.take();
@@ -117,6 +120,11 @@ impl TurnTask {
             {
                 let state = self.turn.state.clone().filter(|_| exists);
                 watch.note(|| Fact::Staged { state, shard: event.shard.clone(), epoch, sequence });
+            }
+            if let Duty::Plain(Output::Event(event)) = &duty
+                && let EventKind::TurnDiscarded(cause) = &event.kind
+            {
+                watch.note(|| Fact::Discarded(cause.to_string()));
             }
             match duty {
                 Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),

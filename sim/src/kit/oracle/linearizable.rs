@@ -1,22 +1,20 @@
 //! Whether the answers of each entity fit a sequential run of its code.
 //!
-//! Porcupine searches for the order. Source: Horn and Kroening, "Faster Linearizability Checking
-//! via P-Compositionality", FORTE 2015.
+//! `todc-utils` searches for the order. Source: Lowe, "Testing for Linearizability", 2017.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::iter::successors;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
-use ordu::simulation::{SandboxRows, Work, digest};
-use ordu_core::Blob;
-use porcupine_rs::{Model, Operation, check_operations};
+use ordu::simulation::{SandboxRows, WAITS, Work, digest};
+use ordu_core::{Blob, hash64};
+use todc_utils::{Action, History, Specification, WGLChecker};
 
-use crate::base::locks::locked;
-use crate::base::verdict::Class;
 use crate::kit::history::{
     EntityId, Tick, TurnRecord, digest_of_state, is_same_state, show, show_state,
 };
@@ -25,6 +23,8 @@ use crate::kit::oracle::{Case, Finding};
 
 /// How often the search may go back. The true order needs no step back, and comes first.
 const RETREATS_MAX: usize = 100;
+/// How many repetitions with other dates and other hash maps must confirm a contradiction.
+const CONFIRMATIONS: u64 = 8;
 const TURNS_SHOWN: usize = 4;
 /// The encoding of `()`.
 const NO_ARGS: &[u8] = &[0xc0];
@@ -40,28 +40,107 @@ struct Effect<'a> {
     span: (i64, i64),
 }
 
-pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
-    for (entity, turns) in case.history.entities() {
-        let effects = effects(case, entity, &turns)?;
-        let sequence = Sequence::new(case, entity, &effects);
-        let search = Arc::new(Mutex::new(Search {
-            sequence,
-            writes: Vec::new(),
-            position: Some(None),
-            retreats: 0,
-        }));
-        let operation = |(number, effect): (usize, &Effect<'_>)| Operation::<Sequential<'_>> {
-            client_id: None,
-            call_time: effect.span.0,
-            return_time: effect.span.1,
-            op: Attempt(Arc::clone(&search), number),
-            metadata: None,
-        };
-        if !check_operations(&Vec::from_iter(effects.iter().enumerate().map(operation))) {
-            return Err(explain(case, entity, &effects));
+/// Why a repetition does not match its turn.
+enum Mismatch {
+    /// The turn depends on the outside world.
+    Unrepeatable,
+    Differs {
+        /// A clause about the difference.
+        text: String,
+        /// Stands for what the repetition has done, apart from the order within collections.
+        digest: u64,
+    },
+}
+
+impl From<String> for Mismatch {
+    fn from(text: String) -> Self {
+        if text == WAITS {
+            Self::Unrepeatable
+        } else {
+            Self::Differs { digest: hash64(text.as_bytes()), text }
         }
     }
+}
+
+/// The first effect that differs in the order in which the turns have really run.
+struct Contradiction {
+    number: usize,
+    text: String,
+    digest: u64,
+}
+
+impl PartialEq for Contradiction {
+    fn eq(&self, other: &Self) -> bool {
+        self.number == other.number && self.digest == other.digest
+    }
+}
+
+/// An entity for which the search has found no order.
+struct Suspect<'a> {
+    entity: &'a EntityId,
+    effects: Vec<Effect<'a>>,
+    contradiction: Option<Contradiction>,
+}
+
+pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
+    for suspect in case.rehearse(0, || suspects(case))?? {
+        if is_confirmed(case, &suspect)? {
+            return Err(explain(suspect));
+        }
+        case.unjudged_entities.fetch_add(1, Relaxed);
+    }
     Ok(())
+}
+
+fn suspects(case: Case<'_>) -> Result<Vec<Suspect<'_>>, Finding> {
+    let mut suspects = Vec::new();
+    for (entity, turns) in case.entities() {
+        let effects = effects(case, entity, &turns)?;
+        if !effects.is_empty() && !may_have_order(case, entity, &effects) {
+            let contradiction = Sequence::new(case, entity, &effects).first_contradiction(|_| ());
+            suspects.push(Suspect { entity, effects, contradiction });
+        }
+    }
+    Ok(suspects)
+}
+
+fn may_have_order(case: Case<'_>, entity: &EntityId, effects: &[Effect<'_>]) -> bool {
+    let search = Rc::new(RefCell::new(Search {
+        sequence: Sequence::new(case, entity, effects),
+        writes: Vec::new(),
+        position: Some(None),
+        retreats: 0,
+        is_abandoned: false,
+    }));
+    let mut actions = Vec::new();
+    for (number, effect) in effects.iter().enumerate() {
+        let attempt = Attempt(Rc::clone(&search), number);
+        actions.push((effect.span.0, (number, Action::Call(attempt.clone()))));
+        actions.push((effect.span.1, (number, Action::Response(attempt))));
+    }
+    actions.sort_by_key(|(time, _)| *time);
+    let history = History::from_actions(actions.into_iter().map(|(_, action)| action).collect());
+    let has_order = WGLChecker::<Sequential<'_>>::is_linearizable(history);
+    case.unjudged_entities.fetch_add(usize::from(search.borrow().is_abandoned), Relaxed);
+    has_order
+}
+
+/// Returns whether the contradiction depends neither on chance nor on the clock of the system.
+fn is_confirmed(case: Case<'_>, suspect: &Suspect<'_>) -> Result<bool, Finding> {
+    // A rehearsal has a new thread, so the first use of a generator asks madsim for a seed.
+    let next_draws = || [madsim::rand::random::<u64>(), fastrand::get_seed()];
+    for variant in 0..CONFIRMATIONS {
+        let untouched = case.rehearse(variant, next_draws)?;
+        let is_same = case.rehearse(variant, || {
+            let sequence = Sequence::new(case, suspect.entity, &suspect.effects);
+            let found = sequence.first_contradiction(|turn| case.advance_to(turn.began.at));
+            found == suspect.contradiction && next_draws() == untouched
+        })?;
+        if !is_same {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn effects<'a>(
@@ -122,41 +201,13 @@ fn effects<'a>(
     Ok(effects)
 }
 
-/// Describes the first contradiction in the order in which the turns have really run.
-fn explain(case: Case<'_>, entity: &EntityId, effects: &[Effect<'_>]) -> Finding {
-    let first_contradiction = || {
-        madsim::time::advance(Duration::from_secs(3));
-        let mut sequence = Sequence::new(case, entity, effects);
-        (0..effects.len()).find_map(|number| Some((number, sequence.apply(number).err()?)))
-    };
-    let first = first_contradiction();
-    let (kind, key) = entity;
-    let other = (0..3).map(|_| first_contradiction()).find(|other| *other != first);
-    let found = [&first, other.as_ref().unwrap_or(&None)];
-    let earliest = found.into_iter().flatten().map(|(number, _)| *number).min();
-    let last = earliest.unwrap_or(effects.len() - 1);
+fn explain(Suspect { entity: (kind, key), effects, contradiction }: Suspect<'_>) -> Finding {
+    let last = contradiction.as_ref().map_or(effects.len() - 1, |found| found.number);
     let shown = &effects[last.saturating_sub(TURNS_SHOWN - 1)..=last];
     let at = effects[last].turn.began;
     let lines = shown.iter().map(|effect| effect.turn.describe());
-    let says = |found: &Option<(usize, String)>| match found {
-        Some((number, text)) if *number == last => text.clone(),
-        Some(_) | None => "it does the same".to_owned(),
-    };
-    if let Some(other) = &other {
-        let claim = format!("{kind} {key} is not deterministic. It has run:");
-        let advice = format!(
-            "In one repetition of these turns, {}. In another one, {}.\nUse the clock of the \
-             context, and pass random values as arguments.",
-            says(&first),
-            says(other)
-        );
-        return Finding {
-            class: Class::NonDeterminism,
-            ..Finding::new(at, &claim, lines, &advice)
-        };
-    }
-    let advice = match first {
-        Some((_, text)) => format!(
+    let advice = match contradiction {
+        Some(Contradiction { text, .. }) => format!(
             "If one value runs all turns in this order, {text}.\nAll that an entity must remember \
              belongs in the serialized fields of its struct."
         ),
@@ -189,9 +240,27 @@ impl<'a> Sequence<'a> {
         Self { case, entity, effects, state: None, rows, replicas: BTreeMap::new() }
     }
 
-    /// Repeats an effect. Returns a clause about the difference, if there is one.
-    fn apply(&mut self, number: usize) -> Result<(), String> {
+    /// Repeats all effects in their real order, and calls `prepare` before each.
+    fn first_contradiction(mut self, prepare: impl Fn(&TurnRecord)) -> Option<Contradiction> {
+        for (number, effect) in self.effects.iter().enumerate() {
+            prepare(effect.turn);
+            match self.apply(number) {
+                Ok(()) => {}
+                Err(Mismatch::Unrepeatable) => break,
+                Err(Mismatch::Differs { text, digest }) => {
+                    return Some(Contradiction { number, text, digest });
+                }
+            }
+        }
+        None
+    }
+
+    /// Repeats an effect.
+    fn apply(&mut self, number: usize) -> Result<(), Mismatch> {
         let Effect { turn, wake, reply, .. } = self.effects[number];
+        if turn.has_requests || wake.has_requests {
+            return Err(Mismatch::Unrepeatable);
+        }
         let name = self.entity.1.clone();
         let place = (turn.host, turn.release, &turn.process);
         let new = || {
@@ -219,7 +288,8 @@ impl<'a> Sequence<'a> {
                 if let Some((own, real)) = replica.repeat(turn)?.zip(reply)
                     && digest(&own) != digest(real)
                 {
-                    return Err(format!("the last reply is {}, not {}", show(&own), show(real)));
+                    let text = format!("the last reply is {}, not {}", show(&own), show(real));
+                    return Err(Mismatch::Differs { text, digest: digest(&own) });
                 }
             }
         }
@@ -231,9 +301,11 @@ impl<'a> Sequence<'a> {
         if !stays_absent && !matches!(turn.work, Work::Delete) {
             let own = replica.state()?;
             if !is_same_state(own.as_ref(), turn.state()) {
+                let digest = digest_of_state(own.as_ref()).unwrap_or_default();
                 let own = show_state(own.as_ref());
                 let real = show_state(turn.state());
-                return Err(format!("the last turn leaves {own}, not {real}"));
+                let text = format!("the last turn leaves {own}, not {real}");
+                return Err(Mismatch::Differs { text, digest });
             }
         }
         self.state = turn.state();
@@ -255,10 +327,23 @@ struct Search<'a> {
     /// The last write that the sequence has applied; `None` after a write has failed.
     position: Option<Option<usize>>,
     retreats: usize,
+    /// Whether a turn could not be repeated. Each further step then succeeds.
+    is_abandoned: bool,
 }
 
 impl Search<'_> {
     fn step(&mut self, from: Point, number: usize) -> Option<Point> {
+        let next = if self.is_abandoned { None } else { self.try_step(from, number) };
+        next.or(self.is_abandoned.then_some(from))
+    }
+
+    fn apply(&mut self, number: usize) -> Option<()> {
+        let result = self.sequence.apply(number);
+        self.is_abandoned |= matches!(result, Err(Mismatch::Unrepeatable));
+        result.ok()
+    }
+
+    fn try_step(&mut self, from: Point, number: usize) -> Option<Point> {
         let Sequence { case, entity, effects, .. } = self.sequence;
         if self.position != Some(from.last) {
             self.retreats += 1;
@@ -275,10 +360,10 @@ impl Search<'_> {
             self.position = Some(from.last);
         }
         if effects[number].turn.staged.is_none() {
-            return self.sequence.apply(number).ok().map(|()| from);
+            return self.apply(number).map(|()| from);
         }
         self.position = None;
-        self.sequence.apply(number).ok()?;
+        self.apply(number)?;
         let last = Some(self.writes.len());
         self.writes.push((number, from.last));
         self.position = Some(last);
@@ -308,7 +393,7 @@ impl Hash for Point {
 }
 
 #[derive(Clone)]
-struct Attempt<'a>(Arc<Mutex<Search<'a>>>, usize);
+struct Attempt<'a>(Rc<RefCell<Search<'a>>>, usize);
 
 impl fmt::Debug for Attempt<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -316,20 +401,18 @@ impl fmt::Debug for Attempt<'_> {
     }
 }
 
-#[derive(Clone)]
 struct Sequential<'a>(PhantomData<&'a ()>);
 
-impl<'a> Model for Sequential<'a> {
+impl<'a> Specification for Sequential<'a> {
     type State = Point;
-    type Op = Attempt<'a>;
-    type Metadata = ();
+    type Operation = Attempt<'a>;
 
     fn init() -> Point {
         Point::default()
     }
 
-    fn step(from: &Point, Attempt(search, number): &Attempt<'a>) -> (bool, Point) {
-        let next = locked(search).step(*from, *number);
+    fn apply(Attempt(search, number): &Attempt<'a>, from: &Point) -> (bool, Point) {
+        let next = search.borrow_mut().step(*from, *number);
         (next.is_some(), next.unwrap_or_default())
     }
 }

@@ -9,11 +9,16 @@ use crate::kit::oracle::replica::Replica;
 use crate::kit::oracle::{Case, Finding};
 
 pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
-    for merge in &case.history.merges {
-        let is_judged = check_merge(case, merge)?;
-        case.unjudged_merges.fetch_add(usize::from(!is_judged), Relaxed);
-    }
-    Ok(())
+    case.rehearse(0, || {
+        case.advance_to(case.end);
+        for merge in &case.history.merges {
+            if !case.excepted.contains(&case.history.processes[merge.winner].kind) {
+                let is_judged = check_merge(case, merge)?;
+                case.unjudged_merges.fetch_add(usize::from(!is_judged), Relaxed);
+            }
+        }
+        Ok(())
+    })?
 }
 
 /// Returns `false` if the merge or one of its turns cannot be repeated.

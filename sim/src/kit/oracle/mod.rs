@@ -1,5 +1,6 @@
 //! Judges a history by running the same code again, outside the cluster.
 
+pub(super) mod effects;
 pub(super) mod linearizable;
 pub(super) mod merges;
 pub(super) mod once;
@@ -7,9 +8,15 @@ mod replica;
 
 use std::sync::atomic::AtomicUsize;
 
+use madsim::time::TimeHandle;
+use ordu_core::Time;
+
 use crate::base::verdict::Class;
-use crate::kit::history::{History, Tick};
+use crate::kit::history::{EntityId, History, Tick, TurnRecord};
 use crate::kit::release::Release;
+use crate::shell::Log;
+use crate::shell::simulation::simulate_quietly;
+use crate::shell::tokio_bridge::idle_tokio;
 
 /// A history, and the code that has made it.
 #[derive(Clone, Copy)]
@@ -18,6 +25,44 @@ pub(super) struct Case<'a> {
     pub(super) releases: &'a [Release],
     /// Counts the merges that cannot be repeated. Correct code can cause that.
     pub(super) unjudged_merges: &'a AtomicUsize,
+    /// Counts the entities with a turn that cannot be repeated.
+    pub(super) unjudged_entities: &'a AtomicUsize,
+    /// The kinds that the check leaves out.
+    pub(super) excepted: &'a [&'a str],
+    pub(super) seed: u64,
+    /// The time of the plan at which the run has ended.
+    pub(super) end: Time,
+}
+
+impl<'a> Case<'a> {
+    /// Returns the turns of each entity that the check covers.
+    fn entities(self) -> impl Iterator<Item = (&'a EntityId, Vec<&'a TurnRecord>)> {
+        let entities = self.history.entities().into_iter();
+        entities.filter(move |((kind, _), _)| !self.excepted.contains(&kind.as_str()))
+    }
+
+    /// Runs `work` in a simulation of its own, in which no task runs and no timer fires. With the
+    /// `variant` 0, it begins at the same date as the run.
+    fn rehearse<T: Send>(
+        self,
+        variant: u64,
+        work: impl FnOnce() -> T + Send,
+    ) -> Result<T, Finding> {
+        let body = async || {
+            let tokio = idle_tokio();
+            let _entered = tokio.enter();
+            work()
+        };
+        simulate_quietly(self.seed.wrapping_add(variant), &Log::default(), body).map_err(|reason| {
+            Finding { class: Class::Panic, at: Tick { order: 0, at: self.end }, reason }
+        })
+    }
+
+    /// Advances the clocks of a rehearsal to a time of the plan.
+    fn advance_to(self, at: Time) {
+        let elapsed = self.history.zero.since(Time::ZERO) + at.since(Time::ZERO);
+        madsim::time::advance(elapsed.saturating_sub(TimeHandle::current().elapsed()));
+    }
 }
 
 /// What is wrong in a history.

@@ -10,7 +10,7 @@ use crate::kit::oracle::{Case, Finding};
 const ADVICE: &str = "Give both attempts the same `.idempotency_key(..)`.";
 
 pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
-    for (entity, turns) in case.history.entities() {
+    for (entity, turns) in case.entities() {
         let writes = writes(&turns);
         check_calls(case, entity, &writes)?;
         check_sends(case, entity, &writes)?;

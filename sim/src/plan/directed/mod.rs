@@ -3,15 +3,21 @@
 //! Random faults seldom coincide at the moment that matters. A directed schedule places them there,
 //! and draws only the exact times, the affected machines, and the quality of the network.
 
+#[cfg(feature = "world")]
 mod claims;
+#[cfg(feature = "world")]
 mod members;
+#[cfg(feature = "world")]
 mod script;
 
+#[cfg(feature = "world")]
 use ordu_core::Random;
 use serde::{Deserialize, Serialize};
 
 use crate::base::catalog::catalog;
+#[cfg(feature = "world")]
 use crate::plan::directed::script::Script;
+#[cfg(feature = "world")]
 use crate::plan::{Plan, Profile};
 
 /// Defines [`Aim`]. A row has the name, the function that writes one round, and the description.
@@ -24,6 +30,7 @@ macro_rules! aims {
         }
 
         impl Aim {
+            #[cfg(feature = "world")]
             fn write_round(self, script: &mut Script) {
                 match self {
                     $(Self::$aim => $round(script),)+
@@ -100,6 +107,7 @@ aims! {
         "S19: all nodes start one named child, and one is cut off";
 }
 
+#[cfg(feature = "world")]
 pub(super) fn plan(seed: u64, aim: Aim, random: Random) -> Plan {
     let mut script = Script::new(seed, random);
     for _ in 0..2 + script.below(4) {

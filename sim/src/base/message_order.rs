@@ -7,7 +7,7 @@ use ordu_core::messages::{ReadView, RouterInput, RouterOutput};
 use ordu_core::{MemberId, ProcessId, hash64};
 
 use crate::base::host::Host;
-use crate::invariants::CheckResult;
+use crate::base::verdict::CheckResult;
 
 #[derive(Default)]
 pub(crate) struct MessagesArriveOnceInOrder {

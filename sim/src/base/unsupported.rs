@@ -1,0 +1,32 @@
+//! Explains the panics of code that no simulation can run.
+
+use std::backtrace::Backtrace;
+
+const SOCKET: &str = "a simulation has no real sockets. Put the service into the environment, and \
+                      give the simulation a fake of it: `testbed.fake::<T>()`";
+const THREAD: &str = "a simulation has no threads, and so no `spawn_blocking`, no `tokio::fs` and \
+                      no DNS. Do the work in the task itself, or put it behind a fake: \
+                      `testbed.fake::<T>()`";
+
+/// Parts of the paths of the standard library and of downloaded crates.
+const FOREIGN_PATHS: [&str; 4] = ["/rustc/", "/rustlib/", "/registry/src/", "/git/checkouts/"];
+
+/// Returns the remedy for the current panic, with the line of the user's code that has led to it.
+/// Returns `None` for an ordinary panic.
+pub(crate) fn explain(message: &str, file: &str) -> Option<String> {
+    let remedy = if message.contains("but IO is disabled") {
+        SOCKET
+    } else if file.contains("std/src/sys/") && file.contains("thread") {
+        // Madsim fails a call of the system, and the standard library asserts its success.
+        THREAD
+    } else {
+        return None;
+    };
+    let trace = Backtrace::force_capture().to_string();
+    let is_foreign = |place: &&str| FOREIGN_PATHS.iter().any(|part| place.contains(part));
+    // The frames up to the panic belong to its hook.
+    let callers = trace.lines().skip_while(|line| !line.contains("core::panicking::"));
+    let mut places = callers.filter_map(|line| line.trim().strip_prefix("at "));
+    let place = places.find(|place| !is_foreign(place));
+    Some(format!("{remedy} ({})", place.unwrap_or("the line needs debug information")))
+}

@@ -1,0 +1,178 @@
+//! Fakes of outside services, and the unreliable way to them.
+
+use std::any::type_name;
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use madsim::time::sleep;
+use ordu_core::Random;
+
+use crate::base::locks::locked;
+use crate::kit::witness::Witness;
+use crate::plan::ServiceCondition;
+use crate::plan::dice::log_uniform;
+use crate::shell::spawn;
+
+/// The shortest and the longest time of the way to a sound service, and of the way back.
+const WAY_MS: (u64, u64) = (2, 250);
+/// The time that a stalled request takes to arrive.
+const STALL_MS: (u64, u64) = (1_000, 30_000);
+
+/// The state of an outside service, such as the books of a payment provider. Each type with these
+/// traits is one. A request has an **effect** if the state differs after it.
+pub trait Service: Clone + Default + PartialEq + Send + 'static {}
+
+impl<T: Clone + Default + PartialEq + Send + 'static> Service for T {}
+
+/// The way to the one `T` of a run, from [`Testbed::fake`](crate::kit::Testbed::fake).
+///
+/// A request and its answer each take up to 250 ms. Under
+/// [faults](crate::kit::RandomFault::ServiceFaults), requests also take much longer, overtake each
+/// other, and fail before or after their effect. The service survives all faults.
+#[derive(Clone)]
+pub struct Fake<T> {
+    state: Arc<ServiceState<T>>,
+    gateway: Arc<Gateway>,
+}
+
+/// A request to a [`Fake`] has failed. It may have had its effect, or have it later.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the request to {service} has failed")]
+pub struct FakeError {
+    service: String,
+}
+
+#[derive(Default)]
+pub(super) struct ServiceState<T>(Mutex<T>);
+
+/// What all fakes of a run share.
+#[derive(Default)]
+pub(super) struct Gateway {
+    /// Stays empty for the oracle, which cannot repeat a request.
+    witness: OnceLock<Witness>,
+    condition: Mutex<ServiceCondition>,
+    travelling: AtomicUsize,
+}
+
+/// What becomes of one request. The times count from its start.
+struct Journey {
+    /// `None` if the request is lost.
+    arrival: Option<Duration>,
+    end: Duration,
+    is_answered: bool,
+}
+
+impl<T: Service> Fake<T> {
+    pub(super) fn new(state: Arc<ServiceState<T>>, gateway: Arc<Gateway>) -> Self {
+        Self { state, gateway }
+    }
+
+    /// Sends a request, which runs `handle` when it arrives. It travels on if its caller gives up
+    /// or dies.
+    ///
+    /// `what` names the effect, such as `charge 900 cents for order 7`. Reports show it, and
+    /// [`effects_once`](crate::kit::effects_once) compares it. Leave idempotency keys out of it, so
+    /// that the check sees a repetition with a wrong key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a fault hits the request or its answer.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a simulation. A panic of `handle` fails the simulation.
+    pub async fn call<R: fmt::Debug + Send + 'static>(
+        &self,
+        what: impl Into<String>,
+        handle: impl FnOnce(&mut T) -> R + Send + 'static,
+    ) -> Result<R, FakeError> {
+        let Some(witness) = self.gateway.witness.get() else { return std::future::pending().await };
+        let service = short_name(type_name::<T>());
+        let request = witness.begin_request(service.clone(), what.into());
+        let journey = Journey::draw(*locked(&self.gateway.condition));
+        let reply = journey.arrival.map(|delay| {
+            let Self { state, gateway } = self.clone();
+            let witness = witness.clone();
+            let number = request.number();
+            gateway.travelling.fetch_add(1, Relaxed);
+            spawn(async move {
+                sleep(delay).await;
+                let mut state = locked(&state.0);
+                let before = state.clone();
+                let reply = handle(&mut state);
+                witness.note_arrival(number, *state != before);
+                gateway.travelling.fetch_sub(1, Relaxed);
+                reply
+            })
+        });
+        sleep(journey.end).await;
+        if let Some(reply) = reply.filter(|_| journey.is_answered)
+            && let Ok(reply) = reply.await
+        {
+            request.answer(format!("{reply:?}"));
+            return Ok(reply);
+        }
+        Err(FakeError { service })
+    }
+
+    /// Returns a copy of the state, at once and without faults.
+    pub fn state(&self) -> T {
+        locked(&self.state.0).clone()
+    }
+}
+
+impl<T> fmt::Debug for Fake<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Fake<{}>", short_name(type_name::<T>()))
+    }
+}
+
+impl Gateway {
+    pub(super) fn connect(&self, witness: &Witness) {
+        self.witness.get_or_init(|| witness.clone());
+    }
+
+    pub(super) fn set_condition(&self, condition: ServiceCondition) {
+        *locked(&self.condition) = condition;
+    }
+
+    /// Returns whether a request can still have an effect.
+    pub(super) fn is_busy(&self) -> bool {
+        0 < self.travelling.load(Relaxed)
+    }
+}
+
+impl Journey {
+    fn draw(condition: ServiceCondition) -> Self {
+        let random = &mut Random::new(madsim::rand::random());
+        let mut way = || {
+            let extra_ms = if let ServiceCondition::Slow(ms) = condition { ms / 2 } else { 0 };
+            Duration::from_millis(log_uniform(WAY_MS, random) + random.below(extra_ms + 1))
+        };
+        let there = way();
+        let sound = Self { arrival: Some(there), end: there + way(), is_answered: true };
+        let mute = Self { is_answered: false, ..sound };
+        let lost = Self { arrival: None, ..mute };
+        let stall = Duration::from_millis(log_uniform(STALL_MS, random));
+        match condition {
+            ServiceCondition::Fine | ServiceCondition::Slow(_) => sound,
+            ServiceCondition::Down => lost,
+            ServiceCondition::Mute => mute,
+            ServiceCondition::Flaky => match random.below(8) {
+                0 => lost,
+                1 => mute,
+                2 => Self { arrival: Some(stall), ..mute },
+                3 => Self { arrival: Some(stall), end: stall + sound.end, ..sound },
+                _ => sound,
+            },
+        }
+    }
+}
+
+/// Removes the modules from the name of a type.
+fn short_name(full: &str) -> String {
+    let paths = full.split_inclusive(['<', '(', '[', ' ']);
+    paths.filter_map(|path| path.rsplit("::").next()).collect()
+}

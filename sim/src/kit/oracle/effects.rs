@@ -1,0 +1,84 @@
+//! Whether a repeated request has changed an outside service twice.
+
+use std::collections::BTreeMap;
+
+use ordu::JobId;
+use ordu::simulation::Cause;
+use ordu_core::Name;
+
+use crate::kit::history::{Caller, EntityId, History, RequestRecord, Tick, line};
+use crate::kit::oracle::{Case, Finding};
+
+/// A piece of work that can run several times.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+enum Origin<'a> {
+    Job(JobId),
+    /// All calls with one idempotency key.
+    Key(&'a EntityId, &'a Name),
+    /// The call that has begun at this tick.
+    Call(Tick),
+    /// A message, or the firing of a timer.
+    Stored(&'a EntityId, Cause),
+    /// Work that only repeats its own requests: a client, a hook, or a turn of a child.
+    Single(Caller),
+}
+
+pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
+    let history = case.history;
+    let mut equal_requests = BTreeMap::<_, Vec<&RequestRecord>>::new();
+    let mut effects = BTreeMap::new();
+    for request in &history.requests {
+        let RequestRecord { caller, service, what, .. } = request;
+        let earlier = equal_requests.entry((caller, service, what)).or_default();
+        // Code that makes an equal request without a failure before it wants another effect.
+        let ordinal = earlier.iter().filter(|other| !other.has_failed_by(request.began)).count();
+        earlier.push(request);
+        let Some(at) = request.effect() else { continue };
+        if history.kind_of(*caller).is_some_and(|kind| case.excepted.contains(&kind)) {
+            continue;
+        }
+        let Some(origin) = origin(history, *caller) else { continue };
+        if let Some(first) = effects.insert((origin, service, what, ordinal), request) {
+            return Err(explain(history, first, request, at));
+        }
+    }
+    Ok(())
+}
+
+fn origin(history: &History, caller: Caller) -> Option<Origin<'_>> {
+    let turn = match caller {
+        Caller::Task => return None,
+        Caller::Client(_) => return Some(Origin::Single(caller)),
+        Caller::Attempt(attempt) => return Some(Origin::Job(history.attempts[attempt].job)),
+        Caller::Turn(turn) => &history.turns[turn],
+    };
+    let Some(entity) = turn.entity.as_ref().filter(|_| turn.cause.is_some()) else {
+        return Some(Origin::Single(caller));
+    };
+    Some(match history.calls_to(entity).get(&turn.cause) {
+        Some(call) => {
+            call.id.as_ref().map_or(Origin::Call(call.began), |id| Origin::Key(entity, id))
+        }
+        None => Origin::Stored(entity, turn.cause),
+    })
+}
+
+fn explain(history: &History, first: &RequestRecord, second: &RequestRecord, at: Tick) -> Finding {
+    let (work, advice) = match second.caller {
+        Caller::Attempt(_) => {
+            ("job", "Give the service a key that is the same in each attempt, such as `job.id()`.")
+        }
+        Caller::Turn(_) => (
+            "turn",
+            "A turn runs again if its commit is lost. Move the request to a job, and give the \
+             service `job.id()` as a key.",
+        ),
+        Caller::Client(_) | Caller::Task => ("client", "Give both requests the same key."),
+    };
+    let claim = format!("one {work} has changed {} twice:", second.service);
+    let lines = [first, second].map(|request| {
+        let caller = history.name_of(request.caller, request.host);
+        line(request.began, format_args!("{caller} requests: {}", request.summary()))
+    });
+    Finding::new(first.effect().map_or(at, |other| other.max(at)), &claim, lines, advice)
+}

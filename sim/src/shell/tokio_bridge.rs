@@ -1,0 +1,96 @@
+//! Lets code on a simulated machine use the timers and the tasks of the real tokio.
+//!
+//! Tokio reads its time from the standard library, and so follows the clock of madsim. It does not
+//! tell when its next timer is due. So the bridge drives it in ticks, as turmoil does.
+
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::runtime::{Builder, EnterGuard, Handle, Runtime, RuntimeMetrics};
+
+/// How often a tick runs the ready tasks. A task that yields more often continues in the next one.
+const ROUNDS: usize = 4;
+/// The most polls of tasks in one round.
+const POLLS_PER_ROUND: u32 = 10_000;
+
+/// The tokio runtime of one incarnation. It freezes and dies with its machine.
+#[derive(Clone)]
+pub(crate) struct TokioBridge {
+    runtime: Weak<Runtime>,
+    handle: Handle,
+    metrics: RuntimeMetrics,
+}
+
+impl TokioBridge {
+    /// Starts a runtime on the machine of the caller.
+    pub(crate) fn start(tick: Duration) -> Self {
+        let runtime = Arc::new(idle_tokio());
+        let handle = runtime.handle().clone();
+        let bridge = Self { runtime: Arc::downgrade(&runtime), metrics: handle.metrics(), handle };
+        let metrics = runtime.metrics();
+        madsim::task::spawn(async move {
+            loop {
+                madsim::time::sleep(tick).await;
+                drive(&runtime, if metrics.num_alive_tasks() == 0 { 1 } else { ROUNDS });
+            }
+        });
+        bridge
+    }
+
+    pub(crate) fn enter(&self) -> EnterGuard<'_> {
+        self.handle.enter()
+    }
+
+    /// Lets `task` find this runtime. The result must be a whole task of madsim, on this machine.
+    pub(crate) fn wrap<F: Future + Unpin>(&self, task: F) -> BridgedTask<F> {
+        BridgedTask { bridge: self.clone(), task: Some(task) }
+    }
+}
+
+/// Returns a runtime without sockets. Its tasks and timers wait until something drives it.
+pub(crate) fn idle_tokio() -> Runtime {
+    let built = Builder::new_current_thread().enable_time().event_interval(POLLS_PER_ROUND).build();
+    built.expect("a runtime without I/O needs nothing from the system")
+}
+
+/// Each round runs the ready tasks, and then fires the due timers. A yield never blocks the thread.
+fn drive(runtime: &Runtime, rounds: usize) {
+    runtime.block_on(async {
+        for _ in 0..rounds {
+            tokio::task::yield_now().await;
+        }
+    });
+}
+
+pub(crate) struct BridgedTask<F> {
+    bridge: TokioBridge,
+    /// `None` only during the drop.
+    task: Option<F>,
+}
+
+impl<F: Future + Unpin> Future for BridgedTask<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let Self { bridge, task } = &mut *self;
+        let _entered = bridge.enter();
+        let poll = Pin::new(task.as_mut().expect("only the drop takes the task")).poll(context);
+        // A task that this poll has spawned or woken need not wait for the next tick.
+        if 0 < bridge.metrics.global_queue_depth()
+            && let Some(runtime) = bridge.runtime.upgrade()
+        {
+            drive(&runtime, ROUNDS);
+        }
+        poll
+    }
+}
+
+impl<F> Drop for BridgedTask<F> {
+    /// A destructor can spawn a task.
+    fn drop(&mut self) {
+        let _entered = self.bridge.enter();
+        self.task = None;
+    }
+}
