@@ -5,6 +5,8 @@ mod customer;
 mod order;
 mod payments;
 mod routes;
+#[cfg(test)]
+mod simulation;
 mod stock;
 
 use std::env;
@@ -22,7 +24,7 @@ use tokio::net::TcpListener;
 use crate::cart::Cart;
 use crate::customer::Customer;
 use crate::order::Order;
-use crate::payments::Payments;
+use crate::payments::HttpPayments;
 use crate::stock::Stock;
 
 /// Each request to the payment service takes one of tokio's 512 threads for blocking work.
@@ -42,7 +44,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let retention = Duration::from_secs(setting("SHOP_KEY_SECONDS", "86400").parse()?);
     let config = EntityConfig::new().idempotency_retention(retention);
     let orders = EntityConfig::new().max_concurrent_jobs(MAX_CONCURRENT_PAYMENTS);
-    let payments = Payments { url: setting("SHOP_PAYMENTS", "http://127.0.0.1:8090") };
+    let payments = HttpPayments { url: setting("SHOP_PAYMENTS", "http://127.0.0.1:8090") };
     let builder = Node::builder(&name)
         .cluster("shop")
         .listen(setting("SHOP_LISTEN", "127.0.0.1:4000").parse::<SocketAddr>()?)
@@ -50,7 +52,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         .entity_with::<Cart>((), config)
         .entity_with::<Stock>((), config)
         .entity::<Customer>(())
-        .entity_with::<Order>(payments, orders);
+        .entity_with::<Order>(Box::new(payments), orders);
     let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
         .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim));
     let builder = match env::var("DATABASE_URL") {

@@ -41,14 +41,14 @@ pub(crate) enum Status {
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Order {
-    purchase: Purchase,
+    pub purchase: Purchase,
     status: Status,
     is_cancelled: bool,
     /// The id under which the service may have charged the customer, unless a refund is running.
     charge: Option<JobId>,
 }
 
-#[ordu::entity(kind = "order", env = Payments)]
+#[ordu::entity(kind = "order", env = Box<dyn Payments>)]
 impl Order {
     /// A repetition changes nothing. Returns `None` if the order is for another purchase.
     pub(crate) fn place(&mut self, purchase: Purchase, cx: &mut Turn<Self>) -> Option<Status> {
@@ -159,12 +159,14 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::payments::HttpPayments;
 
     #[tokio::test(start_paused = true)]
     async fn order_that_is_cancelled_before_its_reservation_puts_the_units_back() {
         let builder = ordu::test::node().store(MemoryStore::new()).shards(1);
         let builder = builder.entity::<Stock>(()).entity::<Customer>(());
-        let node = builder.entity::<Order>(Payments { url: String::new() }).start().await.unwrap();
+        let payments = Box::new(HttpPayments { url: String::new() });
+        let node = builder.entity::<Order>(payments).start().await.unwrap();
         let stock = node.entity::<Stock>("tea");
         stock.deliver(5, 450).await.unwrap();
 

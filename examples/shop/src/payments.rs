@@ -1,25 +1,33 @@
 //! The client of the payment service.
 
+use std::time::Duration;
+
+use async_trait::async_trait;
 use axum::BoxError;
 use minreq::Request;
 use ordu::JobId;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-const TIMEOUT_SECONDS: u64 = 5;
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) struct Payments {
+/// The real service, or its fake in a simulation.
+#[async_trait]
+pub(crate) trait Payments: Send + Sync {
+    /// Returns whether the service accepts the charge. After an error, it may have done so.
+    async fn charge(&self, id: JobId, order: &str, cents: u64) -> Result<bool, BoxError>;
+
+    /// Undoes the charge `id`. If it has not arrived yet, the service refuses it later.
+    async fn refund(&self, id: JobId) -> Result<(), BoxError>;
+}
+
+pub(crate) struct HttpPayments {
     pub url: String,
 }
 
-impl Payments {
-    /// Returns whether the service accepts the charge. After an error, it may have done so.
-    pub(crate) async fn charge(
-        &self,
-        id: JobId,
-        order: &str,
-        cents: u64,
-    ) -> Result<bool, BoxError> {
+#[async_trait]
+impl Payments for HttpPayments {
+    async fn charge(&self, id: JobId, order: &str, cents: u64) -> Result<bool, BoxError> {
         let request = minreq::put(format!("{}/charges/{id}", self.url))
             .with_header("Content-Type", "application/json")
             .with_body(json!({ "order": order, "cents": cents }).to_string());
@@ -30,8 +38,7 @@ impl Payments {
         }
     }
 
-    /// Undoes the charge `id`. If it has not arrived yet, the service refuses it later.
-    pub(crate) async fn refund(&self, id: JobId) -> Result<(), BoxError> {
+    async fn refund(&self, id: JobId) -> Result<(), BoxError> {
         match send(minreq::put(format!("{}/refunds/{id}", self.url))).await? {
             200 => Ok(()),
             status => Err(format!("the refund has failed with the status {status}").into()),
@@ -41,6 +48,6 @@ impl Payments {
 
 /// Returns the status of the response.
 async fn send(request: Request) -> Result<u16, BoxError> {
-    let response = spawn_blocking(|| request.with_timeout(TIMEOUT_SECONDS).send()).await??;
+    let response = spawn_blocking(|| request.with_timeout(TIMEOUT.as_secs()).send()).await??;
     Ok(response.status_code)
 }

@@ -8,7 +8,8 @@
 //!
 //! The first two also fail with 500, before or after their effect.
 
-use std::collections::BTreeMap;
+mod books;
+
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, io};
@@ -17,48 +18,25 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, put};
 use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-/// The service declines a higher charge.
-const MAX_CENTS: u64 = 50_000;
+use crate::books::{Books, Charge};
+
 const MAX_DELAY_MS: u64 = 2_000;
 /// Longer than the shop waits, so the request takes effect after its caller has given up.
 const STALL_MS: u64 = 12_000;
 
 #[derive(Clone, Default, Serialize)]
-struct Books {
-    payments: BTreeMap<String, Payment>,
+struct Service {
+    payments: Books,
     /// The number of requests that can still change the payments.
     pending: usize,
 }
 
-#[derive(Clone, Serialize)]
-struct Payment {
-    status: Status,
-    /// `None` if only the refund has arrived.
-    charge: Option<Charge>,
-}
-
-#[derive(Clone, Deserialize, Serialize)]
-struct Charge {
-    order: String,
-    cents: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum Status {
-    Charged,
-    Declined,
-    Refunded,
-    /// The refund has come first, so no money has moved.
-    Voided,
-}
-
-type SharedBooks = Arc<Mutex<Books>>;
+type SharedService = Arc<Mutex<Service>>;
 
 #[tokio::main]
 async fn main() -> io::Result<()> {
@@ -69,59 +47,49 @@ async fn main() -> io::Result<()> {
         .route("/charges/{id}", put(charge))
         .route("/refunds/{id}", put(refund))
         .route("/books", get(show))
-        .with_state(SharedBooks::default());
+        .with_state(SharedService::default());
     axum::serve(listener, app).await
 }
 
 async fn charge(
-    State(books): State<SharedBooks>,
+    State(service): State<SharedService>,
     Path(id): Path<String>,
     Json(charge): Json<Charge>,
 ) -> StatusCode {
-    run_unreliably(books, |books| {
-        let status = if charge.cents <= MAX_CENTS { Status::Charged } else { Status::Declined };
-        let payment = books.payments.entry(id).or_insert(Payment { status, charge: None });
-        payment.charge.get_or_insert(charge);
-        match payment.status {
-            Status::Charged | Status::Refunded => StatusCode::OK,
-            Status::Declined | Status::Voided => StatusCode::PAYMENT_REQUIRED,
-        }
+    run_unreliably(service, |books| {
+        if books.charge(id, charge) { StatusCode::OK } else { StatusCode::PAYMENT_REQUIRED }
     })
     .await
 }
 
-async fn refund(State(books): State<SharedBooks>, Path(id): Path<String>) -> StatusCode {
-    run_unreliably(books, |books| {
-        let voided = Payment { status: Status::Voided, charge: None };
-        let payment = books.payments.entry(id).or_insert(voided);
-        if payment.status == Status::Charged {
-            payment.status = Status::Refunded;
-        }
+async fn refund(State(service): State<SharedService>, Path(id): Path<String>) -> StatusCode {
+    run_unreliably(service, |books| {
+        books.refund(id);
         StatusCode::OK
     })
     .await
 }
 
-async fn show(State(books): State<SharedBooks>) -> Json<Books> {
-    Json(books.lock().await.clone())
+async fn show(State(service): State<SharedService>) -> Json<Service> {
+    Json(service.lock().await.clone())
 }
 
 /// Runs `effect` after a delay. One request in ten stalls, one fails before the effect, and one
 /// after it.
 async fn run_unreliably(
-    books: SharedBooks,
+    service: SharedService,
     effect: impl FnOnce(&mut Books) -> StatusCode + Send + 'static,
 ) -> StatusCode {
     const FAILURE: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
     let one_in_ten = || fastrand::u8(..10) == 0;
     // The task goes on if the caller closes its connection.
     let request = tokio::spawn(async move {
-        books.lock().await.pending += 1;
+        service.lock().await.pending += 1;
         let delay = if one_in_ten() { STALL_MS } else { fastrand::u64(..MAX_DELAY_MS) };
         sleep(Duration::from_millis(delay)).await;
-        let mut books = books.lock().await;
-        books.pending -= 1;
-        let status = if one_in_ten() { FAILURE } else { effect(&mut books) };
+        let mut service = service.lock().await;
+        service.pending -= 1;
+        let status = if one_in_ten() { FAILURE } else { effect(&mut service.payments) };
         if one_in_ten() { FAILURE } else { status }
     });
     request.await.unwrap_or(FAILURE)
