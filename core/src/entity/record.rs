@@ -101,7 +101,13 @@ impl EntityRecord {
         self.state.is_some()
     }
 
-    pub(super) fn timers(&self) -> &Timers {
+    /// Returns the jobs that have no outcome yet.
+    pub fn job_views(&self) -> Vec<JobView> {
+        self.jobs.views()
+    }
+
+    /// Returns the timers that have not fired, and those that repeat.
+    pub fn timers(&self) -> &Timers {
         &self.timers
     }
 
