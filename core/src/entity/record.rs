@@ -92,6 +92,11 @@ impl EntityRecord {
         self.generation
     }
 
+    /// Returns the jobs that have no outcome yet.
+    pub fn open_jobs(&self) -> Vec<JobView> {
+        self.jobs.views()
+    }
+
     pub(super) fn exists(&self) -> bool {
         self.state.is_some()
     }
