@@ -38,6 +38,8 @@ enum Sort {
     MessagesArrive(Duration),
     JobsEnd(Duration),
     History(fn(Case<'_>) -> Result<(), Finding>),
+    /// The simulation checks it by a second run.
+    Deterministic,
 }
 
 impl Expectation {
@@ -54,7 +56,7 @@ impl Expectation {
             | Sort::OnePerSide(within)
             | Sort::MessagesArrive(within)
             | Sort::JobsEnd(within) => *within = limit,
-            Sort::Always(_) | Sort::AtMostOne | Sort::History(_) => {
+            Sort::Always(_) | Sort::AtMostOne | Sort::History(_) | Sort::Deterministic => {
                 panic!("{self} has no time limit")
             }
         }
@@ -62,14 +64,16 @@ impl Expectation {
     }
 
     /// Turns the check off for the kind of `P`, as in `.expect(linearizable().except::<Cache>())`.
-    /// A message counts for the kind that receives it.
+    /// Chain it for several kinds. A message counts for the kind that receives it.
     ///
     /// # Panics
     ///
-    /// Panics for [`always`], [`eventually`] and [`consistent_views`], which know no kinds.
+    /// Panics for [`always`], [`eventually`], [`consistent_views`] and [`deterministic`], which
+    /// know no kinds.
     #[must_use]
     pub fn except<P: Actor>(mut self) -> Self {
-        let is_general = matches!(self.sort, Sort::Always(_) | Sort::Eventually(..));
+        let is_general =
+            matches!(self.sort, Sort::Always(_) | Sort::Eventually(..) | Sort::Deterministic);
         assert!(!is_general, "{self} cannot leave out a kind");
         self.excepted.push(P::KIND);
         self
@@ -92,7 +96,8 @@ impl Expectation {
             Sort::Eventually(..)
             | Sort::MessagesArrive(_)
             | Sort::JobsEnd(_)
-            | Sort::History(_) => None,
+            | Sort::History(_)
+            | Sort::Deterministic => None,
         }
     }
 
@@ -103,8 +108,16 @@ impl Expectation {
             Sort::Eventually(holds, limit) => Some((Box::new(move |moment| holds(moment)), limit)),
             Sort::MessagesArrive(limit) => Some((no_failed_message(excepted), limit)),
             Sort::JobsEnd(limit) => Some((no_old_job(limit, excepted), limit)),
-            Sort::Always(_) | Sort::AtMostOne | Sort::OnePerSide(_) | Sort::History(_) => None,
+            Sort::Always(_)
+            | Sort::AtMostOne
+            | Sort::OnePerSide(_)
+            | Sort::History(_)
+            | Sort::Deterministic => None,
         }
+    }
+
+    pub(super) fn needs_second_run(&self) -> bool {
+        matches!(self.sort, Sort::Deterministic)
     }
 
     pub(super) fn judge(&self, case: Case<'_>) -> Result<(), Finding> {
@@ -136,6 +149,14 @@ impl fmt::Debug for Expectation {
 /// a turn, and the [summary](crate::kit::Summary::unjudged_entities) counts it.
 pub fn linearizable() -> Expectation {
     Expectation::new("linearizable()", Sort::History(oracle::linearizable::check))
+}
+
+/// Expects that the first run, and one that fails, go the same way when they run again.
+///
+/// Remove it for code that depends on a static, or on a `select!` without `biased;`. All other
+/// checks still work, but the seed of a failure may not bring it back.
+pub fn deterministic() -> Expectation {
+    Expectation::new("deterministic()", Sort::Deterministic)
 }
 
 /// Expects that a call or a send that its client repeats after an error does not change the entity

@@ -119,6 +119,9 @@ impl<T: Service> Fake<T> {
 
     /// Returns a copy of the state, at once and without faults.
     pub fn state(&self) -> T {
+        if let Some(witness) = self.gateway.witness.get() {
+            witness.note_peek();
+        }
         locked(&self.state.0).clone()
     }
 }

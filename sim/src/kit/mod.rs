@@ -30,11 +30,11 @@
 //! ```
 //!
 //! The process is its own oracle. Each simulation expects [`linearizable`], [`exactly_once`],
-//! [`effects_once`], [`messages_arrive`], [`jobs_end`], [`lossless_merges`] and
+//! [`effects_once`], [`messages_arrive`], [`jobs_end`], [`deterministic`], [`lossless_merges`] and
 //! [`at_most_one_per_side`], unless it runs [without](Simulation::without) one of them. It also
 //! fails if code panics, if a node cannot decode a value, if a call reuses an id or finds its
-//! method gone, if a turn or a job makes a write that Ordu refuses as unsafe, or if two runs of one
-//! seed differ. What the code is meant to do needs [`always`] or [`eventually`].
+//! method gone, or if a turn or a job makes a write that Ordu refuses as unsafe. What the code is
+//! meant to do needs [`always`] or [`eventually`].
 //!
 //! Code can use the timers and the tasks of tokio, the clocks of the system, and random numbers.
 //! Sockets and threads do not work, so an outside service needs a [`Fake`].
@@ -59,8 +59,9 @@ mod witness;
 pub use crate::kit::client::{Client, Testbed};
 pub use crate::kit::counterexample::Counterexample;
 pub use crate::kit::expectation::{
-    Expectation, always, at_most_one, at_most_one_per_side, consistent_views, effects_once, equal,
-    eventually, exactly_once, jobs_end, linearizable, lossless_merges, messages_arrive,
+    Expectation, always, at_most_one, at_most_one_per_side, consistent_views, deterministic,
+    effects_once, equal, eventually, exactly_once, jobs_end, linearizable, lossless_merges,
+    messages_arrive,
 };
 pub use crate::kit::fake::{Fake, FakeError, Service};
 pub use crate::kit::moment::Moment;

@@ -16,8 +16,8 @@ use crate::base::verdict::{Class, Violation};
 use crate::kit::client::{Client, Testbed};
 use crate::kit::counterexample::Counterexample;
 use crate::kit::expectation::{
-    Expectation, at_most_one_per_side, effects_once, exactly_once, jobs_end, linearizable,
-    lossless_merges, messages_arrive,
+    Expectation, at_most_one_per_side, deterministic, effects_once, exactly_once, jobs_end,
+    linearizable, lossless_merges, messages_arrive,
 };
 use crate::kit::history::History;
 use crate::kit::random_fault::{self, RandomFault};
@@ -69,6 +69,7 @@ impl Simulation {
             effects_once(),
             messages_arrive(),
             jobs_end(),
+            deterministic(),
             lossless_merges(),
             at_most_one_per_side(),
         ];
@@ -187,7 +188,7 @@ impl Simulation {
     /// Each run draws its network, its timeouts, small limits such as that of children on a node,
     /// and how many of the machines beyond three it uses. Nodes have the label `zone`, `0` or `1`.
     /// They also crash together, in loops and during a leave, and some stay dead or cut off after
-    /// the repair. Clocks and the store do not fail. The first 20 seeds run twice.
+    /// the repair. Clocks, fakes and the store do not fail. The first 20 seeds run twice.
     pub fn stress(mut self) -> Self {
         self.program.has_stress = true;
         self.faults([])
@@ -335,6 +336,9 @@ impl Simulation {
 
     /// Runs `plan` again, and fails if anything differs.
     fn repeat(&self, plan: &Plan, first: &Trial) -> Result<(), Box<Counterexample>> {
+        if !self.program.expectations.iter().any(Expectation::needs_second_run) {
+            return Ok(());
+        }
         let second = self.trial(plan);
         let views: [fn(&Trial) -> Vec<String>; 3] =
             [story_lines, |trial| trial.history.writes().collect(), |trial| trial.log.written()];
@@ -343,10 +347,11 @@ impl Simulation {
         let reason = format!(
             "two runs differ. The first difference is:\n  first run:  {a}\n  second run: {b}\n\
              A process or a client depends on something outside the simulation, such as a static, \
-             a file or `rand` before 0.9. Or a `select!` lacks `biased;`."
+             a file or `rand` before 0.9. Or a `select!` lacks `biased;`. To go on with runs that \
+             a seed cannot repeat, add `.without(deterministic())`."
         );
         let violation =
-            Violation::new(Class::NonDeterminism, "\"determinism\"", reason, Time::ZERO);
+            Violation::new(Class::NonDeterminism, deterministic().label(), reason, Time::ZERO);
         let failure = FailedRun { plan: plan.clone(), violation, record: second.history };
         Err(Box::new(Counterexample::of_history(plan, failure)))
     }

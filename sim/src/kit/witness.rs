@@ -124,6 +124,14 @@ impl Witness {
         OpenRequest { witness: self, number: requests.len() - 1 }
     }
 
+    /// Notes that the running code has read a fake without a request.
+    pub(super) fn note_peek(&self) {
+        let testimony = &mut *locked(&self.0);
+        if let (Caller::Turn(turn), _) = testimony.caller() {
+            testimony.history.turns[turn].has_requests = true;
+        }
+    }
+
     pub(super) fn note_arrival(&self, number: usize, has_effect: bool) {
         self.update_request(number, |request, now| {
             request.arrived = Some(now);

@@ -75,6 +75,18 @@ impl Writer {
         }
     }
 
+    fn peek(&mut self, cx: &mut Turn<Self>) {
+        self.letters = cx.env().state().0.len();
+    }
+
+    async fn hang(&mut self) {
+        std::future::pending().await
+    }
+
+    fn ask_to_hang(&mut self, cx: &mut Turn<Self>) {
+        cx.send(cx.entity::<Self>("clerk").hang());
+    }
+
     fn plan(&mut self, cx: &mut Turn<Self>) {
         cx.set_timer("later", SECOND, cx.handle().delegate());
     }
@@ -116,6 +128,34 @@ fn job_with_stable_keys_survives_all_faults() {
 fn turn_that_awaits_a_slow_fake_raises_no_alarm() {
     let summary = under(ServiceCondition::Slow(2_000), writers(|writer| writer.count())).run();
     assert!(0 < summary.unjudged_entities() && summary.effects() == 0, "{summary}");
+}
+
+#[test]
+fn turn_that_reads_the_state_of_a_fake_raises_no_alarm() {
+    let simulation = writers(|writer| writer.peek()).client(SECOND / 4, async |client| {
+        let writer = client.node().entity::<Writer>(client.id());
+        writer.write(Habit::Careful).await?;
+        client.sleep(5 * SECOND).await;
+        Ok(writer.peek().await?)
+    });
+    assert!(0 < simulation.run().unjudged_entities());
+}
+
+#[test]
+fn client_that_repeats_a_failed_turn_repeats_its_effect() {
+    let simulation = writers(|writer| writer.count()).client(SECOND / 2, async |client| {
+        while client.node().entity::<Writer>(client.id()).post_now().await.is_err() {
+            client.sleep(SECOND).await;
+        }
+        Ok(())
+    });
+    assert_fails(under(ServiceCondition::Mute, simulation), Class::Safety, "changed Post twice");
+}
+
+#[test]
+fn message_whose_turn_never_ends_is_named() {
+    let simulation = writers(|writer| writer.ask_to_hang()).tokio_tick(SECOND);
+    assert_fails(simulation, Class::Liveness, "`hang` from writer");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use ordu::config::Rule;
 use ordu::{Process, SupervisorConfig, Turn};
 use ordu_sim::kit::{
     RandomFault, Simulation, always, at_most_one, at_most_one_per_side, consistent_views,
-    eventually, lossless_merges,
+    deterministic, eventually, lossless_merges,
 };
 use ordu_sim::plan::Fault;
 use ordu_sim::{Class, N1, N2, N3, Topology};
@@ -309,6 +309,7 @@ fn statics_are_reported_with_the_first_difference() {
         Class::NonDeterminism,
         "count_outside() -> 0\n  second run:",
     );
+    rooms(|room| room.count_outside()).without(deterministic()).run();
 }
 
 #[test]

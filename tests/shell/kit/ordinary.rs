@@ -64,6 +64,11 @@ impl Desk {
         cx.go_to_sleep();
     }
 
+    async fn nap(&mut self) {
+        sleep(SECOND / 10).await;
+        self.notes.push("a nap".into());
+    }
+
     async fn dial(&mut self) {
         tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     }
@@ -141,6 +146,20 @@ fn check_can_be_turned_off_for_one_kind() {
     let other_kind = linearizable().except::<crate::kit::Room>();
     assert_fails(forgetful().expect(other_kind), Class::Safety, "no sequential run of desk 1");
     forgetful().expect(linearizable().except::<Desk>()).run();
+}
+
+#[test]
+fn later_turn_that_cannot_be_repeated_excuses_no_earlier_one() {
+    let simulation = desk(|desk| desk.stamp()).client(SECOND, async |client| {
+        let desk = client.node().entity::<Desk>(client.id());
+        for call in [desk.visit(), desk.visit(), desk.nap()] {
+            call.send().await?;
+            client.sleep(8 * SECOND).await;
+        }
+        Ok(())
+    });
+    let simulation = simulation.at(3 * SECOND, Fault::Restart(N1)).seeds(64);
+    assert_fails(simulation, Class::Safety, "no sequential run of desk");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use ordu::simulation::Cause;
 use ordu_core::Name;
 
 use crate::kit::history::{Caller, EntityId, History, RequestRecord, Tick, line};
+use crate::kit::oracle::once::repeats;
 use crate::kit::oracle::{Case, Finding};
 
 /// A piece of work that can run several times.
@@ -15,7 +16,7 @@ enum Origin<'a> {
     Job(JobId),
     /// All calls with one idempotency key.
     Key(&'a EntityId, &'a Name),
-    /// The call that has begun at this tick.
+    /// The call that has begun at this tick, and its repetitions by its client.
     Call(Tick),
     /// A message, or the firing of a timer.
     Stored(&'a EntityId, Cause),
@@ -55,12 +56,15 @@ fn origin(history: &History, caller: Caller) -> Option<Origin<'_>> {
     let Some(entity) = turn.entity.as_ref().filter(|_| turn.cause.is_some()) else {
         return Some(Origin::Single(caller));
     };
-    Some(match history.calls_to(entity).get(&turn.cause) {
-        Some(call) => {
-            call.id.as_ref().map_or(Origin::Call(call.began), |id| Origin::Key(entity, id))
-        }
-        None => Origin::Stored(entity, turn.cause),
-    })
+    let calls = history.calls_to(entity);
+    let Some(call) = calls.get(&turn.cause) else {
+        return Some(Origin::Stored(entity, turn.cause));
+    };
+    if let Some(id) = &call.id {
+        return Some(Origin::Key(entity, id));
+    }
+    let earlier = calls.values().filter(|it| it.message == call.message && repeats(call, it));
+    Some(Origin::Call(earlier.map(|first| first.began).min().unwrap_or(call.began)))
 }
 
 fn explain(history: &History, first: &RequestRecord, second: &RequestRecord, at: Tick) -> Finding {

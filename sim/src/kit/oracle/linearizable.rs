@@ -121,8 +121,14 @@ fn may_have_order(case: Case<'_>, entity: &EntityId, effects: &[Effect<'_>]) -> 
     actions.sort_by_key(|(time, _)| *time);
     let history = History::from_actions(actions.into_iter().map(|(_, action)| action).collect());
     let has_order = WGLChecker::<Sequential<'_>>::is_linearizable(history);
-    case.unjudged_entities.fetch_add(usize::from(search.borrow().is_abandoned), Relaxed);
-    has_order
+    if !search.borrow().is_abandoned {
+        return has_order;
+    }
+    // Writes commit in one order, so no later turn can explain a write that differs.
+    let contradiction = Sequence::new(case, entity, effects).first_contradiction(|_| ());
+    let is_open = contradiction.is_none_or(|found| effects[found.number].turn.staged.is_none());
+    case.unjudged_entities.fetch_add(usize::from(is_open), Relaxed);
+    is_open
 }
 
 /// Returns whether the contradiction depends neither on chance nor on the clock of the system.

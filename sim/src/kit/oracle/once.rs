@@ -89,7 +89,7 @@ fn check_sends(case: Case<'_>, entity: &EntityId, writes: &[Write<'_>]) -> Resul
 }
 
 /// Returns whether a client has made `second` only because `first` has failed.
-fn repeats(second: &CallRecord, first: &CallRecord) -> bool {
+pub(super) fn repeats(second: &CallRecord, first: &CallRecord) -> bool {
     let failed = |(at, outcome): &(_, Result<_, _>)| outcome.is_err() && *at < second.began;
     matches!(first.caller, Caller::Client(_))
         && first.caller == second.caller
