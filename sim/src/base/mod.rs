@@ -12,6 +12,7 @@ pub(crate) mod machine;
 pub(crate) mod message_order;
 pub(crate) mod network;
 pub(crate) mod pace;
+#[cfg_attr(not(feature = "world"), allow(unreachable_pub, reason = "`invariants` exports them"))]
 pub(crate) mod promises;
 pub(crate) mod seeds;
 pub(crate) mod shorthands;

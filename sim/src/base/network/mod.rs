@@ -10,7 +10,10 @@ use std::time::Duration;
 use ordu_core::Random;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use links::{Links, after};
+#[cfg(any(feature = "madsim", feature = "world"))]
+pub(crate) use links::Links;
+#[cfg(feature = "world")]
+pub(crate) use links::after;
 
 /// The shortest time after which a withheld frame is delivered.
 const WITHHELD_MIN: Duration = Duration::from_secs(5);

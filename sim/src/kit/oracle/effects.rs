@@ -70,7 +70,7 @@ fn explain(history: &History, first: &RequestRecord, second: &RequestRecord, at:
         }
         Caller::Turn(_) => (
             "turn",
-            "A turn runs again if its commit is lost. Move the request to a job, and give the \
+            "A turn that does not commit runs again. Move the request to a job, and give the \
              service `job.id()` as a key.",
         ),
         Caller::Client(_) | Caller::Task => ("client", "Give both requests the same key."),
