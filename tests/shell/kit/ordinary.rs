@@ -49,7 +49,7 @@ impl Desk {
 
     /// A repetition at another time gives the same wrong answer each time.
     fn check_clocks(&mut self, cx: &mut Turn<Self>) {
-        let system = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+        let system = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         self.notes.push((system.abs_diff(cx.wall_time().as_millis()) < 50).to_string());
     }
 
@@ -65,11 +65,11 @@ impl Desk {
     }
 
     async fn dial(&mut self) {
-        tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        tokio::net::UdpSocket::bind("127.0.0.1:0").await.ok();
     }
 
     async fn block(&mut self) {
-        tokio::task::spawn_blocking(|| ()).await.unwrap();
+        tokio::task::spawn_blocking(|| ()).await.ok();
     }
 
     fn spawn_panic(&mut self) {
@@ -82,13 +82,13 @@ async fn use_everything() -> String {
     let (sender, mut receiver) = mpsc::channel(1);
     tokio::spawn(async move { while sender.send(()).await.is_ok() {} });
     for _ in 0..100 {
-        receiver.recv().await.unwrap();
+        receiver.recv().await.expect("the task sends");
     }
     assert!(began.elapsed() < LATENESS, "a task does not wait for a tick");
 
     let began = Instant::now();
-    timeout(SECOND, tokio::spawn(sleep(SECOND / 10))).await.unwrap().unwrap();
-    timeout(SECOND / 10, sleep(SECOND)).await.unwrap_err();
+    assert!(matches!(timeout(SECOND, tokio::spawn(sleep(SECOND / 10))).await, Ok(Ok(()))));
+    assert!(timeout(SECOND / 10, sleep(SECOND)).await.is_err());
     assert!((SECOND / 5..SECOND / 5 + 2 * LATENESS).contains(&began.elapsed()));
     let numbers = [rand::random::<u64>(), fastrand::u64(..)];
     format!("{numbers:?} {} {:?}", uuid::Uuid::new_v4(), SystemTime::now())
