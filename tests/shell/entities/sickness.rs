@@ -79,6 +79,8 @@ where
         let start = nodes[0].supervisor("default").ensure::<Echo>(number.to_string(), ());
         start.await.expect("no fault has begun");
     }
+    // The other nodes learn of a new child a moment after its start.
+    sleep(SECOND).await;
     check_calls(&nodes, None, SECOND).await;
 
     // The last node is a client, which can be sick too.
