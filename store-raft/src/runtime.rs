@@ -60,8 +60,10 @@ fn current() -> Option<Arc<Scope>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
+/// Rounds up to the microseconds of the clock. openraft repeats a sleep that ends early, and would
+/// do so for ever on virtual time.
 pub(crate) fn sleep(runtime: &dyn Runtime, duration: Duration) -> BoxFuture<()> {
-    runtime.sleep_until(runtime.now() + duration)
+    runtime.sleep_until(runtime.now() + duration.saturating_add(Duration::from_nanos(999)))
 }
 
 pub(crate) async fn within<T>(

@@ -6,13 +6,15 @@ mod memory;
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::StorageError;
 use openraft::raft::VoteRequest;
 use openraft::storage::RaftLogStorage;
 use openraft::testing::log::{StoreBuilder, Suite};
-use ordu::config::Runtime;
+use ordu::config::{BoxFuture, Runtime};
 use ordu::store::{Commit, Key, Row, Shard};
+use ordu::{Time, WallTime};
 use ordu_transport_tcp::TokioNet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,7 +24,7 @@ use crate::disk::{Disk, Place, SimulatedDisk, Worker};
 use crate::log::Log;
 use crate::machine::Machine;
 use crate::protocol::{Answer, Candidacy, Command, Query, Request, Types, Vote, decode, encode};
-use crate::runtime::Scope;
+use crate::runtime::{Scope, sleep};
 use crate::wire::{FETCH, PARKED, WHOLE};
 
 struct Files;
@@ -67,6 +69,33 @@ async fn log_and_reads_wait_for_no_checkpoint_and_no_merge() {
     log.save_vote(&Vote::new(1.into(), 1)).await.unwrap();
     let found = machine.query(Query::Export { after: None, limit: 9 }).await;
     assert!(matches!(found, Ok(Answer::Rows(rows)) if rows.len() == 1));
+}
+
+#[test]
+fn sleep_of_a_nanosecond_waits_for_the_next_tick_of_the_clock() {
+    struct Standing;
+
+    impl Runtime for Standing {
+        fn spawn(&self, _: BoxFuture<()>) {}
+
+        fn now(&self) -> Time {
+            Time::ZERO
+        }
+
+        fn wall(&self) -> WallTime {
+            WallTime::from_millis(0)
+        }
+
+        fn sleep_until(&self, at: Time) -> BoxFuture<()> {
+            assert_eq!(at, Time::from_micros(1));
+            Box::pin(async {})
+        }
+
+        fn fill_random(&self, _: &mut [u8]) {}
+    }
+
+    drop(sleep(&Standing, Duration::from_nanos(1)));
+    drop(sleep(&Standing, Duration::from_micros(1)));
 }
 
 #[tokio::test]

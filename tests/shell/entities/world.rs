@@ -25,6 +25,8 @@ const JUMP_MS_MAX: u64 = 30 * 60_000;
 
 struct Machine<E> {
     running: Option<(Node, Arc<Load<E>>)>,
+    /// A node without an heir stays ready in its leave, until its jobs have ended.
+    is_leaving: bool,
     clock_ahead_ms: Arc<AtomicI64>,
     /// How many of four operations of the store have a fault.
     store_faults: u64,
@@ -37,6 +39,7 @@ impl<E> Default for Machine<E> {
         let disk = SimulatedDisk::default();
         Self {
             running: None,
+            is_leaving: false,
             clock_ahead_ms: Arc::default(),
             store_faults: 0,
             lasting_store_fault: None,
@@ -176,6 +179,7 @@ where
     pub(super) fn leave(&self, index: usize) {
         let Some(node) = self.node(index) else { return };
         self.log.note(format_args!("host {index}: leave"));
+        self.machine(index).is_leaving = true;
         spawn(node.leave().into_future());
     }
 
@@ -261,6 +265,7 @@ where
             }
             let Ok(node) = builder.start().await else { continue };
             self.machine(index).running = Some((node.clone(), Arc::clone(&load)));
+            self.machine(index).is_leaving = false;
             let stopped = async {
                 if index < self.replicas && node.wait_ready().await.is_ok() {
                     self.is_formed.store(true, Ordering::Relaxed);
@@ -361,7 +366,8 @@ where
             let all: Vec<_> =
                 self.hosts().flat_map(|of| self.machine(of).running.clone()).collect();
             all.iter().for_each(|(_, load)| load.stop());
-            if all.len() == self.machines.len() && all.iter().all(is_whole) {
+            let all_stay = self.hosts().all(|of| !self.machine(of).is_leaving);
+            if all_stay && all.len() == self.machines.len() && all.iter().all(is_whole) {
                 for (node, load) in all {
                     load.check_recovery(&node).await?;
                 }
