@@ -372,13 +372,15 @@ impl Node {
         for member in self.view().read().members.values() {
             for kind in member.kinds.iter().filter(|kind| kind.ends_with(SHARD_SUFFIX)) {
                 let is_unfit = member.fitness_for(kind) == Some(Fitness::Unfit);
-                if member.status != MemberStatus::Down && !is_unfit {
+                // Members that do not hear this node fall silent only after their own timeout.
+                let is_silent = matches!(member.status, MemberStatus::Suspect | MemberStatus::Down);
+                if !is_silent && !is_unfit {
                     return None;
                 }
                 has_owners = true;
             }
         }
-        let reason = "each member with entities is down or unfit; see their health";
+        let reason = "each member with entities is silent or unfit; see their health";
         has_owners.then(|| Problem::StoreUnavailable { reason: reason.into() })
     }
 }

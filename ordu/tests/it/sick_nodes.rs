@@ -176,6 +176,19 @@ async fn node_that_loses_the_store_fails_no_call() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_that_no_member_hears_is_not_ready() {
+    let cluster = Cluster::new().await;
+    let client = started(cluster.network.node("z").role(Role::Client).seeds(["a"])).await;
+    assert_counts(&client, 1).await;
+    for node in &cluster.nodes {
+        cluster.network.hub().cut_one_way(client.id(), node.id());
+    }
+    pass(5).await;
+    assert!(!is_ready(&client).await);
+    assert!(codes(&client).await.contains(&"store-unavailable"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_shard_moves_if_all_nodes_lose_the_store() {
     for fault in [Fault::Refuse, HANG] {
         let cluster = Cluster::new().await;
