@@ -360,9 +360,9 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Learns from `digest` whether the sender knows a later incarnation of this node. This node
-    /// considers the sender stopped, so it ignores most of the sender's messages. Without this
-    /// method, two nodes that consider each other stopped could ignore each other forever.
+    /// Learns from `digest` whether the sender knows a later incarnation of this node, for whose
+    /// sake it would ignore this one for ever. Replication does not report that if this node
+    /// considers the sender stopped, or if that incarnation has been silent for long.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());
@@ -392,6 +392,9 @@ impl Node {
                 self.check_replicated_requests(from);
             }
             Message::Digest(digest) => {
+                if self.me.is_some() {
+                    self.learn_own_incarnations(&digest);
+                }
                 self.replication.handle_digest(now, from, &digest);
                 self.readiness.handle_digest(&cluster!(self), from, &digest);
                 self.check_replicated_requests(from);

@@ -16,7 +16,7 @@ use crate::testing::hosts::{Host, Tap};
 use crate::testing::network::{Network, Signal, address, id};
 use crate::types::{Blob, ChildId, Incarnation, MemberId, MemberKey, Name, Scope, Stamp, Time};
 use crate::wire::entry::{Key, SharedKey};
-use crate::wire::message::{Envelope, Message};
+use crate::wire::message::{Digest, DigestRow, Envelope, Message};
 use crate::wire::{PROTOCOL_MAX, ProtocolRange, decode_frame, encode_frame};
 
 const OURS: ProtocolRange = ProtocolRange::OURS;
@@ -303,6 +303,21 @@ fn unknown_entries_count_once_in_each_incarnation() {
     cluster.run(20);
     assert_ne!(cluster.member_id(1), before);
     assert_eq!(adopted(&cluster), 60);
+}
+
+/// A node that has started alone can have a lower incarnation than its predecessor.
+#[test]
+fn node_outbids_a_predecessor_that_has_been_silent_for_long() {
+    let mut cluster = Cluster::start(&[OURS; 2], None);
+    let counter = cluster.member_id(1).incarnation().counter + 1;
+    let member_id = MemberId::new(id(1), Incarnation { counter, nonce: 1 });
+    let silence_ms = 20 * 3_600_000;
+    let row = DigestRow { member_id, head: 0, fingerprint: 0, floor: 0, silence_ms };
+    let digest = Digest { rows: Vec::from([row]), answer: false };
+    let peer = cluster.member_id(0);
+    cluster[1].node.handle_message(&peer, Message::Digest(digest));
+    cluster.run(20);
+    assert!(counter < cluster.member_id(1).incarnation().counter);
 }
 
 /// Two copies of a journal have different values at the same version (case C-3, see the module
