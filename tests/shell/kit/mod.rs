@@ -196,7 +196,12 @@ fn reused_id_and_missing_method_fail() {
 fn duplicates_break_the_expectations_that_forbid_them() {
     assert_fails(carts::<Cart>().expect(at_most_one()), Class::Safety, "both run child cart/7");
     let at_once = at_most_one_per_side().within(Duration::ZERO);
-    assert_fails(carts::<Cart>().expect(at_once), Class::Safety, "reach each other, but both run");
+    // In some runs, the merge falls between two checks.
+    assert_fails(
+        carts::<Cart>().expect(at_once).seeds(80),
+        Class::Safety,
+        "reach each other, but both run",
+    );
 }
 
 #[test]
