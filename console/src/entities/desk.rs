@@ -138,7 +138,7 @@ impl Change {
     /// Runs `work`, which returns what it has done in words, and its result.
     ///
     /// The log has the `operation` before it begins, because the client or the node can go away. It
-    /// has only the code of an error, whose text can quote a value.
+    /// has only the code of an error, because its text can quote a value.
     pub(super) async fn run<T, F: Future<Output = Result<(String, T), ApiError>>>(
         self,
         operation: &str,

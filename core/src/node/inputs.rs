@@ -360,9 +360,9 @@ impl Node {
         self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
     }
 
-    /// Learns from `digest` whether the sender knows a later incarnation of this node, for whose
-    /// sake it would ignore this one for ever. Replication does not report that if this node
-    /// considers the sender stopped, or if that incarnation has been silent for long.
+    /// Learns from `digest` whether the sender knows a later incarnation of this node. Such a
+    /// sender ignores the present one. Replication does not report the later incarnation if this
+    /// node considers the sender stopped, or if that incarnation has been silent for long.
     fn learn_own_incarnations(&mut self, digest: &Digest) {
         let ours = digest.rows.iter().filter(|row| *row.member_id.node() == self.config.id);
         let latest = ours.max_by_key(|row| row.member_id.incarnation());
