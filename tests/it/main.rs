@@ -7,6 +7,7 @@ mod behaviours;
 mod dependencies;
 mod deploy;
 mod discovery;
+mod errors;
 mod fuzz;
 mod mutants;
 mod structure;
