@@ -24,7 +24,7 @@ pub(super) fn on_three_nodes(report: ReportRow<'_>) {
     report(Row { work, value, unit: "ms", target: "≤ 150 after the connection closes" });
 }
 
-/// Measures what `docs/src/capacity.md` reports of children.
+/// Measures what `docs/src/limits.md` reports of children.
 pub(super) fn capacity(report: ReportRow<'_>) {
     for children in [10_000, 100_000, 1_000_000] {
         let (megabytes, failover) = memory_and_failover(children);

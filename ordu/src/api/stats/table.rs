@@ -212,7 +212,7 @@ const TABLE: &[Definition] = &[
     }),
     one(
         "ordu_entities_overdue",
-        "Entities with a timer that fails, or is over 10 s late.",
+        "Entities with a timer that fails, or is more than 10 s late.",
         |stats| stats.entities.overdue_timers as f64,
     ),
     one("ordu_entity_messages_sent_total", "Messages that the node has stored.", |stats| {
