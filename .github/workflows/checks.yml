@@ -23,6 +23,11 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install
+      # Without micromamba, the part `book` would compile mdBook and lychee.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run
 
   long:
