@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ordu::config::Quorum;
 use ordu::inspect::Problem;
-use ordu::{Event, Mode, Node, NodeBuilder, StartChildError, SupervisorConfig};
+use ordu::{Event, Mode, Node, NodeBuilder, RequestError, StartChildError, SupervisorConfig};
 use serde::{Deserialize, Serialize};
 use tokio::select;
 use tokio::time::{Instant, sleep};
@@ -130,6 +130,47 @@ async fn children_run_while_enough_nodes_are_up() {
     assert_eq!(carts.children().len(), 1, "the same child");
     a.abort().await;
     assert_eq!(carts.quorum().await, Err(ordu::inspect::QueryError::Stopped));
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_that_keeps_trying_waits_for_the_quorum() {
+    let network = Network::new();
+    let a = started(voter(&network, "a")).await;
+    let start = a.supervisor("pay").ensure::<Ledger>("ledger", ()).keep_trying();
+    // Some attempts time out before the new voter grants a lease.
+    let start = tokio::spawn(start.timeout(Duration::from_secs(1)).into_future());
+    pass(30).await;
+    assert!(!start.is_finished());
+
+    let _b = started(voter(&network, "b")).await;
+    assert_eq!(start.await.unwrap().unwrap().book().await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_that_keeps_trying_ends_with_its_node() {
+    let network = Network::new();
+    let a = started(voter(&network, "a")).await;
+    let start = a.supervisor("pay").ensure::<Ledger>("ledger", ()).keep_trying();
+    let start = tokio::spawn(start.into_future());
+    pass(1).await;
+
+    a.abort().await;
+    pass(1).await;
+    assert!(start.is_finished());
+    assert_eq!(start.await.unwrap().unwrap_err(), RequestError::Interrupted.into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_that_keeps_trying_creates_one_unnamed_child() {
+    let network = Network::new();
+    let a = started(voter(&network, "a")).await;
+    let supervisor = a.supervisor("default");
+    let start = supervisor.start::<Ledger>(()).needs_label("gpu", "yes").keep_trying();
+    let start = tokio::spawn(start.into_future());
+    pass(30).await;
+
+    assert_eq!(supervisor.count(), 1);
+    assert!(matches!(start.await.unwrap(), Err(StartChildError::NoEligibleMember { .. })));
 }
 
 /// Nodes with different voter sets could each find a majority.

@@ -22,6 +22,8 @@ use crate::node::operation::CHILD_TIMEOUT;
 use crate::process::handle::Handle;
 use crate::process::supervisor::Supervisor;
 
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
 /// The start of a child. Its methods set how the child is supervised. Await it for the handle `H`.
 #[must_use = "nothing happens before it is awaited"]
 pub struct StartChild<H> {
@@ -29,6 +31,7 @@ pub struct StartChild<H> {
     /// The start reports the first invalid setting.
     spec: Result<ChildSpec, RequestError>,
     timeout: Duration,
+    keeps_trying: bool,
     handle: fn(Arc<Route>, Option<StartedChild>) -> H,
 }
 
@@ -39,7 +42,7 @@ impl<H> StartChild<H> {
     {
         let spec = encode(args).map(|args| ChildSpec::new(kind, args)).map_err(RequestError::from);
         let handle = |route, started| Handle::new(route, started).into();
-        Self { supervisor, spec, timeout: CHILD_TIMEOUT, handle }
+        Self { supervisor, spec, timeout: CHILD_TIMEOUT, keeps_trying: false, handle }
     }
 
     pub(super) fn named(self, name: Result<Name, NameError>) -> Self {
@@ -52,6 +55,16 @@ impl<H> StartChild<H> {
     /// Sets the maximum time to wait until the child runs.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Repeats the start while this node joins, the supervisor has no quorum, or the child waits
+    /// for a member to run it. Use it for a child that each node ensures when its program starts.
+    ///
+    /// The [timeout](Self::timeout) then applies to each attempt, and the wait has no limit. It
+    /// ends with any other error, or when this node stops. The start of a child without a name is
+    /// repeated only while it has created nothing.
+    pub fn keep_trying(self) -> Self {
+        Self { keeps_trying: true, ..self }
     }
 
     /// Sets the restart policy. Default: [`Restart::Permanent`], which always restarts the child.
@@ -165,8 +178,12 @@ impl<H: 'static> IntoFuture for StartChild<H> {
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { supervisor, spec, timeout, handle } = self;
-        let started = start(supervisor, spec, timeout);
+        let Self { supervisor, spec, timeout, keeps_trying, handle } = self;
+        let started = if keeps_trying {
+            start_with_retries(supervisor, spec, timeout)
+        } else {
+            start(supervisor, spec, timeout)
+        };
         Box::pin(started.map_ok(move |(route, started)| handle(route, started)))
     }
 }
@@ -197,6 +214,43 @@ fn start(
         };
         Ok((Route::new(node, To::NamedChild(scope, name), Some(spec)), started))
     })
+}
+
+fn start_with_retries(
+    supervisor: Supervisor,
+    spec: Result<ChildSpec, RequestError>,
+    timeout: Duration,
+) -> BoxFuture<Result<Reached, StartChildError>> {
+    Box::pin(async move {
+        let spec = spec?;
+        let node = &supervisor.node;
+        loop {
+            match start(supervisor.clone(), Ok(spec.clone()), timeout).await {
+                Err(error) if may_retry(&error, &spec) => {}
+                result => return result,
+            }
+            let next_attempt = node.runtime().now() + RETRY_PAUSE;
+            if node.scheduler().until(next_attempt, node.lifecycle().stopped()).await.is_some() {
+                return Err(RequestError::Interrupted.into());
+            }
+        }
+    })
+}
+
+fn may_retry(error: &StartChildError, spec: &ChildSpec) -> bool {
+    let is_too_early = matches!(
+        error,
+        StartChildError::NoQuorum { child: None, .. }
+            | StartChildError::Request(RequestError::NotReady)
+    );
+    let is_pending = matches!(
+        error,
+        StartChildError::NoQuorum { child: Some(_), .. }
+            | StartChildError::TimedOut { .. }
+            | StartChildError::NoEligibleMember { .. }
+    );
+    // Without a name, the next attempt would create a second child.
+    is_too_early || (is_pending && spec.name.is_some())
 }
 
 impl<H> fmt::Debug for StartChild<H> {
