@@ -53,6 +53,8 @@ pub(super) struct Program {
     pub(super) releases: Vec<Release>,
     /// Each client with the first release that has it.
     pub(super) clients: Vec<(usize, ClientCode)>,
+    /// The code that follows each start of a node, with the first release that has it.
+    pub(super) start_code: Vec<(usize, ClientCode)>,
     pub(super) expectations: Vec<Expectation>,
     pub(super) final_check: Option<ClientCode<Vec<Client>>>,
     pub(super) medium: Medium,
@@ -91,6 +93,8 @@ struct Conditions {
     releases: BTreeMap<Host, usize>,
     /// The release that each machine has started last.
     running: BTreeMap<Host, usize>,
+    /// The machines whose start code has not begun since their last boot.
+    booted: BTreeSet<Host>,
     store: BTreeMap<Host, StoreCondition>,
     has_store_failed: bool,
 }
@@ -157,6 +161,7 @@ struct KitRun<'a> {
     machines: BTreeMap<Host, Arc<ClientMachine>>,
     /// The machines that are cut off for good.
     isolated: Vec<Host>,
+    start_seeds: Random,
 }
 
 impl<'a> KitRun<'a> {
@@ -189,6 +194,8 @@ impl<'a> KitRun<'a> {
             wall_offset_ms: 0,
             machines: plan.hosts().map(|host| (host, Arc::default())).collect(),
             isolated: Vec::new(),
+            // The final check draws the ids of its clients from the plain seed.
+            start_seeds: Random::new(!plan.seed),
         }
     }
 
@@ -329,6 +336,28 @@ impl<'a> KitRun<'a> {
         Some(Client::new(host, node, machine, seed, self.fixtures.values.clone()))
     }
 
+    fn run_start_code(&mut self) {
+        let booted = locked(&self.fixtures.conditions).booted.clone();
+        for host in booted {
+            if self.status(host) != Status::Up || self.cluster.started(host).is_none() {
+                continue;
+            }
+            locked(&self.fixtures.conditions).booted.remove(&host);
+            let release = locked(&self.fixtures.conditions).running[&host];
+            for (_, code) in self.program.start_code.iter().filter(|(since, _)| *since <= release) {
+                let seed = self.start_seeds.draw();
+                let client = self.client(host, seed).expect("the node has started");
+                let code = Arc::clone(code);
+                let witness = self.fixtures.witness.clone();
+                self.cluster.spawn_on(host, async move || {
+                    if let Err(error) = witness.follow(host, code(client)).await {
+                        witness.note(format!("on_start() on {host} ends with: {error}"));
+                    }
+                });
+            }
+        }
+    }
+
     fn run_client(&self, host: Host, number: usize, seed: u64) {
         let (since, code) = self.program.clients[number - 1].clone();
         let has_client = locked(&self.fixtures.conditions)
@@ -365,6 +394,7 @@ impl Tier for KitRun<'_> {
 
     async fn pass_until(&mut self, at: Time) -> Result<(), Violation> {
         loop {
+            self.run_start_code();
             self.cluster.pass(at.since(self.now()).min(CHECK_INTERVAL)).await;
             self.cluster.take_stopped();
             for host in self.returning.clone() {
@@ -438,6 +468,7 @@ impl Fixtures {
     fn install(&self, releases: &[Release], host: Host, mut builder: NodeBuilder) -> NodeBuilder {
         let number = locked(&self.conditions).releases.get(&host).copied().unwrap_or(1);
         locked(&self.conditions).running.insert(host, number);
+        locked(&self.conditions).booted.insert(host);
         let release = &releases[number - 1];
         let observer = self.witness.of_node(host, number);
         if release.has_entities {

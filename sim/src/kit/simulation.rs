@@ -22,7 +22,7 @@ use crate::kit::expectation::{
 use crate::kit::history::History;
 use crate::kit::random_fault::{self, RandomFault};
 use crate::kit::release::Release;
-use crate::kit::runner::{Program, Trial};
+use crate::kit::runner::{ClientCode, Program, Trial};
 use crate::kit::story;
 use crate::kit::summary::Summary;
 use crate::kit::witness::Witness;
@@ -140,15 +140,22 @@ impl Simulation {
         client: impl AsyncFn(Client) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Self {
         let since = self.program.releases.len();
-        let client = Arc::new(client);
         self.intervals.push(interval);
-        self.program.clients.push((
-            since,
-            Arc::new(move |argument| {
-                let client = Arc::clone(&client);
-                Box::pin(async move { client(argument).await })
-            }),
-        ));
+        self.program.clients.push((since, boxed(client)));
+        self
+    }
+
+    /// Runs `code` after each start of a node, as your `main` does: to ensure a child, or to set a
+    /// schedule. On the first nodes, it begins together with the clients and the faults.
+    ///
+    /// The code may run for as long as its machine. An error only ends it, and a panic fails the
+    /// simulation. After [`next_release`](Self::next_release), it runs only on upgraded nodes.
+    pub fn on_start(
+        mut self,
+        code: impl AsyncFn(Client) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
+    ) -> Self {
+        let since = self.program.releases.len();
+        self.program.start_code.push((since, boxed(code)));
         self
     }
 
@@ -161,11 +168,7 @@ impl Simulation {
         mut self,
         check: impl AsyncFn(Vec<Client>) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Self {
-        let check = Arc::new(check);
-        self.program.final_check = Some(Arc::new(move |clients| {
-            let check = Arc::clone(&check);
-            Box::pin(async move { check(clients).await })
-        }));
+        self.program.final_check = Some(boxed(check));
         self
     }
 
@@ -468,6 +471,16 @@ impl fmt::Debug for Simulation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Simulation").field("machines", &self.machines).finish_non_exhaustive()
     }
+}
+
+fn boxed<C: 'static>(
+    code: impl AsyncFn(C) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
+) -> ClientCode<C> {
+    let code = Arc::new(code);
+    Arc::new(move |argument| {
+        let code = Arc::clone(&code);
+        Box::pin(async move { code(argument).await })
+    })
 }
 
 fn story_lines(trial: &Trial) -> Vec<String> {

@@ -18,10 +18,10 @@ use ordu::config::Rule;
 use ordu::{Process, SupervisorConfig, Turn};
 use ordu_sim::kit::{
     RandomFault, Simulation, always, at_most_one, at_most_one_per_side, consistent_views,
-    deterministic, eventually, lossless_merges,
+    deterministic, equal, eventually, lossless_merges,
 };
 use ordu_sim::plan::Fault;
-use ordu_sim::{Class, N1, N2, N3, Topology};
+use ordu_sim::{Class, Host, N1, N2, N3, Topology};
 use serde::{Deserialize, Serialize};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -336,6 +336,21 @@ fn run_without_a_hit_says_so() {
     let kills =
         [N1, N2, N3].into_iter().fold(quiet, |of, host| of.at(30 * SECOND, Fault::Restart(host)));
     assert_eq!(kills.run().unharmed_runs(), 0);
+}
+
+#[test]
+fn start_code_runs_once_after_each_start_of_a_node() {
+    type Starts = Mutex<Vec<Host>>;
+    let simulation = carts::<Cart>().on_start(async |client| {
+        client.shared::<Starts>().lock().expect("no client panics").push(client.host());
+        std::future::pending().await
+    });
+    let each_start_counts = eventually("each start counts", |moment| {
+        let mut starts = moment.shared::<Starts>().lock().expect("no client panics").clone();
+        starts.sort();
+        equal(starts, vec![N1, N2, N2, N3])
+    });
+    simulation.at(2 * SECOND, Fault::Restart(N2)).expect(each_start_counts).run();
 }
 
 #[test]
