@@ -1,0 +1,194 @@
+use std::error::Error;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::routing::get;
+use axum::{BoxError, Router};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use ordu::store::MemoryStore;
+use ordu::{Job, JobOutcome, JobResult, Log, Name, Node, Position, Turn};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+
+type Chunks = BoxStream<'static, Result<String, BoxError>>;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[async_trait]
+trait Model: Send + Sync {
+    /// Streams the rest of an answer that begins with `written`.
+    async fn complete(&self, prompt: &str, written: &str) -> Result<Chunks, BoxError>;
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Part {
+    Text(String),
+    Done,
+    Failed,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Answer {
+    is_asked: bool,
+    parts: Log<Part>,
+}
+
+#[ordu::entity(kind = "answer", env = Box<dyn Model>)]
+impl Answer {
+    /// Only the first prompt counts, so a caller can repeat this call.
+    fn ask(&mut self, prompt: String, cx: &mut Turn<Self>) {
+        if !self.is_asked {
+            self.is_asked = true;
+            let job = cx.handle().write(prompt).max_attempts(100);
+            cx.start_job("write", job, cx.handle().finish());
+        }
+    }
+
+    #[ordu(job)]
+    async fn write(prompt: String, job: &Job<Self>) -> JobResult<()> {
+        let written = job.handle().text().await?;
+        let mut chunks = timeout(20 * SECOND, job.env().complete(&prompt, &written)).await??;
+        while let Some(chunk) = timeout(20 * SECOND, chunks.next()).await? {
+            job.handle().append(chunk?).await?;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, chunk: String) {
+        self.parts.append(Part::Text(chunk));
+    }
+
+    #[ordu(reply)]
+    fn finish(&mut self, outcome: JobOutcome<()>) {
+        self.parts.append(if outcome == JobOutcome::Done(()) { Part::Done } else { Part::Failed });
+    }
+
+    async fn text(&self) -> String {
+        let mut text = String::new();
+        for (_, part) in self.parts.latest(usize::MAX).await {
+            if let Part::Text(chunk) = part {
+                text += &chunk;
+            }
+        }
+        text
+    }
+
+    fn parts(&self) -> &Log<Part> {
+        &self.parts
+    }
+}
+
+async fn ask(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+    prompt: String,
+) -> Result<(), (StatusCode, String)> {
+    let key = Name::new(key).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+    let result = node.entity::<Answer>(key).ask(prompt).await;
+    result.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
+}
+
+async fn watch(
+    State(node): State<Node>,
+    Path(key): Path<String>,
+    headers: HeaderMap,
+) -> impl IntoResponse {
+    let last: Option<Position> =
+        headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
+    let parts = node.entity::<Answer>(key).parts().after(last);
+    let events = parts.map(|entry| -> Result<Event, BoxError> {
+        let (position, part) = entry?;
+        Ok(Event::default().id(position.to_string()).json_data(part)?)
+    });
+    Sse::new(events).keep_alive(KeepAlive::default())
+}
+
+#[tokio::main]
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+    let builder = Node::builder("a").store(MemoryStore::new());
+    let node = builder.entity::<Answer>(Box::new(Parrot)).start().await?;
+    let app = Router::new()
+        .route("/answers/{key}", get(watch).put(ask))
+        .layer(DefaultBodyLimit::max(64 * 1_024))
+        .with_state(node);
+    let address = std::env::var("ADDRESS").unwrap_or("127.0.0.1:8080".into());
+    let listener = TcpListener::bind(address).await?;
+    println!("listening on {}", listener.local_addr()?);
+    Ok(axum::serve(listener, app).await?)
+}
+
+/// Stands in for a language model. It repeats the prompt, word by word.
+#[derive(Clone, Default, PartialEq)]
+struct Parrot;
+
+#[async_trait]
+impl Model for Parrot {
+    async fn complete(&self, prompt: &str, written: &str) -> Result<Chunks, BoxError> {
+        let rest = prompt.strip_prefix(written).ok_or("the answer has another beginning")?;
+        let words = Vec::from_iter(rest.split_inclusive(' ').map(String::from));
+        let chunks = stream::iter(words).then(|word| async {
+            sleep(SECOND / 2).await;
+            Ok(word)
+        });
+        Ok(chunks.boxed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use ordu_sim::kit::{Client, Fake, Simulation, equal, eventually};
+
+    use super::*;
+
+    const PROMPT: &str = "one two three";
+
+    /// Each chunk passes through the fake, so the stream can stall or break at any word.
+    #[async_trait]
+    impl Model for Fake<Parrot> {
+        async fn complete(&self, prompt: &str, written: &str) -> Result<Chunks, BoxError> {
+            let fake = self.clone();
+            let chunks = Parrot.complete(prompt, written).await?.then(move |chunk| {
+                let fake = fake.clone();
+                async move { fake.call("next chunk", |_| chunk).await? }
+            });
+            Ok(chunks.boxed())
+        }
+    }
+
+    async fn user(client: Client) -> Result<(), Box<dyn Error>> {
+        let answer = client.node().entity::<Answer>(client.id());
+        while answer.ask(PROMPT.into()).await.is_err() {
+            sleep(5 * SECOND).await;
+        }
+        let mut parts = answer.parts();
+        let mut shown = String::new();
+        while let Some((_, Part::Text(chunk))) = parts.next().await.transpose()? {
+            shown += &chunk;
+            assert!(PROMPT.starts_with(&shown), "the user sees {shown:?}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn each_answer_ends_and_has_each_word_once() {
+        Simulation::new(3)
+            .entity::<Answer>(|testbed| Box::new(testbed.fake::<Parrot>()))
+            .client(4 * SECOND, user)
+            .expect(eventually("each answer is whole", |moment| {
+                moment.entities::<Answer>().values().try_for_each(|answer| {
+                    equal(answer.text().now_or_never().unwrap().as_str(), PROMPT)?;
+                    let last = answer.parts.latest(1).now_or_never().unwrap();
+                    equal(&last[0].1, &Part::Done)
+                })
+            }))
+            .seeds(16)
+            .run();
+    }
+}

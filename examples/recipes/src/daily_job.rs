@@ -1,0 +1,144 @@
+use std::error::Error;
+use std::ops::Range;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ordu::store::MemoryStore;
+use ordu::{Job, JobId, JobOutcome, JobResult, Node, Schedule, Turn, WallTime};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Report {
+    number: u64,
+    /// The report covers the sales of this time.
+    period: Range<WallTime>,
+}
+
+#[async_trait]
+trait Mailer: Send + Sync {
+    /// Sends one mail for each `id`, however often the request arrives.
+    async fn send(&self, id: JobId, report: Report) -> Result<(), BoxError>;
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Reporter {
+    last_number: u64,
+    covered_until: WallTime,
+    /// The reports whose jobs have ended without a result.
+    unconfirmed: Vec<Report>,
+}
+
+#[ordu::entity(kind = "reporter", env = Box<dyn Mailer>)]
+impl Reporter {
+    fn plan(&mut self, schedule: Schedule, cx: &mut Turn<Self>) {
+        cx.set_schedule("daily", &schedule, cx.handle().begin());
+    }
+
+    fn begin(&mut self, cx: &mut Turn<Self>) {
+        let period = self.covered_until..cx.wall_time();
+        self.covered_until = period.end;
+        self.last_number += 1;
+        let report = Report { number: self.last_number, period };
+        let name = format!("report {}", report.number);
+        cx.start_job(&name, cx.handle().mail(report.clone()), cx.handle().mailed(report));
+    }
+
+    #[ordu(job)]
+    async fn mail(report: Report, job: &Job<Self>) -> JobResult<()> {
+        Ok(timeout(10 * SECOND, job.env().send(job.id(), report)).await??)
+    }
+
+    #[ordu(reply)]
+    fn mailed(&mut self, report: Report, outcome: JobOutcome<()>) {
+        if outcome != JobOutcome::Done(()) {
+            self.unconfirmed.push(report);
+        }
+    }
+}
+
+/// Each node does this at each start. The timeout leaves the cluster time to form.
+async fn plan_reports(node: &Node, cron: &str) -> Result<(), Box<dyn Error>> {
+    let schedule = Schedule::cron(cron, "Europe/Berlin")?;
+    Ok(node.entity::<Reporter>("sales").plan(schedule).timeout(300 * SECOND).await?)
+}
+
+#[tokio::main]
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+    let builder = Node::builder("a").store(MemoryStore::new());
+    let node = builder.entity::<Reporter>(Box::new(Terminal)).start().await?;
+    let cron = std::env::var("SCHEDULE").unwrap_or("0 6 * * *".into());
+    plan_reports(&node, &cron).await?;
+    Ok(node.leave_on_signal()?.await?)
+}
+
+/// Stands in for your mail service.
+struct Terminal;
+
+#[async_trait]
+impl Mailer for Terminal {
+    async fn send(&self, id: JobId, report: Report) -> Result<(), BoxError> {
+        println!("report {} is mailed with the id {id}", report.number);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use ordu_sim::kit::{Fake, Moment, Simulation, equal, eventually};
+
+    use super::*;
+
+    /// A day lasts 20 s here, so that the faults meet several reports.
+    const CRON: &str = "*/20 * * * * *";
+
+    #[derive(Clone, Default, PartialEq)]
+    struct Inbox(BTreeMap<JobId, Report>);
+
+    #[async_trait]
+    impl Mailer for Fake<Inbox> {
+        async fn send(&self, id: JobId, report: Report) -> Result<(), BoxError> {
+            let what = format!("mail report {}", report.number);
+            Ok(self.call(what, move |inbox| _ = inbox.0.entry(id).or_insert(report)).await?)
+        }
+    }
+
+    fn periods_join(moment: &Moment<'_>) -> Result<(), String> {
+        let mut reports = Vec::from_iter(moment.fake::<Inbox>().0.into_values());
+        reports.sort_by_key(|report| report.number);
+        let mut covered_until = WallTime::default();
+        for report in reports {
+            equal(report.period.start, covered_until)?;
+            covered_until = report.period.end;
+        }
+        equal(covered_until, moment.entities::<Reporter>()["sales"].covered_until)
+    }
+
+    #[test]
+    fn reports_cover_all_time_once() {
+        Simulation::new(3)
+            .entity::<Reporter>(|testbed| Box::new(testbed.fake::<Inbox>()))
+            .on_start(async |client| plan_reports(client.node(), CRON).await)
+            // These calls race with the timer, and overload the entity.
+            .client(5 * SECOND, async |client| plan_reports(client.node(), CRON).await)
+            .expect(eventually("the periods join", periods_join))
+            // The repaired cluster must mail another report.
+            .finally(async |clients| {
+                let count = || clients[0].fake::<Inbox>().state().0.len();
+                let before = count();
+                while count() == before {
+                    clients[0].sleep(SECOND).await;
+                }
+                Ok(())
+            })
+            .duration(40 * SECOND)
+            .seeds(16)
+            .run();
+    }
+}

@@ -1,0 +1,42 @@
+//! Runs one recipe of the guide: `cargo run -p recipes -- transfer`.
+//!
+//! Each module is a complete program with its test, and has a page in `docs/src/recipes`. The
+//! modules share one binary, so that the build links Ordu once.
+
+#![allow(clippy::print_stdout, reason = "the pages show the output")]
+
+mod agent;
+mod daily_job;
+mod index_entity;
+mod outside_api;
+mod room;
+mod singleton;
+mod transfer;
+mod worker_per_device;
+
+use std::error::Error;
+use std::process::ExitCode;
+
+type Main = fn() -> Result<(), Box<dyn Error>>;
+
+const RECIPES: [(&str, Main); 8] = [
+    ("singleton", singleton::main),
+    ("worker-per-device", worker_per_device::main),
+    ("transfer", transfer::main),
+    ("outside-api", outside_api::main),
+    ("room", room::main),
+    ("agent", agent::main),
+    ("daily-job", daily_job::main),
+    ("index-entity", index_entity::main),
+];
+
+fn main() -> ExitCode {
+    let wanted = std::env::args().nth(1).unwrap_or_default();
+    let Some((_, recipe)) = RECIPES.iter().find(|(name, _)| *name == wanted) else {
+        eprintln!("name a recipe: {}", RECIPES.map(|(name, _)| name).join(", "));
+        return ExitCode::FAILURE;
+    };
+    let Err(error) = recipe() else { return ExitCode::SUCCESS };
+    eprintln!("{error}");
+    ExitCode::FAILURE
+}

@@ -1,0 +1,161 @@
+use std::error::Error;
+
+use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::routing::get;
+use axum::{BoxError, Router};
+use futures_util::StreamExt;
+use ordu::store::MemoryStore;
+use ordu::{CallError, FollowError, Follower, Log, Node, Position, RequestError};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Room {
+    messages: Log<String>,
+}
+
+#[ordu::entity(kind = "room")]
+impl Room {
+    fn post(&mut self, text: String) {
+        self.messages.append(text);
+    }
+
+    fn messages(&self) -> &Log<String> {
+        &self.messages
+    }
+}
+
+async fn post(
+    State(node): State<Node>,
+    Path(room): Path<String>,
+    headers: HeaderMap,
+    text: String,
+) -> Result<(), (StatusCode, String)> {
+    let Some(key) = headers.get("idempotency-key") else {
+        return Err((StatusCode::BAD_REQUEST, "send an Idempotency-Key".into()));
+    };
+    node.entity::<Room>(room).post(text).idempotency_key(key.as_bytes()).await.map_err(failure)
+}
+
+fn failure(error: CallError) -> (StatusCode, String) {
+    let is_invalid = matches!(
+        error,
+        CallError::IdempotencyKeyReused | CallError::Request(RequestError::BadName(_))
+    );
+    let status = if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, error.to_string())
+}
+
+async fn watch(
+    State(node): State<Node>,
+    Path(room): Path<String>,
+    headers: HeaderMap,
+) -> impl IntoResponse {
+    Sse::new(follow(&node, &room, &headers).map(to_event)).keep_alive(KeepAlive::default())
+}
+
+fn follow(node: &Node, room: &str, headers: &HeaderMap) -> Follower<String> {
+    let last: Option<Position> =
+        headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
+    node.entity::<Room>(room).messages().after(last)
+}
+
+fn to_event(entry: Result<(Position, String), FollowError>) -> Result<Event, BoxError> {
+    match entry {
+        Ok((position, text)) => Ok(Event::default().id(position.to_string()).json_data(text)?),
+        // The stream ends here. The empty id makes the browser start anew.
+        Err(FollowError::Position(error)) => {
+            Ok(Event::default().id("").event("reset").data(error.to_string()))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[tokio::main]
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+    let node = Node::builder("a").store(MemoryStore::new()).entity::<Room>(()).start().await?;
+    let app = Router::new()
+        .route("/rooms/{room}", get(watch).post(post))
+        .layer(DefaultBodyLimit::max(64 * 1_024))
+        .with_state(node);
+    let address = std::env::var("ADDRESS").unwrap_or("127.0.0.1:8080".into());
+    let listener = TcpListener::bind(address).await?;
+    println!("listening on {}", listener.local_addr()?);
+    Ok(axum::serve(listener, app).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+    use std::time::Duration;
+
+    use ordu_sim::kit::{Client, Simulation};
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The messages that the room has confirmed.
+    type Posted = Mutex<Vec<String>>;
+
+    #[derive(Default)]
+    struct Browser {
+        connections: u64,
+        headers: HeaderMap,
+        shown: Vec<String>,
+    }
+
+    async fn write(client: Client) -> Result<(), Box<dyn Error>> {
+        let mut headers = HeaderMap::new();
+        headers.insert("idempotency-key", client.id().parse()?);
+        let node = State(client.node().clone());
+        while post(node.clone(), Path("lobby".into()), headers.clone(), client.id()).await.is_err()
+        {
+            sleep(5 * SECOND).await;
+        }
+        client.shared::<Posted>().lock().unwrap().push(client.id());
+        Ok(())
+    }
+
+    /// Moves the one browser to the node of `client`, and reads until the room falls silent.
+    async fn reconnect(client: &Client) -> Result<(), Box<dyn Error>> {
+        let browser = client.shared::<Mutex<Browser>>();
+        browser.lock().unwrap().connections += 1;
+        let connection = browser.lock().unwrap().connections;
+        let mut messages = follow(client.node(), "lobby", &browser.lock().unwrap().headers);
+        while let Ok(Some(entry)) = timeout(10 * SECOND, messages.next()).await {
+            let (position, text) = entry?;
+            let mut browser = browser.lock().unwrap();
+            if browser.connections != connection {
+                break;
+            }
+            assert!(!browser.shown.contains(&text), "the browser shows {text} twice");
+            browser.shown.push(text);
+            browser.headers.insert("last-event-id", position.to_string().parse()?);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn browser_shows_each_message_once() {
+        Simulation::new(3)
+            .entity::<Room>(|_| ())
+            .client(SECOND, write)
+            .client(5 * SECOND, async |client| reconnect(&client).await)
+            .finally(async |clients| {
+                reconnect(&clients[0]).await?;
+                let shown = clients[0].shared::<Mutex<Browser>>().lock().unwrap().shown.clone();
+                for text in clients[0].shared::<Posted>().lock().unwrap().iter() {
+                    assert!(shown.contains(text), "the browser has missed {text}");
+                }
+                Ok(())
+            })
+            .duration(35 * SECOND)
+            .seeds(16)
+            .run();
+    }
+}

@@ -1,0 +1,113 @@
+use std::error::Error;
+use std::time::Duration;
+
+use ordu::store::MemoryStore;
+use ordu::{Node, Turn};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Account {
+    is_open: bool,
+    balance: u64,
+    /// The money that has left the balance, and that no receiver has accepted or refused yet.
+    pending: u64,
+}
+
+#[ordu::entity(kind = "account")]
+impl Account {
+    fn open(&mut self, balance: u64) {
+        if !self.is_open {
+            self.is_open = true;
+            self.balance = balance;
+        }
+    }
+
+    fn transfer(&mut self, to: String, amount: u64, cx: &mut Turn<Self>) -> Result<(), String> {
+        self.balance = self.balance.checked_sub(amount).ok_or("too little money")?;
+        self.pending += amount;
+        cx.ask(cx.entity::<Self>(to).credit(amount), cx.handle().settle(amount));
+        Ok(())
+    }
+
+    /// Returns whether the account accepts the money.
+    fn credit(&mut self, amount: u64) -> bool {
+        if self.is_open {
+            self.balance += amount;
+        }
+        self.is_open
+    }
+
+    #[ordu(reply)]
+    fn settle(&mut self, amount: u64, is_accepted: bool) {
+        self.pending -= amount;
+        if !is_accepted {
+            self.balance += amount;
+        }
+    }
+
+    fn balance(&self) -> u64 {
+        self.balance
+    }
+
+    fn pending(&self) -> u64 {
+        self.pending
+    }
+}
+
+#[tokio::main]
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+    let node = Node::builder("a").store(MemoryStore::new()).entity::<Account>(()).start().await?;
+    let ann = node.entity::<Account>("ann");
+    let bob = node.entity::<Account>("bob");
+    ann.open(100).await?;
+    bob.open(0).await?;
+
+    for (request, to) in [("request-1", "bob"), ("request-1", "bob"), ("request-2", "eve")] {
+        ann.transfer(to.into(), 30).idempotency_key(request).await??;
+        while ann.pending().await? != 0 {
+            sleep(Duration::from_millis(10)).await;
+        }
+        print!("{request} sends 30 to {to}: ");
+        println!("ann has {}, bob has {}", ann.balance().await?, bob.balance().await?);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use ordu_sim::kit::{Client, Simulation, equal, eventually};
+
+    use super::*;
+
+    /// Eve never opens an account.
+    const NAMES: [&str; 4] = ["ann", "bob", "cid", "eve"];
+
+    async fn pay(client: Client) -> Result<(), Box<dyn Error>> {
+        let from = client.node().entity::<Account>(NAMES[client.below(3) as usize]);
+        let to = NAMES[client.below(4) as usize];
+        let amount = 1 + client.below(60);
+        from.open(100).await?;
+        while from.transfer(to.into(), amount).idempotency_key(client.id()).await.is_err() {
+            sleep(Duration::from_secs(5)).await;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn money_is_neither_lost_nor_created() {
+        Simulation::new(3)
+            .entity::<Account>(|_| ())
+            .client(Duration::from_secs(1), pay)
+            .expect(eventually("the balances add up", |moment| {
+                let paid_in = moment.sum(|account: &Account| 100 * u64::from(account.is_open));
+                equal(moment.sum(Account::balance), paid_in)
+            }))
+            .expect(eventually("each transfer settles", |moment| {
+                equal(moment.sum(Account::pending), 0)
+            }))
+            .duration(Duration::from_secs(40))
+            .seeds(16)
+            .run();
+    }
+}
