@@ -27,6 +27,7 @@ pub(crate) fn explain(message: &str, file: &str) -> Option<String> {
     // The frames up to the panic belong to its hook.
     let callers = trace.lines().skip_while(|line| !line.contains("core::panicking::"));
     let mut places = callers.filter_map(|line| line.trim().strip_prefix("at "));
-    let place = places.find(|place| !is_foreign(place));
+    // The C library can have debug information although the program has none.
+    let place = places.find(|place| place.contains(".rs:") && !is_foreign(place));
     Some(format!("{remedy} ({})", place.unwrap_or("the line needs debug information")))
 }
