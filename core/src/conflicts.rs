@@ -22,8 +22,6 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Conflict, Event, NameConflict, Output, StateLoss};
 use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
@@ -31,7 +29,7 @@ use crate::processes::Registry;
 use crate::resolution::Rule;
 use crate::supervisor::{Children, Instances, Transfers, send_chunk};
 use crate::types::limits::STATE_BYTES_MAX;
-use crate::types::{Blob, Map, MemberId, MemberKey, ProcessId, Set, Time};
+use crate::types::{Blob, Map, MemberId, MemberKey, ProcessId, Set, Sort as _, Time};
 use crate::wire::entry::{DeletionReason, Key, MergedEntry};
 use crate::wire::message::{
     ChunkId, ClaimKey, ConflictNotice, LoserState, Message, StateChunk, StateId,
@@ -45,7 +43,8 @@ const NOTIFIED_MAX: usize = 1_024;
 /// more often waits at a slow peer than it is lost.
 const REPEATS_MAX: usize = 64;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Conflicts {
     /// The local processes that have lost a conflict and are stopping or stopped, by process
     /// number.
@@ -74,7 +73,8 @@ pub(crate) struct Conflicts {
 }
 
 /// A process on this node that has lost a conflict.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct FrozenLoser {
     claim_key: ClaimKey,
     winner: ProcessId,
@@ -85,7 +85,8 @@ struct FrozenLoser {
 }
 
 /// Records that a local process has won a conflict and merged the state of the losing process.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct MergedLoser {
     /// The sequence number of the conflict that led to this merge. The losing process can restart
     /// and lose another conflict, which then has a higher sequence number.
@@ -193,7 +194,7 @@ impl Conflicts {
         }
         self.heartbeats = self.heartbeats.wrapping_add(1);
         let mut by_age: Vec<_> = self.notified.iter().map(|(key, at)| (*at, key.clone())).collect();
-        by_age.sort_unstable();
+        by_age.order();
         for (_, claim_key) in by_age.iter().take(REPEATS_MAX) {
             self.notified.remove(claim_key);
         }

@@ -92,7 +92,7 @@ pub use crate::types::{
     limits,
 };
 #[doc(hidden)]
-pub use crate::types::{HybridClock, Map, Random, Set, hash64, hash64_seeded, hash128};
+pub use crate::types::{HybridClock, Map, Random, Set, Sort, hash64, hash64_seeded, hash128};
 pub use crate::wire::entry::DeletionReason;
 #[doc(inline)]
 pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, Link};

@@ -7,8 +7,6 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-use serde::{Deserialize, Serialize};
-
 use crate::claims::ClaimIndex;
 use crate::effect::Effect;
 use crate::types::limits::VALUE_BYTES_MAX;
@@ -17,13 +15,15 @@ use crate::wire::entry::{DeletionReason, Key, NameEntry, RankInputs};
 use crate::wire::message::{ClaimKey, Operation, Refusal};
 
 /// The names and groups of this node's processes.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Registry {
     /// The processes are boxed, so that the map moves few bytes when it removes a process.
     processes: Map<u64, Box<LocalProcess>>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct LocalProcess {
     /// The values that decide whether the process wins a conflict over a name. `rank_inputs.origin`
     /// is set only for a supervised process.

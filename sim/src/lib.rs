@@ -54,9 +54,10 @@ compile_error!(
 );
 
 mod base;
-#[cfg(all(feature = "madsim", madsim))]
+#[cfg(all(feature = "embedding", madsim))]
 pub mod embedding;
 #[cfg(feature = "world")]
+#[doc(hidden)]
 pub mod fuzz;
 #[cfg(feature = "world")]
 pub mod invariants;

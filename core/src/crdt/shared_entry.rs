@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Blob, Map, MemberId, MemberKey, Set, Stamp};
+use crate::types::{Blob, Map, MemberId, MemberKey, Set, Sort as _, Stamp};
 
 /// Maximum length of the version vector [`Write::seen`] in a new write. A new write inherits the
 /// vectors of the writes that it supersedes, and a faulty member can make its vectors arbitrarily
@@ -136,7 +136,7 @@ impl SharedEntry {
             seen.extend_from_slice(&held.write.seen);
         }
         seen.retain(|(other, _)| *other != writer);
-        seen.sort_unstable_by(|a, b| (a.0, b.1).cmp(&(b.0, a.1)));
+        seen.order_by(|a, b| (a.0, b.1).cmp(&(b.0, a.1)));
         seen.dedup_by_key(|(other, _)| *other);
         if SEEN_MAX < seen.len() {
             let writers: Set<MemberKey> = self.writes().map(|held| held.dot.writer).collect();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::driver::Now;
 use crate::types::time::millis;
-use crate::types::{Map, NodeId, Time, WallTime};
+use crate::types::{Map, NodeId, Sort as _, Time, WallTime};
 
 /// How many peers a node asks. Among five clocks, two can be wrong.
 const PEERS_MAX: usize = 4;
@@ -147,7 +147,7 @@ impl ClusterClock {
         let mut asked =
             Vec::from_iter(members.into_iter().filter_map(|(node, is_up)| is_up.then_some(node)));
         // Each node asks its successors, so that none gets more than four questions.
-        asked.sort_by_key(|node| (*node < self.own, node.clone()));
+        asked.order_by_key(|node| (*node < self.own, node.clone()));
         asked.truncate(PEERS_MAX);
         self.peers.retain(|node, sample| asked.contains(node) && is_fresh(sample, now));
         let has_new_peer = mem::replace(&mut self.asked, asked.len()) < asked.len();
@@ -196,9 +196,9 @@ impl ClusterClock {
 
     fn follow_majority(&mut self, now: Now) {
         let mut samples = Vec::from_iter(self.peers.values().copied().chain([Sample::own(now)]));
-        samples.sort_by_key(|sample| sample.low);
+        samples.order_by_key(|sample| sample.low);
         let low = samples[(samples.len() - 1) / 2].low;
-        samples.sort_by_key(|sample| sample.high);
+        samples.order_by_key(|sample| sample.high);
         let high = samples[samples.len() / 2].high;
         assert!(low <= high, "two majorities share a clock");
         self.offset = self.offset.clamp(low, high);

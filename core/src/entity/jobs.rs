@@ -23,7 +23,7 @@ use crate::entity::due_index::Band;
 use crate::entity::job_outcome::{CRASHES_MAX, JobEnd, JobId, UnfinishedJob};
 use crate::entity::message::{Argument, StoredCall};
 use crate::entity::rows::{ATTEMPTS, WAITING_JOBS};
-use crate::types::{Blob, Random, Set, WallTime};
+use crate::types::{Blob, Random, Set, Sort as _, WallTime};
 
 /// The first crashes are rarely the fault of the job, so it starts again at once. The random pauses
 /// after later ones part the job that kills its node from the jobs that have died with it.
@@ -409,7 +409,7 @@ impl Jobs {
             (row.into(), Band::Attempts.start())
         });
         let mut rows = Vec::from_iter(waiting.into_iter().chain(running));
-        rows.sort();
+        rows.order();
         rows.dedup();
         rows
     }

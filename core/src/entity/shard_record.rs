@@ -15,7 +15,7 @@ use crate::entity::history::History;
 use crate::entity::message::Stamp;
 use crate::entity::rows::{decode_row, encode_row};
 use crate::entity::store::Row;
-use crate::types::{Time, WallTime};
+use crate::types::{Sort as _, Time, WallTime};
 
 /// The range of the time between two saves of a running clock.
 const SAVE_PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl ShardRecord {
         let clocks = [self, other].into_iter().filter(|record| record.has_keys());
         let slowest = clocks.map(|record| record.clock).min();
         let mut receivers = [&self.receivers[..], &other.receivers].concat();
-        receivers.sort();
+        receivers.order();
         receivers.dedup();
         Self {
             low_watermark: self.low_watermark.max(other.low_watermark),

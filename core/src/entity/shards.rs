@@ -22,7 +22,7 @@ use crate::entity::protocol::Response;
 use crate::entity::release::Release;
 use crate::entity::store::{Commit, Key, Shard};
 use crate::entity::store_client::{Completion, EpochId, StoreClient};
-use crate::types::{Map, Random, Set, Time, hash64};
+use crate::types::{Map, Random, Set, Sort as _, Time, hash64};
 
 /// How often idle shards check their epochs, all in one operation.
 const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
@@ -197,8 +197,8 @@ impl<S: Shell> Shards<S> {
         for owned in self.owned.values() {
             owned.epoch().add_to(&mut report, now.wall());
         }
-        report.halted.sort();
-        report.receivers.sort();
+        report.halted.order();
+        report.receivers.order();
         report.receivers.dedup();
         report
     }
@@ -292,7 +292,7 @@ impl<S: Shell> Shards<S> {
             }
         }
         for ((kind, number), mut keys) in receivers {
-            keys.sort();
+            keys.order();
             keys.dedup();
             let shard = Shard::new(kind, number, count);
             match self.ids.get(&shard) {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::rows::{decode_row, encode_row};
 use crate::entity::store::Heartbeat;
-use crate::types::{Blob, Map, NodeId, Set};
+use crate::types::{Blob, Map, NodeId, Set, Sort as _};
 
 /// A note is stale after so many readings without a change. An outage of the store has no readings,
 /// and so ages no note. A writer that is unable for as long does not count either.
@@ -155,7 +155,7 @@ impl Sides {
                 own_side.add(member, &writer.note);
             }
         }
-        self.rivals.sort();
+        self.rivals.order();
         let wins = other_sides.values().all(|other| *other < own_side);
         self.wins = Some(wins);
         self.has_ever_won |= wins;

@@ -4,8 +4,6 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::Version;
 use crate::spec::Voters;
 use crate::types::limits::REFUSALS_MAX;
@@ -23,7 +21,8 @@ const ATTEMPTS_MAX: usize = 32;
 /// The leases that this node holds or requests.
 ///
 /// Invariant: `earliest` is no later than the end of any held lease.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct LeaseHolder {
     voters: Voters,
     /// Id of the last lease request that this node has sent.
@@ -41,7 +40,8 @@ pub(crate) struct LeaseHolder {
 }
 
 /// A lease request, and the answers of the voters.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct LeaseAttempt {
     /// The time at which the request was sent. All leases granted for this request start at this
     /// time.
@@ -51,7 +51,8 @@ struct LeaseAttempt {
     replies: Map<NodeId, VoterReply>,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct VoterReply {
     have: Version,
     /// This node's claims for which the voter has refused a lease.
@@ -62,7 +63,8 @@ struct VoterReply {
     parts_received: u64,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct HolderClaim {
     number: u64,
     /// The journal version at which the claim was written. Rewriting the claim with the same ballot
@@ -78,7 +80,8 @@ struct HolderClaim {
     state: ClaimState,
 }
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum ClaimState {
     /// The claim still awaits grants from a majority of the voters.
     Pending { give_up_at: Time },
@@ -113,7 +116,8 @@ impl VoterReply {
 }
 
 /// A report or request of a [`LeaseHolder`] to its node. `number` is the local id of a process.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum LeaseOutput {
     /// A majority granted a lease. `until` is the expiry time. The process with local id `number`
     /// may now run.

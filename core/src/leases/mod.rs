@@ -45,10 +45,9 @@ pub(crate) mod voter_set;
 pub(crate) use crate::leases::holder::{LeaseHolder, LeaseOutput};
 pub(crate) use crate::leases::voter::Voter;
 
-use serde::{Deserialize, Serialize};
-
 /// The parts of a claim entry that voters and lease holders use.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ClaimSummary {
     pub(crate) number: u64,
     pub(crate) ballot: u64,

@@ -4,8 +4,6 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::Config;
 use crate::quorum::SharedSettings;
 use crate::ring::Ring;
@@ -14,7 +12,8 @@ use crate::types::{Incarnation, NodeId, Time, WallTime};
 use crate::wire::ProtocolRange;
 use crate::wire::message::Hello;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Greeter {
     /// The name of the rule that resolves conflicts.
     rule: String,

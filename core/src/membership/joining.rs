@@ -4,8 +4,6 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::ExitReason;
 use crate::membership::MembershipSettings;
 use crate::membership::members::Members;
@@ -13,7 +11,8 @@ use crate::membership::peers::{PeerSession, Peers};
 use crate::types::{Incarnation, Stamp, Time};
 use crate::wire::message::Welcome;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Joining {
     /// The time at which the node started to wait for answers to [`Message::Join`]. The wait begins
     /// when the node starts. It begins again when the node establishes its first session.

@@ -34,8 +34,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Config, Event, ExitReason, LinkView, Output};
 use crate::membership::greeter::Greeter;
 use crate::membership::joining::Joining;
@@ -50,7 +48,8 @@ use crate::wire::message::Message;
 pub(crate) use crate::membership::members::Members;
 
 /// An action that [`Membership`] requests from its node. The node carries out the actions in order.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 #[must_use]
 pub(crate) enum MembershipOutput {
     /// Send `message` to the node `to`, in an envelope with [`Members::incarnation`] and
@@ -126,7 +125,8 @@ const REASON_CHARS_MAX: usize = 4_096;
 ///
 /// With n members, handling the envelope of a received message, or a row of a heartbeat, takes
 /// O(log n) time.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Membership {
     settings: MembershipSettings,
     random: Random,
@@ -150,7 +150,8 @@ pub(crate) struct Membership {
     outputs: Outputs,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct MembershipSettings {
     id: NodeId,
     address: Address,
@@ -186,7 +187,8 @@ enum Standing {
     Met,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum JoinPhase {
     Joining(Joining),
     Joined,

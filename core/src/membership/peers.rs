@@ -4,8 +4,6 @@
 use core::mem;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::Output;
 use crate::membership::{MembershipOutput, MembershipSettings, Outputs};
 use crate::replication::token_bucket::TokenBucket;
@@ -20,7 +18,8 @@ const REDIAL_MIN: Duration = Duration::from_millis(10);
 const COMPLAINTS_MAX: u32 = 16;
 const COMPLAINTS_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Peers {
     /// Includes this node once it has joined.
     nodes: Map<NodeId, NodeRecord>,
@@ -30,7 +29,8 @@ pub(super) struct Peers {
 }
 
 /// What this node knows about a node, across all incarnations.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct NodeRecord {
     address: Option<Address>,
     session: Option<PeerSession>,
@@ -50,7 +50,8 @@ pub(super) struct NodeRecord {
     complaints: TokenBucket,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct PeerSession {
     since: Time,
     /// The time at which the last frame arrived on the session.

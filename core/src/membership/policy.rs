@@ -7,14 +7,13 @@
 
 use alloc::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::ExitReason;
 use crate::types::{Incarnation, Map, NodeId};
 use crate::wire::entry::EvictionEntry;
 use crate::wire::message::Excluded;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Policy {
     /// The nodes that may be members; `None` permits all.
     listed: Option<BTreeSet<NodeId>>,

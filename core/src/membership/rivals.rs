@@ -6,8 +6,6 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::membership::MembershipSettings;
 use crate::types::{Incarnation, MemberId, MemberKey, Time, quotient};
 use crate::wire::message::HeartbeatRow;
@@ -17,7 +15,8 @@ use crate::wire::message::HeartbeatRow;
 /// arrive late. Late heartbeats are usually out of order, so only a few of them raise the counter.
 const RIVAL_HEARTBEATS_MIN: u32 = 5;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Rivals {
     rival: Option<Rival>,
     /// The minimum time for which this node keeps its incarnation, even if a peer reports a higher
@@ -27,7 +26,8 @@ pub(super) struct Rivals {
     rival_pause: Duration,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Rival {
     member_id: MemberId,
     since: Time,

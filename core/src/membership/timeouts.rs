@@ -2,8 +2,6 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::Config;
 use crate::types::{Time, quotient};
 
@@ -17,7 +15,8 @@ const LATENESS_MAX: u32 = 8;
 /// timeouts triple at `LATENESS_MAX`. The score rises when this node sends its own heartbeats late.
 const LATENESS_STEP: u32 = 4;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Timeouts {
     heartbeat_interval: Duration,
     failure_timeout: Duration,

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::messages::slab::Slab;
-use crate::types::Time;
+use crate::types::{Sort as _, Time};
 
 /// The deadlines of many calls. Each deadline has a tag of type `T`, which the caller receives when
 /// the deadline passes.
@@ -73,7 +73,7 @@ impl<T> Deadlines<T> {
             return Vec::new();
         }
         let mut expired = self.entries.extract(|(at, _)| *at <= now);
-        expired.sort_by_key(|(at, _)| *at);
+        expired.order_by_key(|(at, _)| *at);
         self.next = self.entries.iter().map(|(_, (at, _))| *at).min();
         expired.into_iter().map(|(_, tag)| tag).collect()
     }

@@ -16,8 +16,6 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::{Dot, Version, Write};
 use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
@@ -34,7 +32,8 @@ const ADOPTION_DELAY: Duration = Duration::from_secs(2);
 /// fill this node's journal.
 const UNKNOWN_BYTES_MAX: usize = 4 << 20;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Adoption {
     writers: Map<MemberId, InactiveWriter>,
     /// The undecodable entries that this node has copied from the journals of stopped or silent
@@ -43,7 +42,8 @@ pub(super) struct Adoption {
     unknown_bytes: usize,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct InactiveWriter {
     since: Time,
     /// Whether the member's journal has ever had an entry that must outlive the member, such as a

@@ -3,14 +3,13 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::Config;
 use crate::spec::Fitness;
 use crate::wire::entry::{MemberEntry, Presence};
 
 /// The fields of this node's [`MemberEntry`] that can change, as last written.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Announcement {
     presence: Presence,
     /// Whether the node has reached its maximum number of children.

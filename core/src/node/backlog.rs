@@ -7,8 +7,6 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::Change;
 use crate::node::STEPS_MAX;
 use crate::replication::ReplicationOutput;
@@ -16,7 +14,8 @@ use crate::types::{Blob, MemberId};
 use crate::wire::message::Message;
 
 /// The outputs of replication that wait behind a large change, in order.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Backlog {
     /// The changes in each [`ReplicationOutput::Changed`] are reversed, and not empty.
     outputs: VecDeque<ReplicationOutput>,

@@ -3,8 +3,6 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::conflicts::MergedLoser;
 use crate::crdt::Version;
 use crate::node::cluster::Cluster;
@@ -17,7 +15,8 @@ use crate::types::{Blob, MemberId, MemberKey, NodeId, Time};
 use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, Presence, SharedKey};
 
 /// Tracks which versions of this node's journal are old enough for deletions.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Cleanup {
     mark: RetentionMark,
     round: Round,
@@ -37,7 +36,8 @@ pub(super) struct Cleanup {
 /// The watermark advances in rounds. In each round, every member must acknowledge this node's
 /// journal, then send a heartbeat, and then acknowledge all journals. An unresponsive member blocks
 /// the watermark until this node forgets that member.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum Round {
     #[default]
     Idle,

@@ -10,14 +10,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{MemberStatus, MemberView, Reply, WaitError};
 use crate::codec;
 use crate::node::cluster::Cluster;
 use crate::node::requests::Requests;
 use crate::node::waits::Wait;
-use crate::types::{MemberId, NodeId, Set, Time, hash64};
+use crate::types::{MemberId, NodeId, Set, Sort as _, Time, hash64};
 use crate::wire::message::{Condition, Message, Probe};
 
 /// How long one round of the convergence check waits for the answers of the members.
@@ -28,7 +26,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// All waiting requests share one check. A request counts only the rounds that have started after
 /// it arrived.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct ConvergenceCheck {
     /// The number of the last round.
     round: u64,
@@ -187,7 +186,7 @@ fn state_hash(cluster: &Cluster<'_>) -> u64 {
         (writer.key(), journals.closed_head(writer), journals.fingerprint(writer))
     };
     let mut rows: Vec<_> = not_down(cluster).map(|(member_id, _)| row(member_id)).collect();
-    rows.sort_unstable();
+    rows.order();
     hash64(&codec::encode(&rows))
 }
 

@@ -2,8 +2,6 @@
 
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::StartChildError;
 use crate::node::cluster::Cluster;
 use crate::spec::ChildSpec;
@@ -12,7 +10,8 @@ use crate::types::{ChildId, ChildKey, Generation, HybridClock, MemberId, Scope};
 use crate::wire::entry::{EndedEntry, Key, SpecEntry};
 
 /// Gives each child that is created on this node a unique id.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Creator {
     created: u64,
 }

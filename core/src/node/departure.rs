@@ -2,8 +2,6 @@
 
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{ExitReason, LeaveError, Reply};
 use crate::node::adoption::Adoption;
 use crate::node::cluster::Cluster;
@@ -13,7 +11,8 @@ use crate::node::waits::Wait;
 use crate::types::{MemberId, NodeId, Time};
 use crate::wire::entry::{Key, Presence};
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Departure {
     /// Why the node decided to leave the cluster; `None` if a user requested the leave.
     reason: Option<ExitReason>,

@@ -6,21 +6,21 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{JoinError, JoinFailure, MemberStatus, Output};
 use crate::crdt::Version;
 use crate::node::cluster::Cluster;
 use crate::types::{Address, Map, MemberId, NodeId};
 use crate::wire::entry::Key;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Joins {
     /// The nodes of all open requests. Those of one request are ordered by name.
     targets: Vec<JoinTarget>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct JoinTarget {
     request_id: u64,
     node: NodeId,

@@ -2,8 +2,6 @@
 
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{ChangeVotersError, Config, Output};
 use crate::crdt::Change;
 use crate::leases::voter_set::{Acceptor, Proposer};
@@ -15,7 +13,8 @@ use crate::wire::entry::{ClaimEntry, Entry as _, Key};
 use crate::wire::message::{LeaseReply, LeaseRequest, Message, Proposal};
 
 /// Connects the state machines of [`leases`](crate::leases) to the journals and the members.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Leasing {
     /// The current voters. Those of the configuration are only the first ones.
     voters: Option<Voters>,

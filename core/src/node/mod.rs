@@ -192,7 +192,8 @@ pub struct Tables {
 /// assert!(node.poll_timeout().is_some(), "the next heartbeat is scheduled");
 /// # Ok::<(), ordu_core::IdError>(())
 /// ```
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(Serialize, Deserialize))]
 pub struct Node {
     config: Config,
     now: Time,

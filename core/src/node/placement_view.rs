@@ -3,8 +3,6 @@
 use alloc::collections::VecDeque;
 use core::mem;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Config, MemberView, Output, ViewChange};
 use crate::membership::Membership;
 use crate::placement::Cordon;
@@ -12,7 +10,8 @@ use crate::placement::candidates::{CandidateChange, CandidateSet, ClusterHealth}
 use crate::types::{Blob, Map, Name, NodeId, Set, Time};
 
 /// What the node has last derived from its membership.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct PlacementView {
     candidates: CandidateSet,
     /// The members as last reported to users through `Output::View`.

@@ -3,8 +3,6 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::BootstrapProgress;
 use crate::crdt::Version;
 use crate::membership::bootstrap::Bootstrap;
@@ -14,7 +12,8 @@ use crate::wire::entry::Key;
 use crate::wire::message::{Digest, DigestRow};
 
 /// Whether this node has the state of the cluster.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Readiness {
     /// The progress of copying the cluster's state after joining; `None` if no copying is in
     /// progress.

@@ -4,8 +4,6 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Output, Reply, RequestError};
 use crate::crdt::Version;
 use crate::node::admission::write_error;
@@ -17,7 +15,8 @@ use crate::types::{ChildKey, Generation, Map, MemberId, ProcessId, Set, Time};
 use crate::wire::message::Forwarded;
 
 /// The open requests, and the replies of the current input.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Requests {
     open: Map<u64, Pending>,
     index: WaitIndex,
@@ -26,18 +25,20 @@ pub(super) struct Requests {
     replies: VecDeque<Output>,
     /// The requests in `replies` that report a running process. Each names the process and the
     /// [`Generation`] of its child. The list is empty between two inputs.
-    #[serde(skip)]
+    #[cfg_attr(feature = "flight", serde(skip))]
     revisable: Vec<(u64, Pending, (ProcessId, Generation))>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Pending {
     deadline: Time,
     wait: Wait,
 }
 
 /// The ids of the open requests, by their deadline and by what they wait for.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct WaitIndex {
     deadlines: Set<(Time, u64)>,
     by_child: Set<(ChildKey, u64)>,

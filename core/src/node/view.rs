@@ -1,7 +1,5 @@
 //! The claims that lookups see, and the journals from which they come.
 
-use serde::{Deserialize, Serialize};
-
 use crate::claims::{ClaimIndex, Claimant};
 use crate::crdt::Version;
 use crate::node::backlog::Backlog;
@@ -19,7 +17,8 @@ type DecodedEntry = (Key, Option<Blob>);
 
 /// The claims of the incarnations that are up, and the journal entries that they do not reflect
 /// yet.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct View {
     /// The incarnations that are up. Once `outdated` is empty, `claims` contains no claims of other
     /// incarnations.

@@ -3,8 +3,6 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::placement::moves::Cordon;
 use crate::ring::Ring;
 use crate::ring::Weight;
@@ -15,8 +13,9 @@ use crate::wire::entry::MemberEntry;
 /// The members that children may be placed on.
 ///
 /// Invariant: the ring contains exactly the nodes in `members`, with their weights.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "Parts")]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "flight", serde(from = "Parts"))]
 pub(crate) struct CandidateSet {
     /// The entries that the members have published about themselves.
     members: Map<NodeId, MemberEntry>,
@@ -27,7 +26,7 @@ pub(crate) struct CandidateSet {
     capacity_changed: Map<NodeId, Time>,
     cluster_health: ClusterHealth,
     pub(crate) restrictions: Restrictions,
-    #[serde(skip)]
+    #[cfg_attr(feature = "flight", serde(skip))]
     pub(crate) ring: Ring,
 }
 
@@ -35,7 +34,8 @@ pub(crate) struct CandidateSet {
 type Parts = (Map<NodeId, MemberEntry>, Map<NodeId, Time>, ClusterHealth, Restrictions);
 
 /// The restrictions that operators have put on the placement of children.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Restrictions {
     pub(crate) cordons: Map<NodeId, Cordon>,
     /// The rollouts of new code, by kind of child. Each value is the percentage of that kind's
@@ -44,7 +44,8 @@ pub(crate) struct Restrictions {
 }
 
 /// What this node knows about the state of the cluster.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ClusterHealth {
     /// Whether this node may place children. Before it places any child, the node waits until
     /// enough members are up and their `MemberEntry` records have arrived. This wait has a time

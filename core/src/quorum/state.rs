@@ -43,14 +43,16 @@ pub struct QuorumView {
 }
 
 /// The quorums of all supervisors that use a mode other than `Mode::Eventual`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(Serialize, Deserialize))]
 pub(crate) struct Quorums {
     /// The time at which this node started.
     began: Time,
     tracked: Map<Scope, QuorumState>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(feature = "flight", derive(Serialize, Deserialize))]
 pub(crate) struct QuorumState {
     pub(crate) mode: Mode,
     pub(crate) tally: Tally,

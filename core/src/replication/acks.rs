@@ -1,11 +1,10 @@
 //! What the other members have reported of their journal copies.
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::Version;
 use crate::types::{Map, MemberId, MemberKey, Set, Time};
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Acks {
     /// The highest acknowledged version, keyed first by the acknowledging member and then by the
     /// owner of the journal.

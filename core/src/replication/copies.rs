@@ -8,8 +8,6 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::{Applied, Delta, DeltaError, Journal, JournalCopy, Version};
 use crate::replication::ReplicationSettings;
 use crate::types::limits::INCARNATIONS_MAX;
@@ -30,7 +28,8 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_millis(200);
 const RETRY_AFTER_STAGED: Duration = Duration::from_secs(1);
 
 /// Invariant: no incarnation is in both `held` and `forgotten`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Copies {
     held: Map<MemberId, CopyState>,
     forgotten: ForgottenKeys,
@@ -124,7 +123,8 @@ impl Copies {
 }
 
 /// A copy of a journal, and its synchronisation state.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct CopyState {
     copy: JournalCopy,
     silence: Duration,
@@ -144,7 +144,8 @@ pub(super) struct CopyState {
     is_direct: bool,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct PendingRequest {
     of: NodeId,
     from: Version,
@@ -314,7 +315,8 @@ impl CopyState {
 /// journals.
 ///
 /// Invariant: `order` contains each element of `keys` once.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct ForgottenKeys {
     keys: Set<MemberKey>,
     order: VecDeque<MemberKey>,

@@ -39,8 +39,6 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::{Change, DeltaLimits, Journal, Version};
 use crate::replication::acks::Acks;
 use crate::replication::copies::{Copies, CopyState};
@@ -53,7 +51,8 @@ use crate::wire::message::Message;
 /// acknowledged it. A full journal waits only for the members that are up.
 const TOMBSTONES_MIN: usize = 1_024;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplicationSettings {
     /// Interval at which a node sends a digest to a random peer. A shorter interval repairs lost
     /// messages sooner, but uses more bandwidth.
@@ -71,7 +70,8 @@ pub struct ReplicationSettings {
 
 /// An action that [`Replication`] requests from the node. The node must carry out the actions in
 /// order.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 #[must_use]
 pub enum ReplicationOutput {
     /// Send `message` to the peer `to`. The message may be lost, duplicated or delayed.
@@ -99,7 +99,8 @@ pub enum ReplicationOutput {
 ///
 /// [`poll_timeout`]: Self::poll_timeout
 /// [`handle_timeout`]: Self::handle_timeout
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub struct Replication {
     settings: ReplicationSettings,
     random: Random,
@@ -121,7 +122,8 @@ pub struct Replication {
 }
 
 /// A peer with an open session.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct PeerState {
     member_id: MemberId,
     /// The journals that this node sends to the peer. This node's own journal is added once the

@@ -4,8 +4,6 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::Version;
 use crate::types::Time;
 
@@ -20,7 +18,8 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(20);
 ///
 /// Invariants: times and heads never decrease. Only the first sample may be older than
 /// [`DELETE_RETENTION`].
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct RetentionMark {
     notes: VecDeque<(Time, Version)>,
 }

@@ -5,8 +5,6 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::{Delta, Version};
 use crate::replication::{PeerState, Replication, ReplicationOutput};
 use crate::types::limits::DELTA_BYTES_MAX;
@@ -39,7 +37,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// Invariants: `need` is at most `sent`. The versions in `in_flight` are in ascending order. They
 /// are all above `need` and at most `sent`. `bytes` is the total size of the deltas in `in_flight`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Stream {
     /// The peer has received all entries up to this version. Some of these entries may become
     /// readable on the peer only after later deltas arrive.

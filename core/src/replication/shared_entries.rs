@@ -5,8 +5,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::{Dot, HeldWrite, SharedEntry, Version, Write};
 use crate::effect::Effect;
 use crate::types::{Blob, Map, MemberId, Scope, Set, Stamp};
@@ -16,7 +14,8 @@ use crate::wire::entry::{DeletionReason, Entry as _, Key, SharedKey};
 ///
 /// Two invariants hold. Each entry contains at least one write. If this node's journal may contain
 /// an obsolete write of a key, then the key is in `cleanup_candidates` or in `changed`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SharedEntries {
     entries: Map<SharedKey, SharedEntry>,
     cleanup_candidates: Set<SharedKey>,
@@ -34,7 +33,8 @@ pub(crate) struct SharedEntries {
 /// whole write. If a write sets a value, cleanup removes only `Write::seen`, which lists the older
 /// writes that it supersedes. A write enters `writes` only after those older writes are gone from
 /// all journals.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct PendingCleanup {
     heads: Vec<(MemberId, Version)>,
     writes: Set<(SharedKey, Dot)>,

@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 
 use crate::resolution::{Origin, Rank};
 use crate::types::limits::{PRECEDENCE_BYTES_MAX, RULE_BYTES_MAX};
-use crate::types::{Blob, IdError, check_text};
+use crate::types::{Blob, IdError, Sort as _, check_text};
 
 /// Bytes that a [`ConflictRule`] can compare to choose between two processes. Default: empty.
 ///
@@ -261,11 +261,11 @@ impl Rule {
     /// Panics like [`compare`](Self::compare).
     pub fn sort<C: AsRef<Rank>>(&self, claims: &mut [C]) {
         if self.is_built_in() {
-            claims.sort_by(|a, b| self.compare(a.as_ref(), b.as_ref()));
+            claims.order_by(|a, b| self.compare(a.as_ref(), b.as_ref()));
             return;
         }
         // The standard sorts can panic on a cycle. An insertion sort from a fixed order cannot.
-        claims.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+        claims.order_by(|a, b| a.as_ref().cmp(b.as_ref()));
         for end in 1..claims.len() {
             let is_beaten = |other: &C| self.beats(claims[end].as_ref(), other.as_ref());
             let place = claims[..end].iter().position(is_beaten).unwrap_or(end);

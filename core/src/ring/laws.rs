@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::ring::Ring;
-use crate::types::{LawViolation, NodeId};
+use crate::types::{LawViolation, NodeId, Sort as _};
 
 /// Checks the lookups of `key`.
 ///
@@ -17,7 +17,7 @@ pub fn check_lookup(ring: &Ring, key: &[u8]) -> Result<(), LawViolation> {
     let candidates = Vec::from_iter(ring.candidates(key));
     let members = Vec::from_iter(ring.members().map(|(node, _)| node));
     let mut sorted = candidates.clone();
-    sorted.sort();
+    sorted.order();
     LawViolation::unless(
         sorted == members,
         "complete",

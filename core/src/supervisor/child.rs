@@ -3,8 +3,6 @@
 use alloc::boxed::Box;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{ChildMove, ChildView, GivenUp, StartReason};
 use crate::placement::candidates::CandidateSet;
 use crate::resolution::{Rank, Rule};
@@ -29,7 +27,8 @@ const PARENTS_MAX: usize = 64;
 /// The maximum number of moves in the history of a child.
 const MOVES_MAX: usize = 8;
 
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct JournalEntry<E> {
     pub(crate) member_id: MemberId,
     pub(crate) entry: E,
@@ -66,7 +65,8 @@ impl ChildClaim {
 
 /// A member's announcement that it holds the state of a child's stopped process. The child's next
 /// process can fetch the state from that member.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Handover {
     pub(crate) member_id: MemberId,
     /// The number by which the member knows the state: that of its process, unless the member has
@@ -102,7 +102,8 @@ impl Handover {
 }
 
 /// The last deleted claim on a child.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct DeletedClaim {
     pub(crate) generation: Generation,
     pub(crate) node: NodeId,
@@ -113,7 +114,8 @@ pub(crate) struct DeletedClaim {
 }
 
 /// The tie of a nested child to one generation of its parent.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct ParentTie {
     parent: ChildId,
     generation: Generation,
@@ -123,7 +125,8 @@ pub(crate) struct ParentTie {
 
 /// The state of a child, from all journals that this node holds. Each node has this record for each
 /// child of the cluster, so it must stay small.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Child {
     pub(crate) generations: Generations,
     /// The ties of the active generations. Those of an ended generation stay until its process has

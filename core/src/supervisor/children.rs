@@ -4,8 +4,6 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{ChildView, StateLoss};
 use crate::placement::candidates::CandidateSet;
 use crate::resolution::{Origin, Rule};
@@ -29,7 +27,8 @@ use crate::wire::entry::RankInputs;
 /// * `nested` contains a (parent, child) pair for each child that has a parent. The pair is removed
 ///   once the child has ended and its process has stopped.
 /// * `loads` counts the children on each node, according to [`Child::location`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Children {
     /// The children are boxed, so that the table is small and cheap to resize.
     table: Table<ChildKey, Box<Child>>,
@@ -41,7 +40,7 @@ pub(crate) struct Children {
     changed_parents: Set<ChildKey>,
     loads: Loads,
     /// Saves memory, and has no other effect.
-    #[serde(skip)]
+    #[cfg_attr(feature = "flight", serde(skip))]
     recent_settings: RecentSettings,
 }
 

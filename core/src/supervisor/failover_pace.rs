@@ -7,9 +7,8 @@
 
 use core::mem;
 
-use serde::{Deserialize, Serialize};
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct FailoverPace {
     doublings: u32,
     /// The children that were taken over since the last heartbeat.

@@ -21,11 +21,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-use serde::{Deserialize, Serialize};
-
 use crate::spec::ChildSpec;
 use crate::types::limits::{ENDS_MAX, GENERATIONS_MAX};
-use crate::types::{Blob, ChildId, Generation, MemberId, Name, ShortList, ThinList};
+use crate::types::{Blob, ChildId, Generation, MemberId, Name, ShortList, Sort as _, ThinList};
 use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
 
 /// The settings of recent children. Most children differ only in their names and arguments, so they
@@ -48,7 +46,8 @@ impl RecentSettings {
 }
 
 /// The specification of one generation, in one journal.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Creation {
     generation: Generation,
     journal: MemberId,
@@ -103,7 +102,8 @@ impl Creation {
 }
 
 /// The end of a generation, and of the earlier generations of the same creator.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct End {
     generation: Generation,
     entry: EndedEntry,
@@ -133,7 +133,8 @@ impl End {
 ///
 /// Invariants: `ends` is sorted by generation. If a generation is active, the first of `creations`
 /// is active.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Generations {
     creations: ShortList<Creation>,
     ends: ThinList<End>,
@@ -255,7 +256,7 @@ impl Generations {
     /// Makes the least active generation by `compare` the current one. The result does not depend
     /// on the order in which the entries arrived, even if `compare` is cyclic.
     pub(super) fn choose(&mut self, compare: impl Fn(&Creation, &Creation) -> Ordering) {
-        self.creations.sort_by(|a, b| (a.generation, &a.journal).cmp(&(b.generation, &b.journal)));
+        self.creations.order_by(|a, b| (a.generation, &a.journal).cmp(&(b.generation, &b.journal)));
         let places = self.creations.iter().enumerate();
         let active = places.filter(|(_, creation)| self.end_of(creation.generation).is_none());
         if let Some((place, _)) = active.min_by(|a, b| compare(a.1, b.1)) {

@@ -5,14 +5,12 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use core::ops::Index;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Config, StartReason, StopReason};
 use crate::quorum::Quorums;
 use crate::spec::ChildSpec;
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
-use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Time};
+use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Sort as _, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId};
 use crate::wire::message::ClaimKey;
 
@@ -23,7 +21,8 @@ const FAILING_MIN: u32 = 3;
 ///
 /// An `Instance` exists exactly as long as the claim is in this node's journal. It therefore
 /// outlives a restart of the process.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Instance {
     pub(crate) key: ChildKey,
     pub(crate) spec: ChildSpec,
@@ -56,7 +55,8 @@ pub(crate) struct Instance {
     pub(crate) deferred_stop: Option<(Time, StopReason)>,
 }
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum RunPhase {
     /// The child waits for its lease, and no process runs.
     AwaitingLease,
@@ -88,7 +88,8 @@ impl RunPhase {
 }
 
 /// What happens to an `Instance` after its process has stopped.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum AfterStop {
     /// This node removes the child's `Instance`, and deletes its claim on the child with the given
     /// reason.
@@ -167,14 +168,15 @@ impl Instance {
         self.claim.includes.edit(|includes| {
             includes.extend(handover.flat_map(|handover| &*handover.entry.includes).chain([&id]));
             includes.retain(|id| child.may_hand_over(*id));
-            includes.sort_unstable();
+            includes.order();
             includes.dedup();
         });
     }
 }
 
 /// The claimed children by the number of their process.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Instances {
     /// The values are boxed to save memory, because up to about half of the map's slots are empty.
     by_number: Map<u64, Box<Instance>>,
@@ -342,7 +344,8 @@ impl Instances {
 }
 
 /// Indexes for looking up this node's `Instance` records by child and by `RunPhase`.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct InstanceIndex {
     by_child: Map<ChildKey, u64>,
     not_running: Set<u64>,

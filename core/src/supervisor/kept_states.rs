@@ -1,7 +1,5 @@
 //! The source of a move: keeps the final state of a child until its next process has received it.
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Event, StateLoss};
 use crate::effect::Effect;
 use crate::spec::Requirement;
@@ -16,7 +14,8 @@ use crate::wire::message::{ChunkId, StateId};
 
 /// The final states of children that are moving away from this node. This node keeps each state so
 /// that the child's next node can fetch it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct KeptStates {
     /// Each map key has two parts: the child, and the local id of the stopped process that the
     /// state comes from.
@@ -25,7 +24,8 @@ pub(crate) struct KeptStates {
     lost_on_leave: usize,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct KeptState {
     bytes: Blob,
     generation: Generation,

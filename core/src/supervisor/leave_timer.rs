@@ -2,14 +2,13 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::types::Time;
 
 /// The timeout of a leave that no request has started, such as a leave after an eviction.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct LeaveTimer {
     /// When the leave began, a move last ended, or this node last sent a new chunk of a state.
     progress_at: Time,

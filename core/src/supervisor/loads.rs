@@ -1,7 +1,5 @@
 //! Counts the children on each node, for placement strategies.
 
-use serde::{Deserialize, Serialize};
-
 use crate::types::{Blob, Map, NodeId, Scope};
 
 /// Identifies the children that have the same supervisor and `ChildSpec::placement_key`. A
@@ -20,7 +18,8 @@ pub(crate) struct ChildLocation {
 /// The number of children on each node, in total and for each `PlacementGroup`.
 ///
 /// Invariant: no count is 0.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Loads(Map<(Option<PlacementGroup>, NodeId), usize>);
 
 impl Loads {

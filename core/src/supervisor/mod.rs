@@ -38,8 +38,6 @@ mod transfers;
 
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Config, Output, ProcessEvent, StopReason, ViewChange};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateChange;
@@ -68,7 +66,8 @@ pub(crate) use crate::supervisor::transfers::{Transfers, send_chunk};
 type Lookup = Option<Option<ProcessId>>;
 
 /// The work of all supervisors on this node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Supervisor {
     placer: Placer,
     runs: Runs,

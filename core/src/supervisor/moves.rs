@@ -13,8 +13,6 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::Config;
 use crate::placement::Rebalance;
 use crate::replication::shared_entries::SharedEntries;
@@ -27,7 +25,8 @@ use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{ChildKey, Map, NodeId, Set, Time};
 use crate::wire::message::ClaimKey;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Moves {
     /// The processes that wait for room in the window. Each is checked again in its turn.
     due: Set<u64>,

@@ -17,7 +17,7 @@ use crate::supervisor::child::Child;
 use crate::supervisor::instances::Instances;
 use crate::supervisor::placer::describe_candidates;
 use crate::supervisor::planner::MovePlanner;
-use crate::types::{ChildId, ChildKey, NodeId, Scope, Set, Time};
+use crate::types::{ChildId, ChildKey, NodeId, Scope, Set, Sort as _, Time};
 
 /// Answers questions about the children of all supervisors, and changes nothing.
 #[derive(Clone, Copy)]
@@ -115,7 +115,7 @@ impl<'a> Reports<'a> {
                 ))
             })
             .collect();
-        failed.sort_by_key(|&(kind, (at, _), _)| (kind, Reverse(at)));
+        failed.order_by_key(|&(kind, (at, _), _)| (kind, Reverse(at)));
         let kinds = failed.chunk_by(|one, other| one.0 == other.0).map(|of_kind| {
             let (kind, (_, reason), _) = of_kind[0];
             let children = of_kind.iter().map(|&(.., child)| child).collect();

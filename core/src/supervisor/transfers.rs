@@ -4,8 +4,6 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::effect::Effect;
 use crate::types::limits::CHUNK_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, Set, Time};
@@ -27,14 +25,16 @@ pub(crate) fn send_chunk(to: &MemberId, id: ChunkId, state: &[u8]) -> Option<Eff
 }
 
 /// The ongoing transfers of states to this node, at most one for each key `K`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Transfers<K: Ord> {
     by_key: Map<K, Transfer>,
     /// The flow control window of each member from which this node fetches a state.
     windows: Map<MemberId, Window<K>>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Transfer {
     /// The member that has the state.
     pub(super) from: MemberId,
@@ -48,7 +48,8 @@ pub(crate) struct Transfer {
 }
 
 /// Limits the bytes that this node has requested from one member and not yet received.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Window<K: Ord> {
     /// The bytes reserved for the transfers in progress: the sum of their [`Transfer::cost`].
     used: usize,

@@ -10,11 +10,12 @@ pub(crate) mod random;
 pub(crate) mod role;
 mod set;
 mod short_list;
+pub(crate) mod sort;
 pub(crate) mod table;
 mod thin_list;
 pub(crate) mod time;
 
 pub use crate::types::law::LawViolation;
 pub use crate::types::{blob::*, clock::*, hash::*, id::*, name::*, random::*, role::*, time::*};
-pub use crate::types::{map::Map, set::Set};
+pub use crate::types::{map::Map, set::Set, sort::Sort};
 pub(crate) use crate::types::{short_list::ShortList, table::*, thin_list::ThinList};

@@ -10,6 +10,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::types::hash::hash64_seeded;
 use crate::types::random::Random;
+use crate::types::sort::Sort as _;
 
 /// The secret with which a node hashes the keys of its tables.
 ///
@@ -78,7 +79,7 @@ impl<K: Ord, V> Table<K, V> {
     /// Sorts the entries by key, and iterates over them.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         let mut entries: Vec<(&K, &V)> = self.0.iter().collect();
-        entries.sort_unstable_by(|a, b| a.0.cmp(b.0));
+        entries.order_by(|a, b| a.0.cmp(b.0));
         entries.into_iter()
     }
 }

@@ -23,6 +23,14 @@ pub(crate) struct Arguments {
     pub dumps: Option<PathBuf>,
 }
 
+fn dump_directory(text: &str) -> Result<PathBuf, &'static str> {
+    if cfg!(feature = "dumps") {
+        Ok(text.into())
+    } else {
+        Err("add `--features dumps` before `--`")
+    }
+}
+
 impl Arguments {
     /// Parses the command line. Ends the program if it is invalid, or asks for help.
     pub(crate) fn parse() -> Self {

@@ -18,7 +18,7 @@
 //! ```sh
 //! cargo run -p tour
 //! cargo run --release -p tour -- --json my-names.txt
-//! cargo run --release -p tour -- --stay --dumps target/tour
+//! cargo run --release -p tour --features dumps -- --stay --dumps target/tour
 //! ```
 //!
 //! [`node`] shows how a program uses Ordu, and [`acts`] contains the faults.

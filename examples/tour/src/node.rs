@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+#[cfg(feature = "dumps")]
 use ordu::config::FlightRecorder;
 use ordu::inspect::MemberStatus;
 use ordu::placement::Rebalance;
@@ -36,6 +37,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the process checks its members for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The memory of the flight recorder.
+#[cfg(feature = "dumps")]
 const RECORDED_BYTES: usize = 96 << 20;
 
 /// Identifies a call to a child: the calling node, and the number of the tour's request.
@@ -154,7 +156,7 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
     let transport = Faulty::new(Tcp::bind(Arc::clone(&net), config).await?);
     let cut = transport.control();
 
-    let mut builder = Node::builder(name)
+    let builder = Node::builder(name)
         .cluster(CLUSTER)
         .kind::<Child>(instances)
         .entity::<Account>(())
@@ -163,9 +165,11 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
         .seeds(setup.seeds.clone())
         .transport(Arc::new(transport))
         .runtime(net);
-    if let Some(directory) = &setup.dumps {
-        builder = builder.flight_recorder(FlightRecorder::new(directory).bytes_max(RECORDED_BYTES));
-    }
+    #[cfg(feature = "dumps")]
+    let builder = match &setup.dumps {
+        Some(path) => builder.flight_recorder(FlightRecorder::new(path).bytes_max(RECORDED_BYTES)),
+        None => builder,
+    };
     Ok((builder.start().await?, cut))
 }
 
@@ -209,6 +213,9 @@ impl NodeService {
                 let server = Console::new(self.node.clone()).serve("127.0.0.1:0").await?;
                 return Ok(server.url().into());
             }
+            #[cfg(not(feature = "dumps"))]
+            Request::Dump => return Err("the tour was built without the feature `dumps`".into()),
+            #[cfg(feature = "dumps")]
             Request::Dump => {
                 let path = self.node.admin().dump_flight().await?;
                 return Ok(path.display().to_string().into());

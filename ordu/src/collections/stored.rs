@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use ordu_core::Map;
 use ordu_core::entity::Generation;
 use ordu_core::entity::store::RowRange;
+use ordu_core::{Map, Sort as _};
 use serde::Deserialize;
 
 use crate::collections::id::CollectionId;
@@ -72,7 +72,7 @@ pub(crate) fn headers_in(state: &[u8]) -> Vec<Header> {
     let is_used = |found: &StoredCollection| found.id() != 0 || found.entries() != 0;
     let used = collections_in(state).into_iter().filter(is_used);
     let mut headers = Vec::from_iter(used.map(|found| found.header));
-    headers.sort();
+    headers.order();
     headers
 }
 

@@ -4,7 +4,7 @@
 
 use ordu_core::entity::store::{RowRange, Selection};
 use ordu_core::entity::{PackedState, TURN_BYTES_MAX};
-use ordu_core::{Blob, DiscardCause, Map, wire};
+use ordu_core::{Blob, DiscardCause, Map, Sort as _, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::collections::listing::Listing;
@@ -53,7 +53,7 @@ impl Sweep {
     ) -> Result<bool, DiscardCause> {
         let from = self.from.clone().unwrap_or_default();
         listings.retain(|listing| from < listing.rows.end);
-        listings.sort_by(|a, b| a.rows.start.cmp(&b.rows.start));
+        listings.order_by(|a, b| a.rows.start.cmp(&b.rows.start));
         let Some(Listing { rows: all, codec }) = listings.first() else { return Ok(false) };
         let range = RowRange { start: from.max(all.start.clone()), end: all.end.clone() };
         let limit = ROWS_PER_TURN;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
 
-use ordu_core::{Name, Scope, Time};
+use ordu_core::{Name, Scope, Sort as _, Time};
 use papaya::HashMap;
 
 use crate::engine::view::NameKey;
@@ -65,7 +65,7 @@ impl Processes {
     /// Returns all processes, in the order of their numbers.
     pub(crate) fn all(&self) -> Vec<Arc<Instance>> {
         let mut all: Vec<_> = self.by_number.pin().values().filter_map(Weak::upgrade).collect();
-        all.sort_unstable_by_key(|instance| instance.process.number);
+        all.order_by_key(|instance| instance.process.number);
         all
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use ordu_core::entity::{self, ENTITY_BYTES_MAX, Report};
-use ordu_core::{LeaveError, NodeId, Time, WallTime};
+use ordu_core::{LeaveError, NodeId, Sort as _, Time, WallTime};
 use tokio::sync::SetOnce;
 
 use crate::node::awaited_reads::AwaitedReads;
@@ -199,7 +199,7 @@ impl EntityStore {
         wall: WallTime,
     ) -> Vec<FailedMessage> {
         failed.extend(self.gauges.stranded());
-        failed.sort_by_key(|message| message.sent_at);
+        failed.order_by_key(|message| message.sent_at);
         failed.into_iter().map(|message| FailedMessage::new(message, wall)).collect()
     }
 

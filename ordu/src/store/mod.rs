@@ -4,6 +4,7 @@
 //! [`Store::open`], which raises the epoch of the shard. The store refuses each commit of an older
 //! epoch, so safety needs no lease and no clock. Temporal fences its history shards in this way.
 
+#[cfg(feature = "conformance")]
 pub mod conformance;
 mod embedded;
 mod memory;

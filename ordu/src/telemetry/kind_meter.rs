@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ordu_core::entity::{KindReport, Response};
 use ordu_core::transport::Runtime;
-use ordu_core::{Blob, Map, Time};
+use ordu_core::{Blob, Map, Sort as _, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::store::Key;
@@ -83,9 +83,9 @@ impl KindStats {
             *rates.get_or_default(key) += rate;
         }
         self.busiest.extend(rates);
-        self.busiest.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+        self.busiest.order_by(|(_, a), (_, b)| b.total_cmp(a));
         self.busiest.truncate(LISTED_MAX);
-        self.largest.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        self.largest.order_by_key(|(_, bytes)| Reverse(*bytes));
         self.largest.truncate(LISTED_MAX);
         self.failing.truncate(LISTED_MAX);
     }

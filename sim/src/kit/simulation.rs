@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::{Entity, EntityConfig, NodeBuilder, Process};
-use ordu_core::{Random, Time};
+use ordu_core::{Random, Sort as _, Time};
 
 use crate::base::host::Host;
 use crate::base::seeds::seeds;
@@ -391,7 +391,7 @@ impl Simulation {
                 at_ms += gap(&mut random);
             }
         }
-        plan.steps.sort_by_key(|step| step.at_ms);
+        plan.steps.order_by_key(|step| step.at_ms);
         let every_ms = ms(self.fault_interval).max(1);
         let faults = random_fault::draw(&self.random_faults, every_ms, &plan, &mut random);
         let deploys = self.draw_deploys(&plan, &mut random);
@@ -407,7 +407,7 @@ impl Simulation {
             );
             plan.steps.push(step.clone());
         }
-        plan.steps.sort_by_key(|step| step.at_ms);
+        plan.steps.order_by_key(|step| step.at_ms);
         plan.check().unwrap_or_else(|wrong| panic!("invalid simulation: {wrong}"));
         plan
     }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use ordu::simulation::Work;
 use ordu_core::entity::JobReport;
-use ordu_core::{Blob, Time};
+use ordu_core::{Blob, Sort as _, Time};
 
 use crate::kit::history::{
     AttemptRecord, CallRecord, Caller, History, RequestRecord, Tick, TurnRecord, line, show,
@@ -87,7 +87,7 @@ pub(super) fn events(history: &History) -> Vec<Event> {
     events.extend(history.calls.iter().map(|call| call_event(history, call)));
     events.extend(history.attempts.iter().flat_map(attempt_events));
     events.extend(history.requests.iter().flat_map(|request| request_events(history, request)));
-    events.sort_by_key(|event| event.at);
+    events.order_by_key(|event| event.at);
     events
 }
 

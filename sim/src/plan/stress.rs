@@ -3,7 +3,7 @@
 //! These plans use swarm testing like [`draw`](super::draw). They omit the faults that the runtime
 //! does not support: clocks that differ, slow machines, and half-open sessions.
 
-use ordu_core::Random;
+use ordu_core::{Random, Sort as _};
 
 use crate::base::network::Network;
 use crate::plan::dice::{one_of, some_hosts};
@@ -41,7 +41,7 @@ pub(crate) fn draw(seed: u64, hosts_max: u16, ends_ms: u64) -> Plan {
     let mut steps = episodes.swarm(kinds, GAP_MS, ends_ms, &mut random);
     steps.retain(|step| !matches!(step.action, Action::Fault(Fault::HalfOpen(..))));
     let ending = draw_ending(setup.hosts, profile, &mut random);
-    steps.sort_by_key(|step| step.at_ms);
+    steps.order_by_key(|step| step.at_ms);
     Plan { profile, setup, steps, ends_ms, ending, ..Plan::new(seed, 0) }
 }
 

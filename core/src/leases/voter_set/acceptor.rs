@@ -3,8 +3,6 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::Output;
 use crate::spec::{Accepted, VoterRecord, VoterSet, VoterStore};
 use crate::types::{NodeId, Time, millis};
@@ -21,7 +19,8 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// Invariants: `record.promised` is not lower than the ballot of `record.accepted`. Both fields
 /// refer to proposals for the next voter set.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Acceptor {
     record: VoterRecord,
     /// The time at which this node accepted a proposal. `COMPLETION_TIMEOUT` counts from this time.

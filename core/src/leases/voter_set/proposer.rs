@@ -4,8 +4,6 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::ChangeVotersError;
 use crate::spec::{Accepted, Ballot, EPOCHS_MAX, VoterChange, VoterSet};
 use crate::types::{Map, MemberKey, NodeId, Random, Time};
@@ -20,7 +18,8 @@ const COMPLETION_ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// How many times the delay between attempts to change the voter set can double.
 const DOUBLINGS_MAX: u32 = 5;
 
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum ProposerOutput {
     Send(NodeId, Proposal),
     /// The voters have decided this voter set.
@@ -32,7 +31,8 @@ pub(crate) enum ProposerOutput {
 /// Carries out the requested changes of the voter set, one after the other.
 ///
 /// Invariant: if there are requests, `attempt` or `next` is set.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Proposer {
     random: Random,
     requests: VecDeque<(u64, VoterChange)>,
@@ -58,7 +58,8 @@ pub(crate) struct Proposer {
 ///
 /// In the first phase, voters promise to ignore lower ballots, and report the proposals that they
 /// accepted before. In the second phase, voters accept the proposed voter set.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Attempt {
     ballot: Ballot,
     /// The voter set to change.

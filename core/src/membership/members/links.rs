@@ -8,8 +8,6 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::LinkView;
 use crate::membership::members::{IncarnationRecord, Liveness, Members};
 use crate::membership::peers::Peers;
@@ -19,7 +17,8 @@ use crate::types::{Map, MemberId, MemberKey, NodeId, Time};
 use crate::wire::message::{Heartbeat, HeartbeatRow, Link};
 
 /// The state of a member's direct links, from its heartbeats.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct LinkReports {
     /// The last heartbeat that was a table.
     table: Option<Reported>,
@@ -28,7 +27,8 @@ pub(super) struct LinkReports {
 }
 
 /// The links that one heartbeat reports.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Reported {
     /// The arrival time of the heartbeat.
     at: Time,
@@ -36,7 +36,8 @@ struct Reported {
 }
 
 /// The state of one direct link, as reported by the member at its receiving end.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct LinkReport {
     /// Milliseconds since the last frame on the link, at most `u32::MAX`.
     silent_ms: u32,

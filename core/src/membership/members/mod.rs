@@ -15,8 +15,6 @@ mod view;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::Event;
 use crate::crdt::Version;
 use crate::membership::members::links::LinkReports;
@@ -29,7 +27,8 @@ use crate::wire::message::{Heartbeat, HeartbeatRow};
 
 /// Invariants: `incarnations` contains the incarnations in `current`, and no others. If this node
 /// has joined, its incarnation (`own`) is among them, and is alive.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Members {
     own: Option<MemberKey>,
     /// The latest known incarnation of each node.
@@ -42,7 +41,8 @@ pub(crate) struct Members {
 }
 
 /// What this node knows about one incarnation of a node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct IncarnationRecord {
     member_id: MemberId,
     /// The highest heartbeat counter that this node has received for the incarnation, directly or
@@ -95,7 +95,8 @@ struct IncarnationRecord {
 /// A `Returning` incarnation was marked as down, but now sends heartbeats again. This node ignores
 /// that incarnation's entries until the local copy of its journal reaches the version `head`.
 /// `head` is `None` until a heartbeat reports the latest version of the journal.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 enum Liveness {
     Alive,
     Suspect,

@@ -23,8 +23,6 @@
 use core::mem;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::placement::candidates::CandidateSet;
 use crate::spec::Voters;
 use crate::supervisor::Context;
@@ -58,13 +56,15 @@ pub(super) enum ClaimTurn {
 /// The turns and back-offs of the lease requests of this node.
 ///
 /// Invariant: `timers` has one element for each entry of `retries` that has a `timer`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Contention {
     retries: Map<ChildKey, Retry>,
     timers: Set<(Time, ChildKey)>,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct Retry {
     /// The time at which this node began to wait for its turn.
     waits_since: Option<Time>,

@@ -26,8 +26,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{Config, Event, shorten_failure};
 use crate::effect::Effect;
 use crate::placement::candidates::CandidateSet;
@@ -45,7 +43,8 @@ use crate::wire::entry::{AssignedEntry, DeletionReason, Key, StrategyFailure};
 pub(super) use crate::supervisor::placer::contention::place_of;
 
 /// The unclaimed children that this node has to look at, and when.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Placer {
     /// The unclaimed children that this node has yet to consider claiming.
     due: Set<ChildKey>,

@@ -7,8 +7,6 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 
-use serde::{Deserialize, Serialize};
-
 use crate::api::{
     Event, Lease, Output, ProcessEvent, Start, StartReason, StateLoss, shorten_failure,
 };
@@ -25,7 +23,8 @@ use crate::types::{ChildKey, Map, ThinList, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, Key, RankInputs};
 
 /// The children that this node has claimed, from the claim to the release of the last state.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Runs {
     instances: Instances,
     kept: KeptStates,

@@ -3,7 +3,7 @@
 use std::{fmt, mem};
 
 use ordu_core::entity::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, Generation, TimerView};
-use ordu_core::{Blob, Name, Set};
+use ordu_core::{Blob, Name, Set, Sort as _};
 
 use crate::collections::entry_number;
 use crate::collections::stored::{StoredCollection, collections_in};
@@ -159,7 +159,7 @@ impl EntityImport {
         if self.exists {
             return Ok(());
         }
-        step.entries.sort_by_key(|entry| entry.collection);
+        step.entries.order_by_key(|entry| entry.collection);
         let edit = Edit::Import(step);
         let mut verdict = self.admin.edit(self.key.clone(), &edit).await?;
         if verdict == Verdict::Cleared {

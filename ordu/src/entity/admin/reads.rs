@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use ordu_core::entity::{Pending, Rows, WaitingMessage};
-use ordu_core::{Blob, Map, Name, NameError};
+use ordu_core::{Blob, Map, Name, NameError, Sort as _};
 
 use crate::collections::entry_number;
 use crate::collections::stored::StoredCollection;
@@ -144,7 +144,7 @@ impl EntityAdmin {
             *counts.get_or_default(key) += 1;
         }
         let mut entities = Vec::from_iter(counts);
-        entities.sort_by_key(|(_, count)| Reverse(*count));
+        entities.order_by_key(|(_, count)| Reverse(*count));
         Ok(Backlog { entities, is_complete })
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ordu_core::entity::{
     EntityRecord, Generation, JobId, JobView, PackedState, Rows, TimerView, WaitingMessage,
 };
-use ordu_core::{Blob, Name, WallTime, wire};
+use ordu_core::{Blob, Name, Sort as _, WallTime, wire};
 
 use crate::collections::stored::{StoredCollection, collections_in};
 use crate::encoding::message::parts_of;
@@ -147,7 +147,7 @@ impl StoredEntity {
         let damaged = |reason| format!("its record is damaged: {reason}");
         let record = EntityRecord::decode(bytes).map_err(damaged)?;
         self.timers = record.timers().views().into_iter().map(StoredTimer::new).collect();
-        self.timers.sort_by_key(|timer| timer.due);
+        self.timers.order_by_key(|timer| timer.due);
         self.jobs = record.job_views().into_iter().map(StoredJob::new).collect();
         let Some(packed) = record.state().cloned() else { return Ok(()) };
         let unpacked = PackedState::decode(&packed).map_err(damaged)?;

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ordu::simulation::{SandboxRows, WAITS, Work, digest};
-use ordu_core::{Blob, hash64};
+use ordu_core::{Blob, Sort as _, hash64};
 use todc_utils::{Action, History, Specification, WGLChecker};
 
 use crate::kit::history::{
@@ -118,7 +118,7 @@ fn may_have_order(case: Case<'_>, entity: &EntityId, effects: &[Effect<'_>]) -> 
         actions.push((effect.span.0, (number, Action::Call(attempt.clone()))));
         actions.push((effect.span.1, (number, Action::Response(attempt))));
     }
-    actions.sort_by_key(|(time, _)| *time);
+    actions.order_by_key(|(time, _)| *time);
     let history = History::from_actions(actions.into_iter().map(|(_, action)| action).collect());
     let has_order = WGLChecker::<Sequential<'_>>::is_linearizable(history);
     if !search.borrow().is_abandoned {

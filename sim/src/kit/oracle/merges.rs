@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ordu_core::{Blob, Name};
+use ordu_core::{Blob, Name, Sort as _};
 
 use crate::kit::history::{History, MergeRecord, TurnRecord, is_same_state, line, show_state};
 use crate::kit::oracle::replica::Replica;
@@ -81,7 +81,7 @@ impl<'a> Bench<'a> {
         let only_ours = self.own_turns(0);
         let only_theirs = self.own_turns(1);
         let mut all = [&our_turns[..], &only_theirs].concat();
-        all.sort_unstable();
+        all.order();
         let orders = [(Some(ours), only_theirs), (Some(theirs), only_ours), (None, all)];
         orders.iter().any(|(state, turns)| {
             self.after(*state, turns).is_ok_and(|state| is_same_state(Some(&state), Some(result)))
