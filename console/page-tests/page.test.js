@@ -203,9 +203,13 @@ describe("entities", () => {
     await sees("#health .error", "EURO");
     await button("order").click();
     await sees("#sheet", "place(cents: u64, currency: String)");
+    // The answer waits, so the page first draws a sheet without content.
+    const afterFocus = (route) => focuses("#sheet-title", "order 7").then(() => route.continue());
+    await page.route("**/api/entity?*", afterFocus);
     await button("7", sheet.getByRole("table", { name: "Failing" })).click();
-    await focuses("#sheet-title", "order 7");
     await sees("#sheet table", /charge[^]*but not "EURO"/);
+    await focuses("#sheet-title", "order 7");
+    await page.unrouteAll({ behavior: "wait" });
     await button("Retry job", sheet).waitFor();
   });
 

@@ -27,9 +27,12 @@ function sheet() {
 
 onChange(() => {
   const parts = state.cluster ? { legend, controls, panel, sheet, timeline } : {};
+  const focused = document.activeElement;
   for (const [id, part] of Object.entries({ header, health, ...parts })) {
     render(part(), document.getElementById(id));
   }
+  // Another template replaces all elements, for example when the content of a sheet has loaded.
+  if (focused && !focused.isConnected) document.getElementById(focused.id)?.focus();
   if (!state.cluster) return;
   document.body.classList.toggle("stale", state.lost !== null);
   const title = `${state.cluster.cluster} · Ordu`;
