@@ -125,6 +125,12 @@ pub(crate) async fn against_sql(backend: &Backend, scale: Scale) {
         let row = format!("{backend}: lone {name}, against axum with one statement");
         print_row(&row, Unit::Seconds, times.each_ref(), Aim::RatioAtMost(aim));
     }
+
+    let row = format!("{backend}: rate with {CONNECTIONS} connections, against the same");
+    print_row(&row, Unit::PerSecond, write_rates(&sides).await.each_ref(), Aim::None);
+    let sides = sides.map(|side| Counters { keys: 1, ..side });
+    let row = format!("{backend}: that rate on one key, against the same");
+    print_row(&row, Unit::PerSecond, write_rates(&sides).await.each_ref(), Aim::None);
 }
 
 async fn write_rates(sides: &[Counters; 2]) -> [Samples; 2] {

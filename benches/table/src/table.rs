@@ -77,6 +77,7 @@ pub(crate) enum Aim {
     AlwaysWithin(f64),
     /// The size must not matter. The reader judges that.
     Independent,
+    None,
 }
 
 pub(crate) fn print_header() {
@@ -108,6 +109,7 @@ pub(crate) fn print_row(row: &str, unit: Unit, [own, other]: [&Samples; 2], aim:
         false => String::new(),
     };
     let aim = match aim {
+        Aim::None => String::new(),
         Aim::RatioAtMost(most) => format!("at most {most} ×: {}", verdict(ratio <= most)),
         Aim::RatioAtLeast(least) => format!("at least {least} ×: {}", verdict(least <= ratio)),
         Aim::AtMost(most) => {
