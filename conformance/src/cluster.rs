@@ -103,18 +103,17 @@ impl<'h, H: Harness> Cluster<'h, H> {
     /// Starts a node, with the running ones as its seeds.
     pub(crate) fn boot(&mut self, node: &'static str) -> TestApp {
         let running = self.nodes.values().map(|(_, address)| address);
-        let config = Config {
-            seeds: running.chain(&self.dead_seed).cloned().collect(),
-            may_create_cluster: self.nodes.is_empty(),
-            kinds: vec![KIND.into()],
-            heartbeat_interval: FAILURE_TIMEOUT / 10,
-            failure_timeout: FAILURE_TIMEOUT,
-            start_timeout: 3 * FAILURE_TIMEOUT,
-            voters: Some(Voters { lease: LEASE, ..Voters::new([id("a")]) }),
-            voter_store: VoterStore::Empty,
-            modes: [(Scope::named(EXCLUSIVE), Mode::Exclusive)].into(),
-            ..Config::new(id(node), Address::new("unset").expect("the address is valid"))
-        };
+        let mut config =
+            Config::new(id(node), Address::new("unset").expect("the address is valid"));
+        config.seeds = running.chain(&self.dead_seed).cloned().collect();
+        config.may_create_cluster = self.nodes.is_empty();
+        config.kinds = vec![KIND.into()];
+        config.heartbeat_interval = FAILURE_TIMEOUT / 10;
+        config.failure_timeout = FAILURE_TIMEOUT;
+        config.start_timeout = 3 * FAILURE_TIMEOUT;
+        config.voters = Some(Voters { lease: LEASE, ..Voters::new([id("a")]) });
+        config.voter_store = VoterStore::Empty;
+        config.modes = [(Scope::named(EXCLUSIVE), Mode::Exclusive)].into();
         let app = TestApp::new(id(node), self.history.clone(), H::block);
         self.nodes.insert(node, self.harness.start(config, app.clone()));
         app

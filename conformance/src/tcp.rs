@@ -61,7 +61,7 @@ fn lock(links: &Mutex<Links>) -> MutexGuard<'_, Links> {
 impl<N: RunningNode, F: FnMut(Config, TcpListener, TestApp) -> N> Harness for TcpHarness<F> {
     type Node = N;
 
-    fn start(&mut self, config: Config, app: TestApp) -> (N, Address) {
+    fn start(&mut self, mut config: Config, app: TestApp) -> (N, Address) {
         let (listener, node_address) = listen().expect("a port is free");
         let (proxy, proxy_address) = listen().expect("a port is free");
         let links = Arc::clone(&self.links);
@@ -69,7 +69,7 @@ impl<N: RunningNode, F: FnMut(Config, TcpListener, TestApp) -> N> Harness for Tc
         self.proxies.push(proxy_address);
 
         let address = Address::new(proxy_address.to_string()).expect("the address is valid");
-        let config = Config { address: address.clone(), ..config };
+        config.address = address.clone();
         ((self.start)(config, listener, app), address)
     }
 

@@ -136,7 +136,7 @@ fn compare(what: &str, cluster: &Cluster, from: usize) {
 /// Prints the size of a node's state, and the time to encode it and to make a dump.
 fn state(what: &str, cluster: &Cluster) {
     let node = &cluster[0].node;
-    let settings = RecorderSettings { bytes_max: 64 << 20, payloads: Payloads::Hashed };
+    let settings = RecorderSettings { max_bytes: 64 << 20, payloads: Payloads::Hashed };
     let mut recorder = Recorder::new(config(0), 0, Time::ZERO, settings);
     for (at, input) in recorded(cluster) {
         recorder.record(*at, input, node);

@@ -112,6 +112,7 @@ pub mod operations {
 
 /// Where children run: strategies, requirements, weights and moves.
 pub mod placement {
+    pub use ordu_core::ChildSpec;
     pub use ordu_core::placement::{
         Candidate, Choice, Cordon, CordonView, Exclusion, Fitness, Move, MovePlan, Placement,
         PlacementStrategy, Rebalance, Requirement,
@@ -125,7 +126,9 @@ pub mod config {
     pub use ordu_core::flight::Payloads;
     pub use ordu_core::quorum::Quorum;
     pub use ordu_core::resolution::{ConflictRule, Contender, Rule};
-    pub use ordu_core::transport::{BoxFuture, Runtime, Transport};
+    pub use ordu_core::transport::{
+        BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent,
+    };
     pub use ordu_core::{
         ConfigError, IdError, LabelError, Labels, Role, VoterRecordError, Voters, VotersError,
     };
@@ -145,11 +148,12 @@ pub mod config {
 pub mod inspect {
     pub use crate::node::operation::QueryError;
     pub use ordu_core::entity::Presence;
-    pub use ordu_core::resolution::{Origin, Rank};
+    pub use ordu_core::resolution::{Origin, Precedence, Rank};
     pub use ordu_core::{
         BootstrapProgress, CandidateView, ChildMove, ChildView, ClaimKey, ClaimView, Conflict,
-        Delay, DeletionReason, Explanation, GivenUp, Incarnation, Link, LinkView, MemberId,
-        MemberStatus, MemberView, Outcome, Published, Quarantined, QuorumView, StateLoss,
+        Delay, DeletionReason, Duty, Explanation, GivenUp, Incarnation, Link, LinkView, MemberId,
+        MemberStatus, MemberView, Outcome, Published, Quarantined, QuorumView, Scope, Stamp,
+        StateLoss,
     };
 
     pub use crate::api::admin::survey::MemberReport;
@@ -360,7 +364,7 @@ pub use ordu_macros::Versioned;
 /// | `removed = ["token"]` | The next write drops these fields, if the type lacks them. |
 ///
 /// A missing conversion is an error of the compiler. Raise `oldest` only after
-/// [`Admin::count_versions`](admin::Admin::count_versions) has found no earlier version.
+/// [`EntityAdmin::count_versions`](admin::EntityAdmin::count_versions) has found no earlier version.
 ///
 /// A removed field has a path of stored names, such as `"lines.note"`. A list or an `Option` adds
 /// no name to the path. `*` stands for each key of a map, and for each variant of an enum. The

@@ -81,7 +81,7 @@ async fn start_node(config: Config, app: &TestApp) -> Node {
     let builder = Node::builder(config.id.as_str())
         .configure(|default| *default = config)
         .kind::<Adapter>(app.clone())
-        .voter_store(Disk(app.clone()));
+        .voter_storage(Disk(app.clone()));
     builder.transport(Arc::new(transport)).runtime(runtime).start().await.unwrap()
 }
 

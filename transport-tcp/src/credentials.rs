@@ -99,7 +99,8 @@ impl Credentials {
     }
 
     /// Returns the settings of rustls 0.23 for dialling and for accepting, or `None` for secrets.
-    /// They let another transport, such as one over QUIC, use the same certificates.
+    /// They let another transport, such as one over QUIC, use the same certificates. A minor
+    /// release of Ordu can move to a later rustls.
     ///
     /// Both sides require TLS 1.3, and a valid certificate from a trusted authority with at most 3
     /// intermediate certificates. They resume no session, and offer the ALPN protocol `ordu/1`.

@@ -50,7 +50,7 @@ impl Export {
         let mut keys = self.admin.keys(None, PAGE).await?;
         while !keys.is_empty() {
             for keys in keys.chunks(ENTITIES_AT_ONCE) {
-                for entity in self.admin.read_all(keys).await? {
+                for entity in self.admin.read_many(keys).await? {
                     self.write_entity(entity).await?;
                 }
             }

@@ -208,13 +208,12 @@ fn begin(admin: &EntityAdmin, entity: ExportedEntity) -> Result<EntityImport, Ap
              remove its fields `jobs` and `inbox`",
         ));
     }
-    let timer = |timer: Timer| StoredTimer {
-        name: timer.name,
-        call: MethodCall { method: timer.method, arguments: timer.arguments.to_stored() },
-        due: WallTime::from_millis(timer.due_ms),
-        period: timer.period_ms.map(Duration::from_millis),
-        schedule: timer.schedule,
-        retry_at: None,
+    let timer = |timer: Timer| {
+        let call = MethodCall { method: timer.method, arguments: timer.arguments.to_stored() };
+        let mut stored = StoredTimer::new(timer.name, call, WallTime::from_millis(timer.due_ms));
+        stored.period = timer.period_ms.map(Duration::from_millis);
+        stored.schedule = timer.schedule;
+        stored
     };
     let timers = entity.timers.into_iter().map(timer).collect();
     Ok(admin.import(parse_key(&entity.key)?, entity.version, entity.state.to_stored(), timers)?)

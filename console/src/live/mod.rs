@@ -161,8 +161,8 @@ impl Live {
         let inspection = inspection.map_err(|error| error.to_string())?;
         let oldest_ms = (0 < inspection.mailbox_len).then(|| millis(inspection.mailbox_age));
         detail.mailbox = Some(Mailbox { length: inspection.mailbox_len, oldest_ms });
-        detail.state = inspection.state.map(state_json);
-        inspection.no_state.map_or(Ok(()), |reason| Err(reason.to_string()))
+        detail.state = Some(state_json(inspection.state.map_err(|reason| reason.to_string())?));
+        Ok(())
     }
 
     async fn carry_out(&self, action: Action) -> Result<Outcome, ApiError> {

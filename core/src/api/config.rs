@@ -23,6 +23,7 @@ use crate::types::{Address, Blob, Labels, Name, NodeId, Role, Scope, hash64};
 
 /// The configuration of a [`Node`](crate::Node), fixed at its start.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Config {
     /// The stable name of the node.
     pub id: NodeId,
@@ -82,17 +83,17 @@ pub struct Config {
     /// How long the start function of a process may take. Default: 10 s.
     pub start_timeout: Duration,
     /// The delay before the first restart of a failed child. Default: 100 ms. The delay doubles
-    /// with each failure, up to `backoff_max`, and has jitter.
-    pub backoff_min: Duration,
-    /// The maximum restart delay. Default: 30 s. A child's restart delay is reset to `backoff_min`
-    /// once the child has run for `backoff_max` without a failure.
-    pub backoff_max: Duration,
+    /// with each failure, up to `max_backoff`, and has jitter.
+    pub min_backoff: Duration,
+    /// The maximum restart delay. Default: 30 s. A child's restart delay is reset to `min_backoff`
+    /// once the child has run for `max_backoff` without a failure.
+    pub max_backoff: Duration,
     /// How many children may be moving off this node at the same time, for rebalancing, a drain, a
     /// rollout or a leave. Default: 64. A child is unavailable while it moves.
     ///
     /// The next move begins when one ends. Raise the limit if a stop or a start waits long for I/O:
     /// at one second for each move, 64 children move in a second.
-    pub moves_at_once: usize,
+    pub max_concurrent_moves: usize,
     /// The maximum number of children on this node, including those that are starting, stopping, or
     /// waiting for a restart. Default: no limit. Children beyond the limit run on other members.
     pub max_children: Option<usize>,
@@ -117,7 +118,7 @@ pub struct Config {
     /// Maximum bytes of keys and values in one delta. Default and upper limit: 256 KiB. An entry
     /// that is larger than this setting is sent in its own delta. Lower the limit for a transport
     /// with small packets.
-    pub delta_bytes_max: usize,
+    pub max_delta_bytes: usize,
     /// The [size](crate::crdt::Journal::size) at which the journal of a node is full. Default: 256
     /// MiB, or about two million names. Maximum: 1 GiB. Values below 1 MiB count as 1 MiB. Set the
     /// same value on all nodes.
@@ -126,15 +127,15 @@ pub struct Config {
     /// records of started and ended children. If its journal is full, a node refuses requests that
     /// add to the journal ([`RequestError::JournalFull`](crate::RequestError::JournalFull)). To
     /// guard against faulty members, a node limits its copy of any member's journal to four times
-    /// `journal_bytes_max`.
-    pub journal_bytes_max: usize,
+    /// `max_journal_bytes`.
+    pub max_journal_bytes: usize,
     /// Maximum size of this node's copies of all other journals together. Default: 2 GiB.
     ///
     /// Without this limit, a faulty peer could exhaust the memory with journals of fake members. At
     /// the limit, the node refuses further entries, even from correct members, and logs the
     /// refusal. Choose a value well above the total size of all journals, including those of down
     /// members.
-    pub all_journals_bytes_max: usize,
+    pub max_all_journals_bytes: usize,
     /// The rule that chooses the winner when two processes claim the same child or name. Default:
     /// the oldest process wins. Nodes with different rules reject each other.
     pub rule: Rule,
@@ -204,18 +205,18 @@ impl Config {
             forget_after: Duration::from_secs(24 * 60 * 60),
             clock_tolerance: Duration::from_millis(500),
             start_timeout: Duration::from_secs(10),
-            backoff_min: Duration::from_millis(100),
-            backoff_max: Duration::from_secs(30),
-            moves_at_once: 64,
+            min_backoff: Duration::from_millis(100),
+            max_backoff: Duration::from_secs(30),
+            max_concurrent_moves: 64,
             max_children: None,
             min_members: 1,
             min_members_wait: Duration::from_secs(30),
             rebalance: Rebalance::default(),
             weight: Weight::DEFAULT,
             strategies: UserStrategies::default(),
-            delta_bytes_max: DELTA_BYTES_MAX,
-            journal_bytes_max: 256 << 20,
-            all_journals_bytes_max: 2 << 30,
+            max_delta_bytes: DELTA_BYTES_MAX,
+            max_journal_bytes: 256 << 20,
+            max_all_journals_bytes: 2 << 30,
             rule: Rule::default(),
             voters: None,
             voter_store: VoterStore::Absent,
@@ -239,15 +240,15 @@ impl Config {
         let settings = [
             ("heartbeat_interval", ms(self.heartbeat_interval), usize::MAX),
             ("digest_interval", ms(self.tuning.digest_interval), usize::MAX),
-            ("backoff_min", ms(self.backoff_min), usize::MAX),
+            ("min_backoff", ms(self.min_backoff), usize::MAX),
             ("starts_at_once", self.tuning.starts_at_once, usize::MAX),
-            ("moves_at_once", self.moves_at_once, usize::MAX),
+            ("max_concurrent_moves", self.max_concurrent_moves, usize::MAX),
             ("min_members", self.min_members.max(1), MEMBERS_MAX),
             ("members", self.members.as_ref().map_or(1, |listed| listed.len().max(1)), MEMBERS_MAX),
             ("delta_entries_max", self.tuning.delta_entries_max, DELTA_ENTRIES_MAX),
-            ("delta_bytes_max", self.delta_bytes_max, DELTA_BYTES_MAX),
-            ("journal_bytes_max", self.journal_bytes_max, JOURNAL_BYTES_MAX),
-            ("all_journals_bytes_max", self.all_journals_bytes_max, usize::MAX),
+            ("max_delta_bytes", self.max_delta_bytes, DELTA_BYTES_MAX),
+            ("max_journal_bytes", self.max_journal_bytes, JOURNAL_BYTES_MAX),
+            ("max_all_journals_bytes", self.max_all_journals_bytes, usize::MAX),
             ("kinds", self.kinds.len().max(self.versions.len()).max(1), KINDS_MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
             ("metadata keys", metadata_keys.unwrap_or(1), METADATA_ENTRIES_MAX),
@@ -317,9 +318,9 @@ impl Config {
         Ok(())
     }
 
-    /// Returns the effective value of [`journal_bytes_max`](Self::journal_bytes_max).
+    /// Returns the effective value of [`max_journal_bytes`](Self::max_journal_bytes).
     pub(crate) fn journal_limit(&self) -> usize {
-        self.journal_bytes_max.max(1 << 20)
+        self.max_journal_bytes.max(1 << 20)
     }
 
     /// Returns whether the children of the supervisor `scope` run under leases.
@@ -337,7 +338,7 @@ impl Config {
     }
 
     pub(crate) fn delta_limits(&self) -> DeltaLimits {
-        DeltaLimits { entries: self.tuning.delta_entries_max, bytes: self.delta_bytes_max }
+        DeltaLimits { entries: self.tuning.delta_entries_max, bytes: self.max_delta_bytes }
     }
 }
 
@@ -479,7 +480,7 @@ mod tests {
             assert_eq!((least, most, more), (Ok(()), Ok(()), Err(too_large)));
         };
         limit("delta_entries_max", 8_192, |config, count| config.tuning.delta_entries_max = count);
-        limit("delta_bytes_max", 262_144, |config, bytes| config.delta_bytes_max = bytes);
+        limit("max_delta_bytes", 262_144, |config, bytes| config.max_delta_bytes = bytes);
         limit("metadata keys", METADATA_ENTRIES_MAX, |config, count| {
             config.metadata = metadata(count, 1)
         });
@@ -539,11 +540,14 @@ mod tests {
             text(|config| config.tuning.delta_entries_max = 0),
             "delta_entries_max must not be zero"
         );
-        assert_eq!(text(|config| config.delta_bytes_max = 0), "delta_bytes_max must not be zero");
-        assert_eq!(text(|config| config.moves_at_once = 0), "moves_at_once must not be zero");
+        assert_eq!(text(|config| config.max_delta_bytes = 0), "max_delta_bytes must not be zero");
         assert_eq!(
-            text(|config| config.journal_bytes_max = 0),
-            "journal_bytes_max must not be zero"
+            text(|config| config.max_concurrent_moves = 0),
+            "max_concurrent_moves must not be zero"
+        );
+        assert_eq!(
+            text(|config| config.max_journal_bytes = 0),
+            "max_journal_bytes must not be zero"
         );
         let zero = |what| Err(ConfigError::Zero { what });
         assert_eq!(
@@ -554,7 +558,7 @@ mod tests {
             check(|config| config.tuning.digest_interval = Duration::ZERO),
             zero("digest_interval")
         );
-        assert_eq!(check(|config| config.backoff_min = Duration::ZERO), zero("backoff_min"));
+        assert_eq!(check(|config| config.min_backoff = Duration::ZERO), zero("min_backoff"));
         assert!(
             text(|config| config.voters = Some(Voters::new([]))).contains("0 voters configured")
         );

@@ -66,10 +66,10 @@ pub enum RequestError {
     UnknownRegistry(#[from] UnknownRegistry),
     /// The journal (replicated data) of `node` is full. Nothing was changed. Remove names, groups,
     /// children or metadata from `node`, use another node, or raise
-    /// [`Config::journal_bytes_max`](crate::Config::journal_bytes_max) on all nodes.
+    /// [`Config::max_journal_bytes`](crate::Config::max_journal_bytes) on all nodes.
     #[error(
         "the journal of node {node} has reached {max} bytes; remove names or children there, or \
-         raise journal_bytes_max on all nodes"
+         raise max_journal_bytes on all nodes"
     )]
     JournalFull {
         /// The node that has no room for the change in its journal.

@@ -173,7 +173,7 @@ pub enum Event {
     /// lease.
     LeaseExpired(ChildId),
     /// This node has gained or lost a quorum. The quorum is a majority of the voters, or belongs to
-    /// a supervisor in [`Stopping`](crate::Mode::Stopping) mode.
+    /// a supervisor in [`Stopping`](crate::Mode::Quorum) mode.
     Quorum {
         /// The supervisor that needs the quorum. The value is `None` if the quorum is a majority of
         /// the voters.

@@ -182,7 +182,7 @@ pub enum DeltaError {
     TooLarge,
     /// The copy would exceed its size limit.
     #[error(
-        "the journal exceeds its size limit; raise journal_bytes_max or all_journals_bytes_max"
+        "the journal exceeds its size limit; raise max_journal_bytes or max_all_journals_bytes"
     )]
     JournalFull,
 }

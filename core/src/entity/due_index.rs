@@ -67,6 +67,7 @@ pub enum Pending {
 
 impl Pending {
     /// Asks for the first of these rows in `shard`.
+    #[doc(hidden)]
     pub fn query(self, shard: &Shard, limit: usize) -> DueQuery {
         match self {
             Self::Messages => DueQuery { limit, ..Band::Messages.query_all(shard, None) },

@@ -35,7 +35,7 @@
 //! * In total, recording adds 7 to 40 % to the time that the state machine takes for an input. The
 //!   overhead is higher if the input has a payload of many KiB.
 //! * Messages to processes are not recorded, and cost nothing.
-//! * [`RecorderSettings::bytes_max`] limits the memory of the recorder.
+//! * [`RecorderSettings::max_bytes`] limits the memory of the recorder.
 
 mod dump;
 mod payloads;

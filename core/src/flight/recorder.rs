@@ -16,24 +16,24 @@ use crate::types::{Blob, Time, hash64};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecorderSettings {
     /// Maximum total size of the recorded inputs and the recorded snapshots of the node's state, in
-    /// bytes. Default: 8 MiB. Maximum: 96 MiB. Actual memory use may exceed `bytes_max` by up to 64
+    /// bytes. Default: 8 MiB. Maximum: 96 MiB. Actual memory use may exceed `max_bytes` by up to 64
     /// KiB per snapshot.
     ///
-    /// One snapshot may take up to an eighth of `bytes_max`. A larger snapshot is not recorded. If
+    /// One snapshot may take up to an eighth of `max_bytes`. A larger snapshot is not recorded. If
     /// the node's state stays too large, the last recorded snapshot is eventually dropped to make
     /// room for new inputs. The recorder then drops all inputs, because a replay must start from a
     /// snapshot. Encoding a snapshot blocks the node for about 3 ms per MiB, so the limit also
     /// bounds this pause.
-    pub bytes_max: usize,
+    pub max_bytes: usize,
     /// How the recorder stores payloads: the states that processes hand over. Default:
     /// [`Payloads::Hashed`]. Hashing runs at about 10 GB/s. With [`Payloads::Kept`], payloads are
-    /// copied, and count towards `bytes_max`.
+    /// copied, and count towards `max_bytes`.
     pub payloads: Payloads,
 }
 
 impl Default for RecorderSettings {
     fn default() -> Self {
-        Self { bytes_max: 8 << 20, payloads: Payloads::default() }
+        Self { max_bytes: 8 << 20, payloads: Payloads::default() }
     }
 }
 
@@ -43,7 +43,7 @@ impl Default for RecorderSettings {
 /// the node's state (a snapshot) from time to time. A recording consists of one state of the node
 /// and all later inputs.
 ///
-/// [`RecorderSettings::bytes_max`] limits the memory. At the limit, the recorder drops the oldest
+/// [`RecorderSettings::max_bytes`] limits the memory. At the limit, the recorder drops the oldest
 /// recorded state and the inputs up to the next recorded state. If the node's state has grown too
 /// large to record, no next state exists, and the recorder becomes empty. An input that is larger
 /// than the memory limit also empties the recorder.
@@ -69,7 +69,7 @@ impl Default for RecorderSettings {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Invariant: all recorded states and inputs together take at most `bytes_max` bytes.
+/// Invariant: all recorded states and inputs together take at most `max_bytes` bytes.
 #[derive(Clone)]
 pub struct Recorder {
     config: Config,
@@ -129,7 +129,7 @@ impl Segment {
 }
 
 impl Recorder {
-    /// The upper limit for [`RecorderSettings::bytes_max`]. Higher values are reduced to this
+    /// The upper limit for [`RecorderSettings::max_bytes`]. Higher values are reduced to this
     /// limit.
     const BYTES_MAX: usize = 96 << 20;
 
@@ -155,12 +155,12 @@ impl Recorder {
 
     /// Creates the recorder for the node that `Node::new(config, seed, created_at)` creates.
     pub fn new(config: Config, seed: u64, created_at: Time, settings: RecorderSettings) -> Self {
-        let bytes_max = settings.bytes_max.min(Self::BYTES_MAX);
+        let max_bytes = settings.max_bytes.min(Self::BYTES_MAX);
         let mut recorder = Self {
             config,
             seed,
             created_at,
-            settings: RecorderSettings { bytes_max, ..settings },
+            settings: RecorderSettings { max_bytes, ..settings },
             segments: VecDeque::new(),
             bytes: 0,
             dropped: 0,
@@ -186,7 +186,7 @@ impl Recorder {
         self.bytes += bytes;
         self.until_snapshot = self.until_snapshot.saturating_sub(bytes);
         self.make_room();
-        assert!(self.bytes <= self.settings.bytes_max, "the recorder exceeds its memory limit");
+        assert!(self.bytes <= self.settings.max_bytes, "the recorder exceeds its memory limit");
     }
 
     /// Returns the recorded inputs, the node's state before the first of them, and a hash of the
@@ -201,7 +201,7 @@ impl Recorder {
     /// Fails if the recorder is empty, see [`Recorder`].
     pub fn dump(&self, reason: DumpReason, node: Option<&Node>) -> Result<Dump, DumpError> {
         let Some(first) = self.segments.front() else {
-            return Err(DumpError::NothingRecorded { bytes_max: self.settings.bytes_max });
+            return Err(DumpError::NothingRecorded { max_bytes: self.settings.max_bytes });
         };
         let inputs = self.segments.iter().flat_map(|segment| &segment.chunks);
         let inputs = inputs.map(Vec::as_slice).collect::<Vec<_>>().concat();
@@ -251,7 +251,7 @@ impl Recorder {
     /// Starts a new segment of the recording with a snapshot of `node`, unless the snapshot is too
     /// large.
     fn take_snapshot(&mut self, node: &Node) {
-        let state_max = self.settings.bytes_max / Self::STATE_DIVISOR;
+        let state_max = self.settings.max_bytes / Self::STATE_DIVISOR;
         match codec::encode_within(node, state_max) {
             Some(state) => self.begin(Some(state)),
             // The node's state is too large for a snapshot. Wait several snapshot intervals before
@@ -274,13 +274,13 @@ impl Recorder {
     /// when the recorder drops the older one.
     fn interval(&self, state: usize) -> usize {
         let cheap = (Self::INPUTS_PER_STATE * state).max(Self::INTERVAL_MIN);
-        let room = (self.settings.bytes_max / 2).saturating_sub(state);
+        let room = (self.settings.max_bytes / 2).saturating_sub(state);
         cheap.min(room)
     }
 
     /// Drops the oldest segments of the recording until the rest fits into the memory limit.
     fn make_room(&mut self) {
-        while self.settings.bytes_max < self.bytes {
+        while self.settings.max_bytes < self.bytes {
             let oldest = self.segments.pop_front().expect("bytes without a segment");
             self.bytes -= oldest.bytes();
             self.dropped = self.dropped.saturating_add(oldest.count);
@@ -295,10 +295,10 @@ impl Recorder {
 pub enum DumpError {
     /// The recorder is empty. Either the state of the node exceeds an eighth of the recorder's
     /// memory limit, or a single input exceeds the whole limit. Increase
-    /// [`RecorderSettings::bytes_max`].
-    #[error("the state of the node does not fit into the {bytes_max} bytes of the flight recorder")]
+    /// [`RecorderSettings::max_bytes`].
+    #[error("the state of the node does not fit into the {max_bytes} bytes of the flight recorder")]
     NothingRecorded {
         /// The memory limit of the recorder.
-        bytes_max: usize,
+        max_bytes: usize,
     },
 }

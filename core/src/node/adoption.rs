@@ -152,7 +152,7 @@ impl Adoption {
                 }
             }
             if lacks_room && !mem::replace(&mut writer.is_reported, true) {
-                let reason = "this node has no room to adopt its entries; raise journal_bytes_max";
+                let reason = "this node has no room to adopt its entries; raise max_journal_bytes";
                 refusals.push((member_id.clone(), reason.into()));
             }
             let has_stopped = cluster.view.has_stopped(member_id);

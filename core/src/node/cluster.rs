@@ -270,7 +270,7 @@ impl<'a> Cluster<'a> {
 
 /// The room in the journal of this node, which must stay small enough that its peers accept it.
 ///
-/// | size, in multiples of `journal_bytes_max` | effect |
+/// | size, in multiples of `max_journal_bytes` | effect |
 /// |---|---|
 /// | 1 | Requests that add to the journal fail, on this node and on peers that see this size. |
 /// | 1.5 | The node claims no more children, and copies no entries of stopped members. |

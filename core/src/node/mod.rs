@@ -283,8 +283,8 @@ impl Node {
             digest_interval: config.tuning.digest_interval,
             forget_after: config.forget_after,
             budget: config.delta_limits(),
-            journal_bytes_max: config.journal_limit(),
-            all_journals_bytes_max: config.all_journals_bytes_max,
+            max_journal_bytes: config.journal_limit(),
+            max_all_journals_bytes: config.max_all_journals_bytes,
         };
         Self {
             now,
@@ -730,7 +730,7 @@ impl Node {
 
     /// Returns the children of the supervisor `scope` that keep failing on this node, sorted by
     /// kind. Such a child has failed at least three times in a row, and has not run for
-    /// [`Config::backoff_max`](crate::Config::backoff_max) since. Takes O(n) time for n children
+    /// [`Config::max_backoff`](crate::Config::max_backoff) since. Takes O(n) time for n children
     /// on this node.
     pub fn failing(&self, scope: Scope) -> Vec<Failing> {
         self.cluster().reports().failing(self.supervisor.runs().instances(), scope, self.now)

@@ -16,7 +16,7 @@ pub enum Rebalance {
     /// The children stay where they run.
     Passive,
     /// The node stops the children that belong on another node, up to
-    /// [`moves_at_once`](crate::Config::moves_at_once) at a time. Each stopped child starts on the
+    /// [`max_concurrent_moves`](crate::Config::max_concurrent_moves) at a time. Each stopped child starts on the
     /// node where it belongs. A child does not move if its specification sets
     /// [`pinned`](crate::ChildSpec::pinned).
     Active {

@@ -25,7 +25,7 @@ pub enum Mode {
     /// Two nodes can still run the same child. If the network splits in two, duplicates last until
     /// the side without a quorum detects the split and stops its processes. If only some links
     /// fail, or only in one direction, duplicates can last as long as the fault.
-    Stopping(Quorum),
+    Quorum(Quorum),
     /// A child runs only under a lease, which more than half of the [voters](crate::Voters) must
     /// grant. Two leases on the same child never overlap, provided that no clock drifts by more
     /// than [`rate_error_ppm`](crate::Voters::rate_error_ppm). Without a majority of the voters,
@@ -34,9 +34,9 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Returns the quorum rule of the mode [`Stopping`](Self::Stopping), or `None` for other modes.
+    /// Returns the quorum rule of the mode [`Quorum`](Self::Quorum), or `None` for other modes.
     pub const fn quorum(self) -> Option<Quorum> {
-        if let Self::Stopping(quorum) = self { Some(quorum) } else { None }
+        if let Self::Quorum(quorum) = self { Some(quorum) } else { None }
     }
 
     /// Returns whether a node needs a lease to run a child.

@@ -16,7 +16,7 @@ use crate::types::{Map, NodeId};
 ///
 /// Each rule's guarantees assume that the network splits cleanly into two sides, and that all
 /// members know each other. No rule guarantees that a child never runs twice
-/// ([`Mode::Stopping`](crate::Mode::Stopping)).
+/// ([`Mode::Quorum`](crate::Mode::Quorum)).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Quorum {

@@ -2,7 +2,7 @@
 //!
 //! The size of each copy, their total size, and their number are limited. A faulty peer can send
 //! journals of members that never existed. This node cannot tell these journals from those of
-//! crashed members. Real and forged journals therefore share one limit, `all_journals_bytes_max`.
+//! crashed members. Real and forged journals therefore share one limit, `max_all_journals_bytes`.
 //! Set that limit above the total size of the cluster's real journals.
 
 use alloc::collections::VecDeque;
@@ -15,7 +15,7 @@ use crate::types::{Map, MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::DigestRow;
 
 /// A copy of a journal may grow to this size even if the other copies have used up
-/// `all_journals_bytes_max`. New members can therefore still join.
+/// `max_all_journals_bytes`. New members can therefore still join.
 const COPY_BYTES_MIN: usize = 64 << 10;
 
 /// How long a node waits for missing entries before it repeats the request. For this long after a
@@ -74,16 +74,16 @@ impl Copies {
 
     /// Returns the maximum size of the copy of `owner`'s journal. Takes O(j) time for j journals.
     ///
-    /// The result can exceed `journal_bytes_max`, because a node with a full journal still writes
+    /// The result can exceed `max_journal_bytes`, because a node with a full journal still writes
     /// entries when it takes over or ends a child. Copies of other journals can use up
-    /// `all_journals_bytes_max`, but never force this copy to shrink.
+    /// `max_all_journals_bytes`, but never force this copy to shrink.
     pub(super) fn bytes_max(&self, owner: &MemberId, settings: &ReplicationSettings) -> usize {
         let Some(copy) = self.held.get(owner).map(|held| &held.copy) else { return 0 };
         let all = self.held.values().map(|held| held.copy.size()).fold(0, usize::saturating_add);
         let others = all.saturating_sub(copy.size());
-        let room = settings.all_journals_bytes_max.saturating_sub(others);
+        let room = settings.max_all_journals_bytes.saturating_sub(others);
         let room = room.max(copy.journal().size()).max(COPY_BYTES_MIN);
-        room.min(settings.journal_bytes_max.saturating_mul(4))
+        room.min(settings.max_journal_bytes.saturating_mul(4))
     }
 
     /// Returns the owner of the smallest copy that may be forged, because that owner has never

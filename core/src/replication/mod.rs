@@ -63,9 +63,9 @@ pub struct ReplicationSettings {
     pub forget_after: Duration,
     pub budget: DeltaLimits,
     /// The size at which a journal is full, in bytes.
-    pub journal_bytes_max: usize,
+    pub max_journal_bytes: usize,
     /// The size limit for all journal copies together, in bytes.
-    pub all_journals_bytes_max: usize,
+    pub max_all_journals_bytes: usize,
 }
 
 /// An action that [`Replication`] requests from the node. The node must carry out the actions in
@@ -425,7 +425,7 @@ impl Replication {
             return;
         }
         let is_long = self.own.live_count().max(TOMBSTONES_MIN) < self.own.tombstone_count();
-        let is_long = is_long || self.settings.journal_bytes_max <= self.own.size();
+        let is_long = is_long || self.settings.max_journal_bytes <= self.own.size();
         let is_up = |member: &MemberId| self.live.binary_search(member.node()).is_ok();
         let counting = self.members.iter().filter(|member| !is_long || is_up(member));
         let acked = counting.map(|member| self.acked(me, member));

@@ -135,8 +135,8 @@ impl World {
             digest_interval: SECOND,
             forget_after: 60 * SECOND,
             budget,
-            journal_bytes_max: 1 << 30,
-            all_journals_bytes_max: usize::MAX,
+            max_journal_bytes: 1 << 30,
+            max_all_journals_bytes: usize::MAX,
         };
         for index in 0..count {
             let me = member_id(index);

@@ -118,7 +118,7 @@ impl Instance {
     /// count as part of a row. The time of back-offs and of failed starts is no run.
     pub(super) fn has_recovered(&self, now: Time, config: &Config) -> bool {
         matches!(self.phase, RunPhase::Running | RunPhase::Stopping { .. })
-            && config.backoff_max <= now.since(self.since)
+            && config.max_backoff <= now.since(self.since)
     }
 
     /// Records a failure at `now`. Returns whether the restart budget is exceeded.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A child that belongs on another node is *misplaced*. One scan lists the misplaced children as
-//! *due*. The *window* holds the unfinished moves, up to `Config::moves_at_once`. Each move that
+//! *due*. The *window* holds the unfinished moves, up to `Config::max_concurrent_moves`. Each move that
 //! ends makes room for the next due child, which runs until then. So the pace follows the slowest
 //! of source, network and target, as with the sliding window of TCP.
 
@@ -108,7 +108,7 @@ impl Moves {
 
     /// Returns whether a child is due, and the window has room for it.
     pub(super) fn may_move(&self, config: &Config) -> bool {
-        let has_room = self.window.len() < config.moves_at_once;
+        let has_room = self.window.len() < config.max_concurrent_moves;
         !self.due.is_empty() && (has_room || self.is_stalled)
     }
 

@@ -192,7 +192,7 @@ fn latest_state_is_fetched_while_its_source_is_up() {
 fn moves_of_a_leave_wait_for_the_window_until_it_stalls() {
     let mut scene = Scene::new();
     let mut moves = Moves::default();
-    scene.config.moves_at_once = 2;
+    scene.config.max_concurrent_moves = 2;
     let mut runs = scene.run(5);
     scene.is_leaving = true;
     scene.act(|context| moves.handle_leave(context, &mut runs));

@@ -47,7 +47,7 @@ pub const CHUNK_BYTES_MAX: usize = 128 << 10;
 pub const DELTA_BYTES_MAX: usize = 256 << 10;
 /// Maximum entries in one delta.
 pub const DELTA_ENTRIES_MAX: usize = 8 << 10;
-/// Maximum value of [`Config::journal_bytes_max`](crate::Config::journal_bytes_max). A journal is
+/// Maximum value of [`Config::max_journal_bytes`](crate::Config::max_journal_bytes). A journal is
 /// the replicated data that one node writes.
 pub const JOURNAL_BYTES_MAX: usize = 1 << 30;
 /// The bytes that each entry or tombstone adds to the size of a journal, besides its key and value.

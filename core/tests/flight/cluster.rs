@@ -64,8 +64,8 @@ fn split(cluster: &mut Cluster, called: &str) {
 }
 
 /// Returns three nodes after a scenario with children, names, and a network split that healed.
-pub(crate) fn scenario(bytes_max: usize, payloads: Payloads) -> Cluster {
-    scenario_with_rule(&Rule::oldest(), RecorderSettings { bytes_max, payloads })
+pub(crate) fn scenario(max_bytes: usize, payloads: Payloads) -> Cluster {
+    scenario_with_rule(&Rule::oldest(), RecorderSettings { max_bytes, payloads })
 }
 
 pub(crate) fn scenario_with_rule(rule: &Rule, settings: RecorderSettings) -> Cluster {

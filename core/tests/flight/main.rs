@@ -75,8 +75,8 @@ struct Recorded {
 }
 
 impl Recorded {
-    fn new(config: Config, seed: u64, bytes_max: usize, payloads: Payloads) -> Self {
-        let settings = RecorderSettings { bytes_max, payloads };
+    fn new(config: Config, seed: u64, max_bytes: usize, payloads: Payloads) -> Self {
+        let settings = RecorderSettings { max_bytes, payloads };
         let recorder = Recorder::new(config.clone(), seed, Time::ZERO, settings);
         Self { node: Node::new(config, seed, Time::ZERO), recorder }
     }
@@ -137,18 +137,18 @@ const SETTINGS: [(usize, Payloads); 4] = [
 
 #[test]
 fn replay_ends_in_the_recorded_state() {
-    for (bytes_max, payloads) in SETTINGS {
-        for (node, host) in scenario(bytes_max, payloads).machines() {
+    for (max_bytes, payloads) in SETTINGS {
+        for (node, host) in scenario(max_bytes, payloads).machines() {
             let dump = dump_of(host);
-            let place = format!("{node}, {payloads:?}, {bytes_max} bytes");
-            assert_eq!(dump.dropped == 0, bytes_max == LARGE, "{place}");
+            let place = format!("{node}, {payloads:?}, {max_bytes} bytes");
+            assert_eq!(dump.dropped == 0, max_bytes == LARGE, "{place}");
             assert_eq!(dump.dropped + dump.count, host.tap.steps.len() as u64, "{place}");
             assert_eq!(reread(&dump), dump, "{place}");
 
             let (hash, steps) = replay(&dump);
             assert_eq!(Some(hash), dump.state_hash, "{place}");
             assert_eq!(steps, replay(&reread(&dump)).1, "{place}");
-            if (bytes_max, payloads) == (LARGE, Payloads::Kept) {
+            if (max_bytes, payloads) == (LARGE, Payloads::Kept) {
                 assert_eq!((hash, &steps), (host.node.state_hash(), &host.tap.steps), "{place}");
             }
         }
@@ -159,7 +159,7 @@ fn replay_ends_in_the_recorded_state() {
 #[test]
 fn replay_requires_the_same_conflict_rule() {
     let rule = Rule::from(Named("ours/1"));
-    let settings = RecorderSettings { bytes_max: SMALL, payloads: Payloads::Hashed };
+    let settings = RecorderSettings { max_bytes: SMALL, payloads: Payloads::Hashed };
     for (_, host) in scenario_with_rule(&rule, settings).machines() {
         let mut dump = reread(&dump_of(host));
         assert_eq!(dump.replay().err(), code_missing("conflict rule", "ours/1"));
@@ -248,14 +248,14 @@ fn hashed_dump_contains_no_payloads() {
 /// The node of a loser stores the loser's state until the winner has merged it.
 #[test]
 fn hashed_dump_contains_no_loser_state() {
-    for (bytes_max, payloads) in SETTINGS {
-        let mut cluster = scenario(bytes_max, payloads);
+    for (max_bytes, payloads) in SETTINGS {
+        let mut cluster = scenario(max_bytes, payloads);
         let loser = create_unmerged_loser(&mut cluster);
         cluster.run_for(60 * SECOND);
         assert!(contains(&wire::encode(&cluster[loser].node), SECRET), "the state is still stored");
 
         let dump = dump_of(&cluster[loser]);
-        assert_eq!(dump.dropped == 0, bytes_max == LARGE);
+        assert_eq!(dump.dropped == 0, max_bytes == LARGE);
         for bytes in [dump.encode(), wire::encode(&dump.replay().unwrap())] {
             assert_eq!(contains(&bytes, SECRET), payloads == Payloads::Kept);
         }
@@ -378,11 +378,11 @@ fn decoding_forged_dumps_never_panics() {
 #[test]
 fn ring_never_exceeds_its_size_limit() {
     let whole = dump_of(&scenario(LARGE, Payloads::Kept)[0]);
-    let record = |bytes_max: usize, inputs: u64| {
-        let mut live = Recorded::new(whole.config.clone(), 1, bytes_max, Payloads::Kept);
+    let record = |max_bytes: usize, inputs: u64| {
+        let mut live = Recorded::new(whole.config.clone(), 1, max_bytes, Payloads::Kept);
         for (at, input) in whole.inputs().take(inputs as usize) {
             live.record(at, &input);
-            assert!(live.recorder.bytes() <= bytes_max);
+            assert!(live.recorder.bytes() <= max_bytes);
         }
         assert_eq!(live.recorder.kept() + live.recorder.dropped(), inputs);
         live
@@ -391,15 +391,15 @@ fn ring_never_exceeds_its_size_limit() {
     let needed = recorder.bytes();
     assert!(needed / 8 < wire::encode(&node).len(), "the state is too large for a snapshot");
 
-    for bytes_max in [needed, needed + 1] {
-        let recorder = record(bytes_max, 40).recorder;
+    for max_bytes in [needed, needed + 1] {
+        let recorder = record(max_bytes, 40).recorder;
         assert_eq!((recorder.kept(), recorder.bytes()), (40, needed));
     }
-    for bytes_max in [0, 1, needed - 1] {
-        assert_eq!(record(bytes_max, 40).dump(), Err(DumpError::NothingRecorded { bytes_max }));
+    for max_bytes in [0, 1, needed - 1] {
+        assert_eq!(record(max_bytes, 40).dump(), Err(DumpError::NothingRecorded { max_bytes }));
     }
-    for bytes_max in [SMALL - 1, SMALL, SMALL + 1] {
-        assert!(bytes_max / 4 < record(bytes_max, whole.count).recorder.bytes());
+    for max_bytes in [SMALL - 1, SMALL, SMALL + 1] {
+        assert!(max_bytes / 4 < record(max_bytes, whole.count).recorder.bytes());
     }
 }
 
@@ -416,7 +416,7 @@ fn recorder_recovers_after_an_oversized_input() {
     let key = Name::new("key").unwrap();
     let value = Some(vec![7; SMALL].into());
     let long = request(Command::WriteMeta { scope: scope(), key, value, replicas: Replicas::One });
-    assert_eq!(feed(1, long), Err(DumpError::NothingRecorded { bytes_max: SMALL }));
+    assert_eq!(feed(1, long), Err(DumpError::NothingRecorded { max_bytes: SMALL }));
 
     let kept_again = (2..1_000).find(|&at| feed(at, Input::Tick).is_ok()).unwrap();
     assert_eq!(feed(kept_again + 1, Input::Tick), Ok(2));

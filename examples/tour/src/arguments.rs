@@ -44,7 +44,7 @@ impl Arguments {
             arg!(--fast "Do not pause before each act; the tour pauses only for people at a terminal"),
             arg!(--stay "Keep the cluster and its page running after the last act, until Ctrl-C"),
             arg!(--dumps <DIR> "Write a flight dump of each remaining node into DIR before the last act")
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(dump_directory),
         ]);
         let mut given = command.get_matches();
         Self {

@@ -167,7 +167,7 @@ async fn start(setup: &Setup, instances: Instances) -> Result<(Node, FaultContro
         .runtime(net);
     #[cfg(feature = "dumps")]
     let builder = match &setup.dumps {
-        Some(path) => builder.flight_recorder(FlightRecorder::new(path).bytes_max(RECORDED_BYTES)),
+        Some(path) => builder.flight_recorder(FlightRecorder::new(path).max_bytes(RECORDED_BYTES)),
         None => builder,
     };
     Ok((builder.start().await?, cut))

@@ -94,10 +94,10 @@ impl Bench {
         // Rebalancing would add its work to whatever another row measures.
         let at_once = Rebalance::Active { stable_for: Duration::ZERO };
         builder = builder.rebalance(if options.rebalances { at_once } else { Rebalance::Passive });
-        if let Some(max) = options.journal_bytes_max {
+        if let Some(max) = options.max_journal_bytes {
             builder = builder.configure(|config| {
-                config.journal_bytes_max = max;
-                config.all_journals_bytes_max = 8 * max;
+                config.max_journal_bytes = max;
+                config.max_all_journals_bytes = 8 * max;
             });
         }
         let mut faults = FaultControl::default();

@@ -26,7 +26,7 @@ pub(crate) struct Options {
     /// Whether the nodes use a transport that counts bytes and can be cut off.
     pub is_observed: bool,
     /// The size limit for journals, if it is not the default.
-    pub journal_bytes_max: Option<usize>,
+    pub max_journal_bytes: Option<usize>,
     /// Whether the nodes rebalance their children, without waiting for stable members.
     pub rebalances: bool,
 }

@@ -48,6 +48,7 @@ pub enum SetCredentialsError {
 /// [`Problem::InvalidCredentials`](crate::inspect::Problem::InvalidCredentials). The same applies
 /// once the certificate in the files has expired. A file can have 1 MiB.
 #[derive(Clone, Debug)]
+#[must_use = "it takes effect only in a `NodeBuilder`"]
 pub struct CredentialFiles {
     paths: Vec<PathBuf>,
     parse: fn(&[FileContent]) -> Result<Credentials, String>,

@@ -248,7 +248,7 @@ impl Node {
     /// timeout restarts whenever a child has moved, so a leave with many children can take longer.
     ///
     /// Each child stops on this node, and then starts on another node with its
-    /// [state](crate::manual::Actor::STATE). Up to [`moves_at_once`](crate::Config::moves_at_once)
+    /// [state](crate::manual::Actor::STATE). Up to [`max_concurrent_moves`](crate::Config::max_concurrent_moves)
     /// children move at a time, and the others keep running. The node runs until all states have
     /// arrived, until all connected members know that it leaves, and until another member has a
     /// copy of all data that this node stores for stopped nodes. The leave returns an error if a

@@ -416,7 +416,7 @@ impl NodeBuilder {
     ///
     /// let node = Node::builder("a").configure(|config| {
     ///     config.start_timeout = Duration::from_secs(60);
-    ///     config.backoff_max = Duration::from_secs(5);
+    ///     config.max_backoff = Duration::from_secs(5);
     /// });
     /// # drop(node);
     /// ```

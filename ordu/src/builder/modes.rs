@@ -58,7 +58,7 @@ impl NodeBuilder {
     /// a later voter set than the configuration, the node uses the stored set.
     ///
     /// A voter without a store can still grant leases.
-    pub fn voter_store(mut self, store: impl VoterStorage) -> Self {
+    pub fn voter_storage(mut self, store: impl VoterStorage) -> Self {
         self.voter_store = Some(Arc::new(store));
         self
     }
@@ -136,7 +136,7 @@ impl SupervisorConfig {
     /// # }
     /// ```
     pub fn with_quorum(name: impl Into<String>, quorum: Quorum) -> Self {
-        let mode = Mode::Stopping(quorum);
+        let mode = Mode::Quorum(quorum);
         let on_lease_expiry = OnLeaseExpiry::default();
         Self { name: name.into(), mode, on_lease_expiry }
     }

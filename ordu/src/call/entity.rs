@@ -16,11 +16,10 @@ use crate::call::deadlock;
 use crate::call::fence::{JobFence, check_write};
 use crate::call::options::CallOptions;
 use crate::call::shard::{self, KeysQuery, ShardRequest, malformed};
-use crate::encoding::{Data, encode};
+use crate::encoding::{Data, decode_own, encode};
 use crate::instance::current::{current_gate, current_process, is_entity_waiting};
 use crate::node::Node;
 use crate::node::call_ids::OpenId;
-use crate::node::decoder::decode_on;
 use crate::node::operation::{Operation, TIMEOUT};
 use crate::store::{Key, Shard};
 use crate::telemetry::observer::Fact;
@@ -73,7 +72,7 @@ pub(crate) fn operation<T: Data>(
         if let Query::Entity(Action::Delete) | Query::Fenced(Action::Delete, _) = query {
             check_write(&kind, "delete", matches!(query, Query::Fenced(..)))?;
         }
-        decode_on(&node, &perform(&node, kind, key, query, timeout).await?).map_err(malformed)
+        decode_own(&perform(&node, kind, key, query, timeout).await?).map_err(malformed)
     })
 }
 

@@ -117,7 +117,7 @@ impl<T> Log<T> {
     /// # Errors
     ///
     /// Fails with [`PositionError::Unknown`] if the log has never had the position.
-    pub fn truncate(&mut self, through: Position) -> Result<(), PositionError> {
+    pub fn truncate_through(&mut self, through: Position) -> Result<(), PositionError> {
         match self.header().continue_after(Some(through)) {
             Ok(through) => self.drop_through(through.number()),
             Err(PositionError::Truncated { .. }) => (),

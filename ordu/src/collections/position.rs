@@ -90,6 +90,7 @@ pub struct ParsePositionError(());
 
 /// Why a log cannot continue after a [`Position`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
 pub enum PositionError {
     /// The entry after the position has been truncated.
     #[error("the log has dropped its entries up to {through}; continue after that, or start anew")]

@@ -20,7 +20,7 @@ use crate::util::blocking::run_blocking;
 use crate::util::panics::catch_future;
 
 /// Durable storage for the decisions that a node makes as a voter: one record of a few hundred
-/// bytes. Pass the store to [`NodeBuilder::voter_store`](crate::NodeBuilder::voter_store).
+/// bytes. Pass the store to [`NodeBuilder::voter_storage`](crate::NodeBuilder::voter_storage).
 ///
 /// Each store belongs to one node id. Two nodes can hold the same lease if a voter starts with the
 /// store of another node, with an outdated copy of its own store, or without its store after a

@@ -34,6 +34,7 @@ struct FaultSource {
 
 /// What happens to one operation of a [`MemoryStore`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum Fault {
     /// The request and the answer each take this time.
     Delay(Duration),

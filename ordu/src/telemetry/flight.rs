@@ -44,7 +44,7 @@ use crate::util::blocking::run_blocking;
 pub struct FlightRecorder {
     directory: PathBuf,
     settings: RecorderSettings,
-    files_max: usize,
+    max_files: usize,
 }
 
 impl FlightRecorder {
@@ -53,13 +53,13 @@ impl FlightRecorder {
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         let directory = directory.into();
         let settings = RecorderSettings::default();
-        Self { directory, settings, files_max: 16 }
+        Self { directory, settings, max_files: 16 }
     }
 
     /// Sets the maximum memory for inputs and states, in bytes. Default: 8 MiB; at most 96 MiB, see
-    /// [`RecorderSettings::bytes_max`]. A dump file is about as large as this maximum.
-    pub fn bytes_max(mut self, bytes: usize) -> Self {
-        self.settings.bytes_max = bytes;
+    /// [`RecorderSettings::max_bytes`]. A dump file is about as large as this maximum.
+    pub fn max_bytes(mut self, bytes: usize) -> Self {
+        self.settings.max_bytes = bytes;
         self
     }
 
@@ -73,8 +73,8 @@ impl FlightRecorder {
     /// Sets the maximum number of dump files of this node. Default: 16. When this maximum is
     /// reached, the node still writes dumps after panics and on request, but not after conflicts.
     /// Delete files to make room.
-    pub fn files_max(mut self, files: usize) -> Self {
-        self.files_max = files;
+    pub fn max_files(mut self, files: usize) -> Self {
+        self.max_files = files;
         self
     }
 }
@@ -97,9 +97,9 @@ impl Flight {
         created_at: Time,
         runtime: Arc<dyn Runtime>,
     ) -> Self {
-        let FlightRecorder { directory, settings, files_max } = described;
+        let FlightRecorder { directory, settings, max_files } = described;
         let recorder = Recorder::new(config.clone(), seed, created_at, settings);
-        let files = Arc::new(DumpFiles { directory, stem: stem_of(&config.id), files_max });
+        let files = Arc::new(DumpFiles { directory, stem: stem_of(&config.id), max_files });
         Self { recorder, entity_trace: Arc::default(), files, runtime, last_conflict_dump: None }
     }
 
@@ -174,7 +174,7 @@ pub(crate) type DumpSender = oneshot::Sender<Result<PathBuf, DumpFlightError>>;
 struct DumpFiles {
     directory: PathBuf,
     stem: String,
-    files_max: usize,
+    max_files: usize,
 }
 
 impl DumpFiles {
@@ -200,8 +200,8 @@ impl DumpFiles {
         directories.recursive(true).create(&self.directory)?;
 
         let numbers = self.numbers()?;
-        if dump.reason == DumpReason::Conflict && self.files_max <= numbers.len() {
-            return Err(DumpFlightError::TooManyFiles { files_max: self.files_max });
+        if dump.reason == DumpReason::Conflict && self.max_files <= numbers.len() {
+            return Err(DumpFlightError::TooManyFiles { max_files: self.max_files });
         }
         let mut number = numbers.into_iter().max().unwrap_or(0);
         loop {
@@ -284,10 +284,10 @@ pub enum DumpFlightError {
         source: DumpError,
     },
     /// The directory holds the maximum number of dumps of this node. Delete some of the files.
-    #[error("the directory already holds {files_max} dumps of this node; delete some")]
+    #[error("the directory already holds {max_files} dumps of this node; delete some")]
     TooManyFiles {
         /// The configured limit on the number of files.
-        files_max: usize,
+        max_files: usize,
     },
     /// The dump file cannot be written. The node and its recorder continue.
     #[error("cannot write to the directory of the flight recorder: {source}")]
@@ -375,7 +375,7 @@ mod tests {
     #[tokio::test]
     async fn number_of_conflict_dumps_is_limited() {
         let directory = tempdir().unwrap();
-        let recorder = FlightRecorder::new(directory.path()).files_max(2);
+        let recorder = FlightRecorder::new(directory.path()).max_files(2);
         let (mut flight, machine) = flight("a", recorder);
         let minute = Flight::CONFLICT_INTERVAL;
         flight.handle_conflict(&machine, Time::ZERO);
@@ -393,7 +393,7 @@ mod tests {
         let path = dumped(&flight, &machine).await.unwrap();
         assert!(path.ends_with("a.000003.demand.flight"), "{}", path.display());
         let full = flight.files.write(&flight.recorder.dump(DumpReason::Conflict, None).unwrap());
-        assert!(matches!(full, Err(DumpFlightError::TooManyFiles { files_max: 2 })), "{full:?}");
+        assert!(matches!(full, Err(DumpFlightError::TooManyFiles { max_files: 2 })), "{full:?}");
         assert_eq!(dumps_in(&directory), [two[0], two[1], "a.000003.demand.flight"]);
     }
 

@@ -195,7 +195,7 @@ pub enum Problem {
     },
     /// Some children of one kind have failed on this node at least three times in a row, with or
     /// without a [budget](crate::Budget). A child has recovered once it has run for
-    /// [`Config::backoff_max`](crate::Config::backoff_max). The child that failed last comes first.
+    /// [`Config::max_backoff`](crate::Config::max_backoff). The child that failed last comes first.
     #[error(
         "{count} of the children of kind {kind:?} of supervisor {supervisor:?} keep failing on \
          this node, last {} ({reason}); remove the cause",
@@ -416,7 +416,7 @@ pub enum Problem {
         ahead_ms: i64,
     },
     /// The journal of this node is full, so the node refuses new children, names and metadata.
-    #[error("the journal of this node is full, with {max} bytes; raise journal_bytes_max")]
+    #[error("the journal of this node is full, with {max} bytes; raise max_journal_bytes")]
     JournalFull {
         /// The limit in bytes.
         max: usize,

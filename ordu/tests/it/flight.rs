@@ -74,7 +74,7 @@ async fn dump_fails_without_recorded_inputs() {
     node.abort().await;
 
     // A recorder without space has nothing to dump.
-    let recorder = FlightRecorder::new(tempdir().unwrap().path()).bytes_max(0);
+    let recorder = FlightRecorder::new(tempdir().unwrap().path()).max_bytes(0);
     let node = isolated_node().flight_recorder(recorder).start().await.unwrap();
     let error = node.admin().dump_flight().await.unwrap_err();
     assert!(matches!(error, DumpFlightError::NothingRecorded { .. }), "{error:?}");

@@ -306,7 +306,7 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
 
 #[tokio::test(start_paused = true)]
 async fn full_journal_is_reported_until_it_has_room() {
-    let a = started(Network::new().node("a").configure(|of| of.journal_bytes_max = 1 << 20)).await;
+    let a = started(Network::new().node("a").configure(|of| of.max_journal_bytes = 1 << 20)).await;
     let registry = a.registry("default");
     let mut count = 0;
     while registry.put_meta(format!("key/{count}"), vec![7; 60_000]).await.is_ok() {

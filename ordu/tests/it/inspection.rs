@@ -15,7 +15,7 @@ async fn state_is_shown_only_within_its_rules() {
     let function = idle(&a).await;
     for (node, process) in [(&b, &puppet), (&b, &function), (&a, &function), (&b, &function)] {
         let seen = node.admin().inspect_process(process).await.unwrap();
-        assert_eq!(seen.no_state, Some(NoState::Hidden));
+        assert_eq!(seen.state, Err(NoState::Hidden));
     }
     let cases = [
         ("panic".to_owned(), Some(NoState::Panicked)),
@@ -24,10 +24,10 @@ async fn state_is_shown_only_within_its_rules() {
     ];
     for (text, no_state) in cases {
         a.handle::<Puppet>(&puppet).show(text.clone()).await.unwrap();
-        let expected = (no_state.is_none().then_some(text), no_state);
+        let expected = no_state.map_or(Ok(text), Err);
         for node in [&a, &b] {
             let seen = node.admin().inspect_process(&puppet).await.unwrap();
-            assert_eq!((seen.state, seen.no_state), expected);
+            assert_eq!(seen.state, expected);
         }
     }
     assert_eq!(b.stats().calls, 0, "an inspection is no call");
@@ -47,7 +47,7 @@ async fn stuck_process_shows_its_mailbox() {
         pass(2).await;
     }
     let seen = b.admin().inspect_process(&puppet).await.unwrap();
-    assert_eq!((seen.mailbox_len, seen.no_state), (2, Some(NoState::Busy)));
+    assert_eq!((seen.mailbox_len, seen.state), (2, Err(NoState::Busy)));
     assert_eq!(seen.mailbox_age.as_secs_f64().round(), 4.0);
     let stats = a.stats().processes["puppet"];
     assert_eq!((stats.count, stats.messages, stats.mailbox_len_max), (1, 2, 2));
@@ -55,7 +55,7 @@ async fn stuck_process_shows_its_mailbox() {
 
     // The question overtakes the unread messages when the current one ends.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    assert_eq!(b.admin().inspect_process(&puppet).await.unwrap().state.as_deref(), Some("7"));
+    assert_eq!(b.admin().inspect_process(&puppet).await.unwrap().state.as_deref(), Ok("7"));
 }
 
 #[tokio::test(start_paused = true)]

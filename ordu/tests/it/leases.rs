@@ -64,7 +64,7 @@ impl Bank {
             .node(name)
             .kind_fn("ledger", move |cx| work(Arc::clone(&polls), cx))
             .voters(voters)
-            .voter_store(Disk(VoterFile::new(self.disks.path().join(name))))
+            .voter_storage(Disk(VoterFile::new(self.disks.path().join(name))))
             .supervisor(SupervisorConfig::exclusive("pay"))
             .rebalance(Rebalance::Passive)
     }

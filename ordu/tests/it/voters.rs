@@ -112,7 +112,7 @@ async fn children_run_while_enough_nodes_are_up() {
     let refusal = StartChildError::NoQuorum { up: 1, of: 2, child: None };
     assert_eq!(ensure().await.unwrap_err(), refusal);
     let view = carts.quorum().await.unwrap();
-    assert_eq!((view.mode, view.may_run), (Mode::Stopping(Quorum::Voters), false));
+    assert_eq!((view.mode, view.may_run), (Mode::Quorum(Quorum::Voters), false));
 
     let b = started(node("b").seeds(["a"])).await;
     wait_until("a quorum", async || carts.quorum().await.unwrap().may_run).await;

@@ -67,7 +67,7 @@ const PROMISES: &[Promise] = &[
         .says("a node that knows of a leave acknowledges it, so that the leave ends in time"),
     promise("L17", Liveness, "ordu_core::Replicas")
         .says("without a fault or a leave no write times out"),
-    promise("L18", Liveness, "ordu_core::Mode::Stopping")
+    promise("L18", Liveness, "ordu_core::Mode::Quorum")
         .says("nodes agree on their quorum, as its rule says, and without one no child runs"),
     promise("S1", Safety, "ordu_core::crdt::JournalCopy")
         .says("the copy of a journal on a node only grows, until the node forgets it"),

@@ -77,6 +77,7 @@ impl fmt::Display for Violation {
 
 /// The kind of a promise. Each kind has its own exit code.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Class {
     /// A node panicked.
     Panic,

@@ -87,9 +87,10 @@ impl Machines {
 impl Harness for Machines {
     type Node = SimulatedNode;
 
-    fn start(&mut self, config: Config, app: TestApp) -> (SimulatedNode, Address) {
+    fn start(&mut self, mut config: Config, app: TestApp) -> (SimulatedNode, Address) {
         let host = Host::new(self.lab.hosts().last().map_or(1, |last| last.number() + 1));
-        let node = self.boot(host, Config { address: address(host), ..config }, app);
+        config.address = address(host);
+        let node = self.boot(host, config, app);
         self.set_links(|_, _| self.is_cut);
         (node, address(host))
     }

@@ -189,14 +189,12 @@ impl EmbeddedRun<'_> {
     }
 
     fn boot(&mut self, host: Host) {
-        let config = Config {
-            seeds: self.plan.hosts().filter(|_| host != N1).map(address).collect(),
-            may_create_cluster: host == N1,
-            kinds: vec![TestApp::KIND.into()],
-            voters: Some(Voters::new(self.plan.hosts().map(Host::id))),
-            modes: [(Scope::named(EXCLUSIVE), Mode::Exclusive)].into(),
-            ..Config::new(host.id(), address(host))
-        };
+        let mut config = Config::new(host.id(), address(host));
+        config.seeds = self.plan.hosts().filter(|_| host != N1).map(address).collect();
+        config.may_create_cluster = host == N1;
+        config.kinds = vec![TestApp::KIND.into()];
+        config.voters = Some(Voters::new(self.plan.hosts().map(Host::id)));
+        config.modes = [(Scope::named(EXCLUSIVE), Mode::Exclusive)].into();
         let app = TestApp::new(host.id(), self.history.clone(), madsim::time::advance);
         self.nodes.insert(host, self.machines.boot(host, config, app));
     }

@@ -77,8 +77,8 @@ fn read_case(bytes: &[u8]) -> (Config, Duration) {
         &mut config.clock_tolerance,
         &mut config.start_timeout,
         &mut config.tuning.conflict_grace,
-        &mut config.backoff_min,
-        &mut config.backoff_max,
+        &mut config.min_backoff,
+        &mut config.max_backoff,
     ] {
         *duration = bytes.duration(*duration);
     }
@@ -87,7 +87,7 @@ fn read_case(bytes: &[u8]) -> (Config, Duration) {
             usize::try_from(bytes.boundary_number()).unwrap_or(usize::MAX);
     }
     config.tuning.delta_entries_max = bytes.limit(config.tuning.delta_entries_max);
-    config.delta_bytes_max = bytes.limit(config.delta_bytes_max);
+    config.max_delta_bytes = bytes.limit(config.max_delta_bytes);
     (config, bytes.duration(Duration::from_secs(1)))
 }
 
@@ -98,7 +98,7 @@ fn expected(config: &Config) -> Result<(), ConfigError> {
     let times = [
         ("heartbeat_interval", config.heartbeat_interval),
         ("digest_interval", config.tuning.digest_interval),
-        ("backoff_min", config.backoff_min),
+        ("min_backoff", config.min_backoff),
     ];
     if let Some((what, _)) = times.into_iter().find(|(_, time)| ns(*time) < 1_000_000) {
         return Err(ConfigError::Zero { what });
@@ -108,7 +108,7 @@ fn expected(config: &Config) -> Result<(), ConfigError> {
     }
     for (what, value, max) in [
         ("delta_entries_max", config.tuning.delta_entries_max, DELTA_ENTRIES_MAX),
-        ("delta_bytes_max", config.delta_bytes_max, DELTA_BYTES_MAX),
+        ("max_delta_bytes", config.max_delta_bytes, DELTA_BYTES_MAX),
     ] {
         match value {
             0 => return Err(ConfigError::Zero { what }),
@@ -142,8 +142,10 @@ impl Pair {
     fn new(config: &Config) -> Self {
         let now = Time::from_millis(1);
         let nodes = [0, 1].map(|index| {
-            let seeds = vec![address(1 - index)];
-            let config = Config { id: id(index), address: address(index), seeds, ..config.clone() };
+            let mut config = config.clone();
+            config.id = id(index);
+            config.address = address(index);
+            config.seeds = vec![address(1 - index)];
             Node::new(config, index as u64, now)
         });
         Self { now, nodes, has_session: false, joined: 0 }

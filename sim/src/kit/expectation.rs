@@ -22,6 +22,7 @@ type Condition = Arc<dyn Fn(&Moment<'_>) -> Result<(), String> + Send + Sync>;
 
 /// A condition that every run of a simulation must meet.
 #[derive(Clone)]
+#[must_use = "it checks nothing until `Simulation::expect` gets it"]
 pub struct Expectation {
     label: String,
     sort: Sort,
@@ -49,7 +50,6 @@ impl Expectation {
     /// # Panics
     ///
     /// Panics for the other expectations, which have no time limit.
-    #[must_use]
     pub fn within(mut self, limit: Duration) -> Self {
         match &mut self.sort {
             Sort::Eventually(_, within)
@@ -70,7 +70,6 @@ impl Expectation {
     ///
     /// Panics for [`always`], [`eventually`], [`consistent_views`] and [`deterministic`], which
     /// know no kinds.
-    #[must_use]
     pub fn except<P: Actor>(mut self) -> Self {
         let is_general =
             matches!(self.sort, Sort::Always(_) | Sort::Eventually(..) | Sort::Deterministic);

@@ -21,6 +21,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// A kind of fault that occurs at random places, for random durations.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
 pub enum RandomFault {
     /// Links are cut for 0.1 to 60 s, in any [`Topology`](crate::Topology).
     Partitions,

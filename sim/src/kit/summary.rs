@@ -118,7 +118,7 @@ impl fmt::Display for Summary {
             write!(f, ", outside effects: {effects}, failed requests: {failed_requests}")?;
         }
         if 0 < unjudged_entities {
-            write!(f, "; linearizable() could not judge {unjudged_entities} entities")?;
+            write!(f, "; linearizable() could not judge {unjudged_entities} of the entities")?;
         }
         if 0 < unjudged_merges {
             write!(f, "; lossless_merges() could not judge {unjudged_merges} of the merges")?;

@@ -340,6 +340,7 @@ pub enum ProcessRef {
 
 /// A fault that begins or ends.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Fault {
     /// Kills a node's process. Its machine refuses connections.
     Kill(Host),

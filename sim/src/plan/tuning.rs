@@ -27,16 +27,16 @@ pub struct Tuning {
     pub forget_after_ms: u64,
     /// `conflict_grace` of `Config::tuning`.
     pub conflict_grace_ms: u64,
-    /// [`Config::backoff_max`].
+    /// [`Config::max_backoff`].
     pub backoff_max_ms: u64,
     /// `starts_at_once` of `Config::tuning`.
     pub starts_at_once: usize,
     /// `delta_entries_max` of `Config::tuning`.
     #[serde(default = "entries_max")]
     pub delta_entries_max: usize,
-    /// [`Config::delta_bytes_max`].
+    /// [`Config::max_delta_bytes`].
     #[serde(default = "bytes_max")]
-    pub delta_bytes_max: usize,
+    pub max_delta_bytes: usize,
     /// `heartbeat_rows` of `Config::tuning`, unless it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_rows: Option<usize>,
@@ -110,7 +110,7 @@ impl Tuning {
             backoff_max_ms: 30_000,
             starts_at_once: 1_000,
             delta_entries_max: DELTA_ENTRIES_MAX,
-            delta_bytes_max: DELTA_BYTES_MAX,
+            max_delta_bytes: DELTA_BYTES_MAX,
             heartbeat_rows: None,
             max_children: None,
             moves: None,
@@ -128,7 +128,7 @@ impl Tuning {
         let random = &mut Random::new(seed ^ 0x11b1_7ed0);
         if random.below(2) != 0 {
             self.delta_entries_max = one_of(&[1, 2, 7, DELTA_ENTRIES_MAX], random);
-            self.delta_bytes_max = one_of(&[1, 100, 1_000, DELTA_BYTES_MAX], random);
+            self.max_delta_bytes = one_of(&[1, 100, 1_000, DELTA_BYTES_MAX], random);
         }
         // Most children run on another node than the preferred one, or not at all.
         let random = &mut Random::new(seed ^ 0xf111_ed00);
@@ -155,16 +155,16 @@ impl Tuning {
         config.tuning.digest_interval = Duration::from_millis(self.digest_interval_ms);
         config.forget_after = Duration::from_millis(self.forget_after_ms);
         config.tuning.conflict_grace = Duration::from_millis(self.conflict_grace_ms);
-        config.backoff_max = Duration::from_millis(self.backoff_max_ms);
+        config.max_backoff = Duration::from_millis(self.backoff_max_ms);
         config.tuning.starts_at_once = self.starts_at_once;
         config.tuning.delta_entries_max = self.delta_entries_max;
-        config.delta_bytes_max = self.delta_bytes_max;
+        config.max_delta_bytes = self.max_delta_bytes;
         config.tuning.heartbeat_rows = self.heartbeat_rows.unwrap_or(config.tuning.heartbeat_rows);
         config.max_children = self.max_children;
         config.rebalance = Rebalance::Passive;
         if let Some((at_once, ms)) = self.moves {
             config.rebalance = Rebalance::Active { stable_for: Duration::from_millis(ms) };
-            config.moves_at_once = at_once;
+            config.max_concurrent_moves = at_once;
         }
         if let Some(leases) = self.leases {
             config.voters = Some(leases.voters());
@@ -173,7 +173,7 @@ impl Tuning {
         }
         if let Some(quorum) = self.quorum {
             config.voters = Some(Leases::usual().voters());
-            config.modes.insert(scope(), Mode::Stopping(quorum));
+            config.modes.insert(scope(), Mode::Quorum(quorum));
         }
     }
 }

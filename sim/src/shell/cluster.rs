@@ -526,9 +526,9 @@ impl Site {
 fn apply(event: NameEvent, known: &mut BTreeMap<Name, Holder>) {
     match event {
         NameEvent::Snapshot { names, .. } => *known = names.into_iter().collect(),
-        NameEvent::Registered { name, found }
-        | NameEvent::Moved { name, found, .. }
-        | NameEvent::Updated { name, found } => drop(known.insert(name, found)),
+        NameEvent::Registered { name, holder }
+        | NameEvent::Moved { name, holder, .. }
+        | NameEvent::Updated { name, holder } => drop(known.insert(name, holder)),
         NameEvent::Freed { name, .. } => drop(known.remove(&name)),
         other => unreachable!("unknown event {other:?}"),
     }

@@ -21,7 +21,7 @@ pub(crate) struct Recording {
 impl Recording {
     pub(crate) fn new(config: Config, seed: u64, started_at: Time) -> Self {
         // The replay compares outputs, so it needs the real payloads.
-        let settings = RecorderSettings { bytes_max: BYTES_MAX, payloads: Payloads::Kept };
+        let settings = RecorderSettings { max_bytes: BYTES_MAX, payloads: Payloads::Kept };
         let recorder = Recorder::new(config, seed, started_at, settings);
         Self { recorder, outputs: VecDeque::new(), is_handling_input: false }
     }

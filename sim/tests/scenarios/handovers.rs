@@ -355,7 +355,8 @@ fn leave_moves_few_children_at_once_for_as_long_as_it_makes_progress() {
     for seed in seeds(4) {
         let slow = Behaviour::counter().stopping_in(secs(4));
         let builder = World::builder(seed, 2).kind("slow", slow);
-        let mut world = before_n2_starts(builder.configure(|_, config| config.moves_at_once = 2));
+        let mut world =
+            before_n2_starts(builder.configure(|_, config| config.max_concurrent_moves = 2));
         let children = start_counters(&mut world, "slow", 20);
         world.start(N2);
         wait(&mut world, LONG, World::all_know_each_other);
@@ -405,7 +406,7 @@ fn leave_waits_until_its_loser_is_merged() {
 fn state_outlives_a_lost_quorum() {
     for seed in seeds(4) {
         let builder = World::builder(seed, 2).configure(|_, config| {
-            config.modes.insert(scope(), Mode::Stopping(Quorum::Voters));
+            config.modes.insert(scope(), Mode::Quorum(Quorum::Voters));
             config.voters = Some(Voters::new([N1.id(), N2.id()]));
         });
         let mut world = builder.joined();

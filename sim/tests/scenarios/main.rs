@@ -128,7 +128,7 @@ fn cart() -> ChildSpec {
 
 /// Makes a node move its children, `at_once` at a time, once the members are `stable_for` a while.
 fn rebalance(config: &mut Config, at_once: usize, stable_for: Duration) {
-    config.moves_at_once = at_once;
+    config.max_concurrent_moves = at_once;
     config.rebalance = Rebalance::Active { stable_for };
 }
 

@@ -12,7 +12,7 @@ const STOP_TIMEOUT: Duration = secs(5);
 fn builder(seed: u64, hosts: u16, quorum: Quorum) -> WorldBuilder {
     World::builder(seed, hosts).configure(move |_, config| {
         config.voters = Some(Voters::new((1..=hosts).map(|number| Host::new(number).id())));
-        config.modes.insert(scope(), Mode::Stopping(quorum));
+        config.modes.insert(scope(), Mode::Quorum(quorum));
     })
 }
 
@@ -216,7 +216,7 @@ fn nodes_with_different_quorum_rules_cannot_join() {
         let rule = |host| if host == N1 { Quorum::Uniform } else { Quorum::Voters };
         let configure = move |host, config: &mut Config| {
             config.voters = Some(Voters::new([N1.id(), N2.id()]));
-            config.modes.insert(scope(), Mode::Stopping(rule(host)));
+            config.modes.insert(scope(), Mode::Quorum(rule(host)));
         };
         let mut world = World::builder(seed, 2).configure(configure).build();
         world.run_for(LONG);

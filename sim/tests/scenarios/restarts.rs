@@ -26,7 +26,7 @@ fn any_node_can_restart_a_child() {
 /// A restart does not wait for the backoff, and resets the budget.
 #[test]
 fn restart_skips_the_backoff() {
-    let slow = |_, config: &mut Config| config.backoff_min = secs(20);
+    let slow = |_, config: &mut Config| config.min_backoff = secs(20);
     for seed in seeds(5) {
         let fails = Behaviour::fails_on(&[2, 3, 4, 5, 6]);
         let mut world = World::builder(seed, 2).kind("fails", fails).configure(slow).joined();

@@ -83,10 +83,10 @@ fn older_holder_wins_name_conflict() {
         assert_eq!(name.as_bytes(), b"throne");
         let moved = loop {
             let event = names.next().await.unwrap();
-            if let NameEvent::Moved { name, from, found, loss } = event
+            if let NameEvent::Moved { name, from, holder, reason } = event
                 && name.as_bytes() == b"throne"
             {
-                break (from, found.process, loss);
+                break (from, holder.process, reason);
             }
         };
         assert_eq!(moved, (loser, winner, DeletionReason::LostConflict));

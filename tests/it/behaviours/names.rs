@@ -64,8 +64,10 @@ fn only_holder_can_unregister_its_names() {
         let _snapshot = events.next().await;
         c.registry("carts").unregister("cart/2", &mine).await.unwrap();
         assert_eq!(c.registry("carts").lookup("cart/2"), None);
-        let Some(NameEvent::Freed { loss, .. }) = events.next().await else { panic!("not freed") };
-        assert_eq!(loss, DeletionReason::Unregistered);
+        let Some(NameEvent::Freed { reason, .. }) = events.next().await else {
+            panic!("not freed")
+        };
+        assert_eq!(reason, DeletionReason::Unregistered);
         let fits = |name: &Name, _: &ordu::registry::Holder| name.as_bytes().starts_with(b"cart/");
         let freed = a.registry("carts").unregister_matching(&mine, fits).await.unwrap();
         assert!(freed.contains(&Name::new("cart/1").unwrap()), "{freed:?}");
@@ -205,13 +207,13 @@ fn names_are_freed_when_their_process_ends() {
         for mut names in listeners {
             let first = names.next().await.unwrap();
             assert_eq!(first, NameEvent::Snapshot { names: vec![], missed: 0 });
-            let Some(NameEvent::Registered { name: taken, found }) = names.next().await else {
+            let Some(NameEvent::Registered { name: taken, holder }) = names.next().await else {
                 panic!("unexpected event")
             };
-            assert_eq!((taken, found.process), (name(), process.clone()));
-            let loss = DeletionReason::Ended;
+            assert_eq!((taken, holder.process), (name(), process.clone()));
+            let reason = DeletionReason::Ended;
             let process = process.clone();
-            let freed = NameEvent::Freed { name: name(), process, loss };
+            let freed = NameEvent::Freed { name: name(), process, reason };
             assert_eq!(names.next().await, Some(freed));
         }
     });

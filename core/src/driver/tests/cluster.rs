@@ -17,7 +17,7 @@ use crate::testing::network::{Network, Signal};
 use crate::types::Role;
 use crate::wire::{Plane, decode_frame, plane_of};
 
-/// The value of `journal_bytes_max` on the correct nodes `a` and `b`.
+/// The value of `max_journal_bytes` on the correct nodes `a` and `b`.
 pub(super) const LIMIT: usize = 1 << 20;
 
 const NODES: [&str; 2] = ["a", "b"];
@@ -106,8 +106,8 @@ impl Cluster {
             config.seeds.extend(Address::new("a").ok().filter(|_| node != "a"));
             config.kinds = ["cart".into(), "crash".into()].into();
             config.voters = Some(Voters { epoch: 2, ..Voters::new(NODES.map(id)) });
-            config.journal_bytes_max = LIMIT;
-            config.all_journals_bytes_max = 7 * LIMIT;
+            config.max_journal_bytes = LIMIT;
+            config.max_all_journals_bytes = 7 * LIMIT;
             configure(&mut config);
             network.add(number, id(node), PlanesHost::new(config, number as u64 + 1));
         }

@@ -111,7 +111,7 @@ const SIZES: &[Row] = &[
             c.send(Message::Delta(delta(&of, 0, 1, vec![large])));
         }
         assert!((6 * LIMIT..=7 * LIMIT).contains(&foreign_bytes(c, "a")));
-        assert!(c.seen.refusals[0].contains("all_journals_bytes_max"), "{:?}", c.seen.refusals);
+        assert!(c.seen.refusals[0].contains("max_all_journals_bytes"), "{:?}", c.seen.refusals);
         for number in 0..16 {
             c.request("a", Command::Evict { node: id(&format!("n{number}")), at_once: true });
         }
@@ -250,7 +250,7 @@ fn oversized_journals() {
 
 #[test]
 fn full_journal_accepts_writes_after_a_deletion() {
-    let mut c = Cluster::new(|config: &mut Config| config.journal_bytes_max = 1);
+    let mut c = Cluster::new(|config: &mut Config| config.max_journal_bytes = 1);
     let register = |c: &mut Cluster, number: usize| {
         let reply = c.request("a", c.register(&format!("{number}"), bytes(VALUE_BYTES_MAX)));
         matches!(reply, Reply::Write(Ok(_)))

@@ -93,8 +93,8 @@ const CHILDREN: &[Row] = &[
         *c = Cluster::new(|config| {
             config.tuning.digest_interval = Duration::MAX;
             config.forget_after = Duration::MAX;
-            config.backoff_min = Duration::MAX;
-            config.backoff_max = Duration::MAX;
+            config.min_backoff = Duration::MAX;
+            config.max_backoff = Duration::MAX;
         });
         c.write_spec("job", ChildSpec::new("crash", ""));
         c.run_for(3 * SECOND);

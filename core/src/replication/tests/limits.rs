@@ -54,7 +54,7 @@ fn has_all_journals(world: &World) -> bool {
 #[test]
 fn joiner_copies_all_journals_with_bounded_bytes_in_flight() {
     let mut world = joining();
-    world[1].settings.journal_bytes_max = 1 << 20;
+    world[1].settings.max_journal_bytes = 1 << 20;
     while !world.in_flight.is_empty() {
         world.deliver(0);
         world.flush_all();
@@ -129,7 +129,7 @@ fn full_journal_keeps_no_tombstones_for_down_members() {
     world.put(0, "cart", "1");
     world.delete(0, "cart");
     for (room, tombstones) in [(1, 1), (0, 0)] {
-        world[0].settings.journal_bytes_max = world[0].own_size() + room;
+        world[0].settings.max_journal_bytes = world[0].own_size() + room;
         world.run(3 * SECOND);
         assert_eq!(world.copy(0).tombstone_count(), tombstones);
     }

@@ -289,7 +289,7 @@ impl Runs {
             instance.failures = 0;
         }
         let doublings = instance.failures.min(20);
-        let wait = config.backoff_min.saturating_mul(1 << doublings).min(config.backoff_max);
+        let wait = config.min_backoff.saturating_mul(1 << doublings).min(config.max_backoff);
         instance.failures = instance.failures.saturating_add(1);
         let child = instance.key.1;
         let backoff = context.random.jittered(wait);

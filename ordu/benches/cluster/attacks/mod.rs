@@ -16,7 +16,7 @@ use crate::protocol::{Options, Request, id};
 /// How long each attack lasts. This is longer than the failure timeout.
 const DURATION: Duration = Duration::from_secs(5);
 
-/// The value of `journal_bytes_max` on both nodes, and an eighth of `all_journals_bytes_max`. It is
+/// The value of `max_journal_bytes` on both nodes, and an eighth of `max_all_journals_bytes`. It is
 /// low, so that an attack reaches the limits.
 const JOURNAL_BYTES_MAX: usize = 16 << 20;
 
@@ -38,7 +38,7 @@ pub(crate) const ATTACKS: [(&str, Option<Attack>, &str); 13] = [
 ];
 
 pub(crate) fn print_table(is_chosen: impl Fn(&str) -> bool) {
-    println!("{DURATION:?} for each attack; journal_bytes_max = {} MiB\n", JOURNAL_BYTES_MAX >> 20);
+    println!("{DURATION:?} for each attack; max_journal_bytes = {} MiB\n", JOURNAL_BYTES_MAX >> 20);
     println!("| attack | the attacker | peak memory | CPU | failed calls | the victim |");
     println!("|---|---|---|---|---|---|");
     for (name, attack, action) in ATTACKS.into_iter().filter(|attack| is_chosen(attack.0)) {
@@ -49,7 +49,7 @@ pub(crate) fn print_table(is_chosen: impl Fn(&str) -> bool) {
 /// Runs an attack against a new cluster, and returns the measured cells of its row.
 fn measure(attack: Option<Attack>) -> String {
     let secret = random_secret();
-    let options = Options { journal_bytes_max: Some(JOURNAL_BYTES_MAX), ..Options::default() };
+    let options = Options { max_journal_bytes: Some(JOURNAL_BYTES_MAX), ..Options::default() };
     let cluster = Cluster::start_with(2, Channel::Noise(secret.clone()), options);
     let [victim, caller] = &cluster.nodes[..] else { panic!("the cluster has two nodes") };
     let calls = |duration| caller.ask::<(usize, usize)>(&Request::CallFor { to: id(0), duration });

@@ -3,7 +3,6 @@
 mod drain;
 pub(crate) mod survey;
 pub(crate) mod tools;
-mod versions;
 
 use std::collections::BTreeSet;
 
@@ -17,7 +16,6 @@ pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, Voter
 use ordu_transport_tcp::Credentials;
 
 pub use crate::api::admin::drain::DrainError;
-pub use crate::api::admin::versions::VersionReport;
 pub use crate::api::credentials::SetCredentialsError;
 use crate::api::credentials::replace_credentials;
 pub use crate::collections::stored::StoredCollection;
@@ -25,7 +23,7 @@ use crate::engine::mail::Mail;
 pub use crate::entity::admin::{
     Backlog, EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, KindDeletion,
     MethodCall, PublicMethod, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState,
-    StoredTimer,
+    StoredTimer, VersionReport,
 };
 pub use crate::entity::copy::{Copied, CopyError, copy_store};
 use crate::node::Node;
@@ -143,7 +141,7 @@ impl Admin {
     /// is a voter. Default timeout: 30 s.
     ///
     /// A majority of the old voters and a majority of the new voters must store the change
-    /// ([`NodeBuilder::voter_store`](crate::NodeBuilder::voter_store)). A change of the voters ends
+    /// ([`NodeBuilder::voter_storage`](crate::NodeBuilder::voter_storage)). A change of the voters ends
     /// no lease. The next change must wait until all leases of the previous voters have expired,
     /// which takes about 5 s by default.
     ///

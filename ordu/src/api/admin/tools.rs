@@ -9,7 +9,6 @@ use serde::Serialize;
 
 use crate::api::admin::Admin;
 use crate::api::admin::survey::{self, MemberReport};
-use crate::api::admin::versions::{Sweeper, VersionReport};
 use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::route::Route;
@@ -17,7 +16,6 @@ use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own};
 use crate::entity::admin::EntityAdmin;
 use crate::entity::lost_writes;
-use crate::entity::sweep::Sweep;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
 use crate::node::decoder::take_with;
 use crate::node::operation::{Operation, QueryError, TIMEOUT};
@@ -38,9 +36,7 @@ pub struct Inspection {
     pub mailbox_age: Duration,
     /// The result of [`Process::inspect`](crate::Process::inspect): up to 64 KiB of text that
     /// should be JSON. The node does not check the syntax.
-    pub state: Option<String>,
-    /// Why `state` is `None`.
-    pub no_state: Option<NoState>,
+    pub state: Result<String, NoState>,
 }
 
 impl Admin {
@@ -62,9 +58,8 @@ impl Admin {
             let (mailbox_len, mailbox_age) = ask(&route, ASK_MAILBOX, timeout).await?;
             let timeout = STATE_TIMEOUT.min(deadline.since(node.runtime().now()));
             let state = ask(&route, ASK_STATE, timeout).await;
-            let state: Result<String, NoState> = state.unwrap_or(Err(NoState::Busy));
-            let no_state = state.as_ref().err().cloned();
-            Ok(Inspection { mailbox_len, mailbox_age, state: state.ok(), no_state })
+            let state = state.unwrap_or(Err(NoState::Busy));
+            Ok(Inspection { mailbox_len, mailbox_age, state })
         })
     }
 
@@ -78,39 +73,6 @@ impl Admin {
     pub fn survey(&self) -> Operation<BTreeMap<NodeId, Option<MemberReport>>> {
         let node = self.node.clone();
         Operation::new((), TIMEOUT, |(), timeout| async move { survey::run(&node, timeout).await })
-    }
-
-    /// Counts the stored entities of `kind` by their versions, while the cluster serves.
-    ///
-    /// The operation visits 32 entities at a time. Each runs a turn on its node, and one more for
-    /// each further 1,000 entries or 256 KiB in its maps and logs. Calls run between these turns.
-    /// A sleeping entity wakes, runs its hooks, and sleeps again.
-    ///
-    /// The operation follows moves and failovers. It has no timeout of its own, and ends when its
-    /// future is dropped. It can miss an entity or an entry that begins meanwhile. It does not read
-    /// the arguments that timers keep.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this node has stopped, if no node runs the kind, or if the store has been
-    /// unavailable for three minutes. The report names each other failure with its entity.
-    pub async fn count_versions(&self, kind: &str) -> Result<VersionReport, CallError> {
-        Sweeper::new(&self.node, kind, Sweep { rewrites: false, from: None }).run().await
-    }
-
-    /// Like [`count_versions`](Self::count_versions), but each entity first commits its state and
-    /// its entries in the versions of its node's release, and without their removed fields. So run
-    /// this when all nodes have that release.
-    ///
-    /// An entity that has that form already writes nothing, so the operation can be repeated. A
-    /// [`Versioned`](macro@crate::Versioned) value stays in the previous version while its
-    /// `downgrade` loses nothing.
-    ///
-    /// # Errors
-    ///
-    /// Fails like `count_versions`. The entities that it has reached stay rewritten.
-    pub async fn rewrite_entities(&self, kind: &str) -> Result<VersionReport, CallError> {
-        Sweeper::new(&self.node, kind, Sweep { rewrites: true, from: None }).run().await
     }
 
     /// Returns the failed messages to the entities of this node, the oldest first: up to 64 for
@@ -139,6 +101,7 @@ impl Admin {
     }
 
     /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.
+    #[doc(hidden)]
     pub fn entity_stats(&self) -> EntityStats {
         self.node.entity_store().stats()
     }
@@ -173,6 +136,7 @@ impl Admin {
     ///
     /// The node handles no inputs during the call, so `read` must be quick. It can still run
     /// after a timeout. If `read` panics, the node stops.
+    #[doc(hidden)]
     pub fn with_machine<T: Send + 'static>(
         &self,
         read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
@@ -205,6 +169,7 @@ impl Admin {
     ///
     /// Read the number before the view. The view needs no second reading while the number stays
     /// the same.
+    #[doc(hidden)]
     pub fn view_version(&self) -> u64 {
         self.node.view().changes()
     }

@@ -26,8 +26,7 @@ pub struct NameEvents {
     snapshot: Option<NameEvent>,
 }
 
-/// An event of a [`NameEvents`]. `found` is the current holder of the name, and `loss` says how the
-/// previous holder lost it.
+/// An event of [`NameEvents`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum NameEvent {
@@ -44,7 +43,7 @@ pub enum NameEvent {
         /// The name, which is unique within the registry.
         name: Name,
         /// What a lookup of the name returns now.
-        found: Holder,
+        holder: Holder,
     },
     /// A name moved from one process to another, after a restart, a failover or a conflict.
     Moved {
@@ -53,16 +52,16 @@ pub enum NameEvent {
         /// The previous holder.
         from: ProcessId,
         /// What a lookup of the name returns now.
-        found: Holder,
+        holder: Holder,
         /// Why the previous holder lost the name.
-        loss: DeletionReason,
+        reason: DeletionReason,
     },
     /// The value of a name has changed, or the child that holds it, but not the process.
     Updated {
         /// The name, which is unique within the registry.
         name: Name,
         /// What a lookup of the name returns now.
-        found: Holder,
+        holder: Holder,
     },
     /// The name of `process` became free, or is hidden because the node of that process is down.
     Freed {
@@ -71,7 +70,7 @@ pub enum NameEvent {
         /// The previous holder.
         process: ProcessId,
         /// Why the previous holder lost the name.
-        loss: DeletionReason,
+        reason: DeletionReason,
     },
 }
 
@@ -122,17 +121,19 @@ impl NameEvents {
         if scope != self.scope || version <= self.version {
             return None;
         }
-        let loss = loss.unwrap_or(DeletionReason::Ended);
+        let reason = loss.unwrap_or(DeletionReason::Ended);
         match (before, after) {
             (None, None) => None,
-            (None, Some(holder)) => Some(NameEvent::Registered { name, found: holder }),
-            (Some(holder), None) => Some(NameEvent::Freed { name, process: holder.process, loss }),
+            (None, Some(holder)) => Some(NameEvent::Registered { name, holder }),
+            (Some(holder), None) => {
+                Some(NameEvent::Freed { name, process: holder.process, reason })
+            }
             (Some(before), Some(holder)) if before == holder => None,
             (Some(before), Some(holder)) if before.process == holder.process => {
-                Some(NameEvent::Updated { name, found: holder })
+                Some(NameEvent::Updated { name, holder })
             }
             (Some(before), Some(holder)) => {
-                Some(NameEvent::Moved { name, from: before.process, found: holder, loss })
+                Some(NameEvent::Moved { name, from: before.process, holder, reason })
             }
         }
     }
@@ -180,10 +181,10 @@ mod tests {
         let new = Name::new("new").unwrap();
         for event in [
             NameEvent::Snapshot { names: vec![(old.clone(), holder(1, ""))], missed: 0 },
-            NameEvent::Registered { name: new.clone(), found: holder(2, "") },
-            NameEvent::Updated { name: new.clone(), found: holder(2, "v") },
-            NameEvent::Moved { name: new, from: process(2), found: holder(3, "v"), loss: LOSS },
-            NameEvent::Freed { name: old, process: process(1), loss: LOSS },
+            NameEvent::Registered { name: new.clone(), holder: holder(2, "") },
+            NameEvent::Updated { name: new.clone(), holder: holder(2, "v") },
+            NameEvent::Moved { name: new, from: process(2), holder: holder(3, "v"), reason: LOSS },
+            NameEvent::Freed { name: old, process: process(1), reason: LOSS },
         ] {
             assert_eq!(names.next().await, Some(event));
         }

@@ -26,6 +26,7 @@ use crate::driver::discovery::{DiscoverError, Discovery};
 /// # drop(node);
 /// ```
 #[derive(Clone, Debug)]
+#[must_use = "it takes effect only in a `NodeBuilder`"]
 pub struct DnsSeeds {
     name: String,
     port: u16,

@@ -16,6 +16,7 @@ use crate::util::blocking::run_blocking;
 /// The file is read every few seconds, so it can be changed while nodes run. To change the file,
 /// write a new file and rename it over the old one, so that no node reads a partly written file.
 #[derive(Clone, Debug)]
+#[must_use = "it takes effect only in a `NodeBuilder`"]
 pub struct SeedFile {
     path: PathBuf,
     interval: Duration,

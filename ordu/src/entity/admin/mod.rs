@@ -5,6 +5,7 @@ mod error;
 mod import;
 mod reads;
 mod stored;
+mod versions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +24,14 @@ pub use crate::entity::admin::reads::{Backlog, Entries};
 pub use crate::entity::admin::stored::{
     MethodCall, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState, StoredTimer,
 };
+use crate::entity::admin::versions::Sweeper;
+pub use crate::entity::admin::versions::VersionReport;
 use crate::entity::driver::ShardDriver;
 use crate::entity::edit::{Edit, Splice, Verdict};
 use crate::entity::kind::EntityKind;
 pub use crate::entity::kind::PublicMethod;
 use crate::entity::placement::has_kind;
+use crate::entity::sweep::Sweep;
 use crate::entity::{store_calls, stranded};
 use crate::node::Node;
 use crate::node::operation::TIMEOUT;
@@ -80,6 +84,41 @@ impl EntityAdmin {
     /// take a reply or return a log.
     pub fn methods(&self) -> Result<Vec<PublicMethod>> {
         Ok(self.code()?.public_methods().to_vec())
+    }
+
+    /// Counts the stored entities by their versions, while the cluster serves.
+    ///
+    /// The operation visits 32 entities at a time. Each runs a turn on its node, and one more for
+    /// each further 1,000 entries or 256 KiB in its maps and logs. Calls run between these turns.
+    /// A sleeping entity wakes, runs its hooks, and sleeps again.
+    ///
+    /// The operation follows moves and failovers. It ignores the timeout, and ends when its
+    /// future is dropped. It can miss an entity or an entry that begins meanwhile. It does not read
+    /// the arguments that timers keep.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node has stopped, if no node runs the kind, or if the store has been
+    /// unavailable for three minutes. The report names each other failure with its entity.
+    pub async fn count_versions(&self) -> Result<VersionReport> {
+        Ok(Sweeper::new(&self.node, &self.kind, Sweep { rewrites: false, from: None })
+            .run()
+            .await?)
+    }
+
+    /// Like [`count_versions`](Self::count_versions), but each entity first commits its state and
+    /// its entries in the versions of its node's release, and without their removed fields. So run
+    /// this when all nodes have that release.
+    ///
+    /// An entity that has that form already writes nothing, so the operation can be repeated. A
+    /// [`Versioned`](macro@crate::Versioned) value stays in the previous version while its
+    /// `downgrade` loses nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `count_versions`. The entities that it has reached stay rewritten.
+    pub async fn rewrite(&self) -> Result<VersionReport> {
+        Ok(Sweeper::new(&self.node, &self.kind, Sweep { rewrites: true, from: None }).run().await?)
     }
 
     /// Asks the owner what the entity does now. It works on any node, and waits for no turn.

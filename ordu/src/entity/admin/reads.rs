@@ -24,6 +24,7 @@ const BACKLOG_MAX: usize = 16_384;
 
 /// Which entries [`EntityAdmin::entries`] reads.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub enum Entries {
     /// Those with the lowest keys.
     First,
@@ -59,11 +60,11 @@ impl EntityAdmin {
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
     ) -> Result<StoredEntity> {
-        Ok(self.read_all(&[Name::new(key)?]).await?.pop().expect("a store answers each read"))
+        Ok(self.read_many(&[Name::new(key)?]).await?.pop().expect("a store answers each read"))
     }
 
     /// Like [`read`](Self::read), with one round trip for 32 entities.
-    pub async fn read_all(&self, keys: &[Name]) -> Result<Vec<StoredEntity>> {
+    pub async fn read_many(&self, keys: &[Name]) -> Result<Vec<StoredEntity>> {
         let store = self.store()?;
         let range = WaitingMessage::rows();
         let inbox = Selection::Range { range, is_reversed: false, limit: MESSAGES_SHOWN };

@@ -56,6 +56,7 @@ pub struct MethodCall {
 
 /// A timer of a [`StoredEntity`].
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
 pub struct StoredTimer {
     /// Its name within the entity.
     pub name: String,
@@ -146,7 +147,7 @@ impl StoredEntity {
     fn read_record(&mut self, bytes: &[u8]) -> Result<(), String> {
         let damaged = |reason| format!("its record is damaged: {reason}");
         let record = EntityRecord::decode(bytes).map_err(damaged)?;
-        self.timers = record.timers().views().into_iter().map(StoredTimer::new).collect();
+        self.timers = record.timers().views().into_iter().map(StoredTimer::from_record).collect();
         self.timers.order_by_key(|timer| timer.due);
         self.jobs = record.job_views().into_iter().map(StoredJob::new).collect();
         let Some(packed) = record.state().cloned() else { return Ok(()) };
@@ -203,7 +204,14 @@ impl MethodCall {
 }
 
 impl StoredTimer {
-    fn new(TimerView { name, due, message, period, schedule, retry_at }: TimerView) -> Self {
+    /// Returns a timer for an import. It fires once, unless it gets a period or a schedule.
+    pub const fn new(name: String, call: MethodCall, due: WallTime) -> Self {
+        Self { name, call, due, period: None, schedule: None, retry_at: None }
+    }
+
+    fn from_record(
+        TimerView { name, due, message, period, schedule, retry_at }: TimerView,
+    ) -> Self {
         Self { name, call: MethodCall::decode(&message), due, period, schedule, retry_at }
     }
 

@@ -21,7 +21,7 @@ pub type JobResult<T, E = String> = Result<T, JobError<E>>;
 /// Why an attempt of a job has no result. The operator `?` turns each error into
 /// [`Retry`](Self::Retry), so only the code of the job decides that an error is final.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum JobError<E> {
+pub enum JobError<E = String> {
     /// The job runs again after a pause. Health shows this text if it keeps failing.
     Retry(String),
     /// The job ends with [`JobOutcome::Failed`].

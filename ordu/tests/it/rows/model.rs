@@ -147,7 +147,7 @@ impl Real {
             }
             Operation::Latest(limit) => return entries(Ok(log.latest(limit).await)),
             Operation::Truncate { through } => {
-                return entries(log.truncate(position(log, through)).map(|()| Vec::new()));
+                return entries(log.truncate_through(position(log, through)).map(|()| Vec::new()));
             }
             Operation::KeepLast(count) => log.keep_last(count),
             Operation::ReplaceLog => *log = Log::new(),
@@ -168,6 +168,7 @@ fn entries(result: Result<Vec<(Position, Value)>, PositionError>) -> Found {
         }
         Err(PositionError::Truncated { through }) => Found::Truncated(through.number()),
         Err(PositionError::Unknown) => Found::Unknown,
+        Err(error) => panic!("{error}"),
     }
 }
 

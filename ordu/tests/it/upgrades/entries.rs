@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ordu::admin::VersionReport;
-use ordu::{CallError, DiscardCause, Log, Map, Upgrade, Versioned};
+use ordu::admin::{EntityAdminError, VersionReport};
+use ordu::{DiscardCause, Log, Map, Upgrade, Versioned};
 use ordu_core::Random;
 use serde::{Deserialize, Serialize};
 
@@ -117,7 +117,7 @@ impl OldDepot {
             Step::ListToLog => _ = log.append(list.last()?.clone()),
             Step::LogToMap(key) => {
                 let (position, item) = log.read(None, 1).await.unwrap().pop()?;
-                log.truncate(position).unwrap();
+                log.truncate_through(position).unwrap();
                 map.insert(key, edited(item)).await;
             }
             Step::Rebuild => {
@@ -298,7 +298,7 @@ ledger! { FirstLedger, WithToken, |value| value.euros * 100,
 ledger! { PaddedLedger, Padded, |value| value.cents, }
 ledger! { LastLedger, Price, |value| value.cents, }
 
-fn counts(report: Result<VersionReport, CallError>, name: &str) -> BTreeMap<u32, u64> {
+fn counts(report: Result<VersionReport, EntityAdminError>, name: &str) -> BTreeMap<u32, u64> {
     let mut report = report.unwrap();
     assert_eq!((report.states, report.failures), (BTreeMap::from([(1, 1)]), Vec::new()));
     report.values.remove(name).unwrap()
@@ -318,17 +318,20 @@ async fn entries_convert_through_all_versions_and_are_rewritten_in_pages() {
     assert!(text.contains("lower `oldest`"), "{text}");
 
     let node = deploys.next::<PaddedLedger>().await;
-    assert_eq!(counts(node.admin().count_versions("ledger").await, "Padded"), [(1, VALUES)].into());
+    assert_eq!(
+        counts(node.admin().entities("ledger").count_versions().await, "Padded"),
+        [(1, VALUES)].into()
+    );
     assert_eq!(node.admin().entity_stats().awake, 0);
     assert_eq!(node.entity::<PaddedLedger>("7").cents().await, Ok(100 * VALUES));
-    let report = node.admin().rewrite_entities("ledger").await;
+    let report = node.admin().entities("ledger").rewrite().await;
     assert_eq!(counts(report, "Padded"), [(3, VALUES)].into());
 
     let node = deploys.next::<LastLedger>().await;
-    let report = node.admin().rewrite_entities("ledger").await;
+    let report = node.admin().entities("ledger").rewrite().await;
     assert_eq!(counts(report, "Price"), [(3, VALUES)].into());
     let committed = node.admin().entity_stats().committed_records;
-    node.admin().rewrite_entities("ledger").await.unwrap();
+    node.admin().entities("ledger").rewrite().await.unwrap();
     assert_eq!(node.admin().entity_stats().committed_records, committed);
     assert_eq!(node.entity::<LastLedger>("7").cents().await, Ok(100 * VALUES));
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordu::admin::EntityAdminError;
 use ordu::store::MemoryStore;
 use ordu::{CallError, DiscardCause, Entity, Node, Upgrade};
 use ordu_core::entity::ENTITY_BYTES_MAX;
@@ -224,10 +225,10 @@ async fn removed_field_goes_for_good_and_blocks_no_upgrade() {
     assert!(text.contains("`token`") && text.contains("`removed`"), "{text}");
     assert_eq!(deploys.next::<Third>().await.entity::<Third>("0").length().await, Ok(0));
 
-    deploys.next::<First>().await.admin().rewrite_entities("page").await.unwrap();
+    deploys.next::<First>().await.admin().entities("page").rewrite().await.unwrap();
     let node = deploys.next::<WithToken>().await;
     assert_eq!(node.entity::<WithToken>("0").log_in().await, Ok(Some(7)));
-    deploys.next::<WithoutToken>().await.admin().rewrite_entities("page").await.unwrap();
+    deploys.next::<WithoutToken>().await.admin().entities("page").rewrite().await.unwrap();
     let node = deploys.next::<WithToken>().await;
     assert_eq!(node.entity::<WithToken>("1").log_in().await, Ok(None));
 }
@@ -238,29 +239,29 @@ async fn count_changes_nothing_and_leaves_only_the_used_entities_awake() {
     let node = deploys.next::<Second>().await;
     node.entity::<Second>("3").append(1).await.unwrap();
     for _ in 0..2 {
-        let report = node.admin().count_versions("page").await.unwrap();
+        let report = node.admin().entities("page").count_versions().await.unwrap();
         assert_eq!((report.states, report.failed), (BTreeMap::from([(1, 19), (2, 1)]), 0));
     }
     assert_eq!(node.admin().entity_stats().awake, 1);
-    let error = node.admin().count_versions("absent").await.unwrap_err();
-    assert!(matches!(error, CallError::NoShard { .. }), "{error}");
+    let error = node.admin().entities("absent").count_versions().await.unwrap_err();
+    assert!(matches!(error, EntityAdminError::Call(CallError::NoShard { .. })), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn rewrite_lets_a_release_drop_old_versions() {
     let mut deploys = Deploys::with_pages(1_002, 5).await;
     let node = deploys.next_unready::<ThirdSinceSecond>().await;
-    let report = node.admin().rewrite_entities("page").await.unwrap();
+    let report = node.admin().entities("page").rewrite().await.unwrap();
     assert_eq!((report.states.len(), report.failed, report.failures.len()), (0, 1_002, 1_000));
     let (key, error) = &report.failures[0];
     let text = error.to_string();
     assert!(text.contains(&key.to_string()) && text.contains("lower `oldest`"), "{text}");
 
     let admin = deploys.next::<Second>().await.admin();
-    let report = admin.rewrite_entities("page").await.unwrap();
+    let report = admin.entities("page").rewrite().await.unwrap();
     assert_eq!((&report.states, report.failed), (&BTreeMap::from([(2, 1_002)]), 0));
     let committed = admin.entity_stats().committed_records;
-    assert_eq!(admin.rewrite_entities("page").await, Ok(report));
+    assert_eq!(admin.entities("page").rewrite().await, Ok(report));
     assert_eq!(admin.entity_stats().committed_records, committed);
 
     let node = deploys.next::<ThirdSinceSecond>().await;
@@ -290,7 +291,8 @@ async fn rewrite_continues_through_a_crash_and_a_leave_beside_writes() {
             page.append(key % 2).timeout(std::time::Duration::from_secs(60)).await.unwrap();
         }
     };
-    let ((), report, ()) = tokio::join!(biased; faults, admin.rewrite_entities("page"), writes);
+    let pages = admin.entities("page");
+    let ((), report, ()) = tokio::join!(biased; faults, pages.rewrite(), writes);
     let report = report.unwrap();
     assert_eq!((report.states, report.failures), (BTreeMap::from([(2, 60)]), Vec::new()));
     for key in 0..60 {

@@ -9,6 +9,7 @@ use crate::base::host::Host;
 /// The machines form a circle in the order of their numbers, so the last and the first are
 /// neighbours.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Topology {
     /// No message passes between the two sides. Machines on neither side reach all others.
     Split {

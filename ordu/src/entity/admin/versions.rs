@@ -26,8 +26,8 @@ const ATTEMPTS: usize = 3;
 const FAILURES_MAX: usize = 1_000;
 
 /// The versions in the entities of one kind, from
-/// [`Admin::count_versions`](super::Admin::count_versions) and
-/// [`Admin::rewrite_entities`](super::Admin::rewrite_entities).
+/// [`EntityAdmin::count_versions`](super::EntityAdmin::count_versions) and
+/// [`EntityAdmin::rewrite`](super::EntityAdmin::rewrite).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct VersionReport {
