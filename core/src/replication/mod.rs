@@ -39,8 +39,6 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::crdt::{Change, DeltaLimits, Journal, Version};
 use crate::replication::acks::Acks;
 use crate::replication::copies::{Copies, CopyState};
@@ -53,7 +51,8 @@ use crate::wire::message::Message;
 /// acknowledged it. A full journal waits only for the members that are up.
 const TOMBSTONES_MIN: usize = 1_024;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplicationSettings {
     /// Interval at which a node sends a digest to a random peer. A shorter interval repairs lost
     /// messages sooner, but uses more bandwidth.
@@ -64,14 +63,15 @@ pub struct ReplicationSettings {
     pub forget_after: Duration,
     pub budget: DeltaLimits,
     /// The size at which a journal is full, in bytes.
-    pub journal_bytes_max: usize,
+    pub max_journal_bytes: usize,
     /// The size limit for all journal copies together, in bytes.
-    pub all_journals_bytes_max: usize,
+    pub max_all_journals_bytes: usize,
 }
 
 /// An action that [`Replication`] requests from the node. The node must carry out the actions in
 /// order.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 #[must_use]
 pub enum ReplicationOutput {
     /// Send `message` to the peer `to`. The message may be lost, duplicated or delayed.
@@ -99,7 +99,8 @@ pub enum ReplicationOutput {
 ///
 /// [`poll_timeout`]: Self::poll_timeout
 /// [`handle_timeout`]: Self::handle_timeout
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub struct Replication {
     settings: ReplicationSettings,
     random: Random,
@@ -121,7 +122,8 @@ pub struct Replication {
 }
 
 /// A peer with an open session.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct PeerState {
     member_id: MemberId,
     /// The journals that this node sends to the peer. This node's own journal is added once the
@@ -423,7 +425,7 @@ impl Replication {
             return;
         }
         let is_long = self.own.live_count().max(TOMBSTONES_MIN) < self.own.tombstone_count();
-        let is_long = is_long || self.settings.journal_bytes_max <= self.own.size();
+        let is_long = is_long || self.settings.max_journal_bytes <= self.own.size();
         let is_up = |member: &MemberId| self.live.binary_search(member.node()).is_ok();
         let counting = self.members.iter().filter(|member| !is_long || is_up(member));
         let acked = counting.map(|member| self.acked(me, member));

@@ -7,13 +7,11 @@
 //! ```
 //!
 //! A child that belongs on another node is *misplaced*. One scan lists the misplaced children as
-//! *due*. The *window* holds the unfinished moves, up to `Config::moves_at_once`. Each move that
+//! *due*. The *window* holds the unfinished moves, up to `Config::max_concurrent_moves`. Each move that
 //! ends makes room for the next due child, which runs until then. So the pace follows the slowest
 //! of source, network and target, as with the sliding window of TCP.
 
 use core::time::Duration;
-
-use serde::{Deserialize, Serialize};
 
 use crate::api::Config;
 use crate::placement::Rebalance;
@@ -27,7 +25,8 @@ use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{ChildKey, Map, NodeId, Set, Time};
 use crate::wire::message::ClaimKey;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Moves {
     /// The processes that wait for room in the window. Each is checked again in its turn.
     due: Set<u64>,
@@ -109,7 +108,7 @@ impl Moves {
 
     /// Returns whether a child is due, and the window has room for it.
     pub(super) fn may_move(&self, config: &Config) -> bool {
-        let has_room = self.window.len() < config.moves_at_once;
+        let has_room = self.window.len() < config.max_concurrent_moves;
         !self.due.is_empty() && (has_room || self.is_stalled)
     }
 

@@ -23,6 +23,14 @@ pub(crate) struct Arguments {
     pub dumps: Option<PathBuf>,
 }
 
+fn dump_directory(text: &str) -> Result<PathBuf, &'static str> {
+    if cfg!(feature = "dumps") {
+        Ok(text.into())
+    } else {
+        Err("add `--features dumps` before `--`")
+    }
+}
+
 impl Arguments {
     /// Parses the command line. Ends the program if it is invalid, or asks for help.
     pub(crate) fn parse() -> Self {
@@ -36,7 +44,7 @@ impl Arguments {
             arg!(--fast "Do not pause before each act; the tour pauses only for people at a terminal"),
             arg!(--stay "Keep the cluster and its page running after the last act, until Ctrl-C"),
             arg!(--dumps <DIR> "Write a flight dump of each remaining node into DIR before the last act")
-                .value_parser(value_parser!(PathBuf)),
+                .value_parser(dump_directory),
         ]);
         let mut given = command.get_matches();
         Self {
