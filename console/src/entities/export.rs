@@ -16,6 +16,9 @@ use crate::entities::views;
 use crate::http::{Answer, parameters};
 use crate::model::{ApiError, ExportedEntity, Json, Line};
 
+/// The version in [`Line::Export`].
+pub(super) const FORMAT: u32 = 1;
+
 const PAGE: usize = 1_000;
 const ENTITIES_AT_ONCE: usize = 32;
 
@@ -46,7 +49,8 @@ struct Export {
 
 impl Export {
     async fn run(mut self, _: OwnedSemaphorePermit) -> Result<(), ApiError> {
-        self.writer.write_line(&Line::Export { kind: self.admin.kind().to_owned() }).await?;
+        let kind = self.admin.kind().to_owned();
+        self.writer.write_line(&Line::Export { format: FORMAT, kind }).await?;
         let mut keys = self.admin.keys(None, PAGE).await?;
         while !keys.is_empty() {
             for keys in keys.chunks(ENTITIES_AT_ONCE) {

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use crate::convert::text::parse_key;
 use crate::entities::VALUE_BYTES_MAX;
 use crate::entities::desk::SharedDesk;
+use crate::entities::export::FORMAT;
 use crate::hex::from_hex;
 use crate::http::{Answer, JSON_LINES, bad_request, check_content_type, json, parameters, parse};
 use crate::model::{ApiError, Entry, ErrorCode, ExportedEntity, Imported, Line, Timer};
@@ -101,7 +102,12 @@ impl Import {
                 self.finish_current().await?;
             }
             match line {
-                Line::Export { kind } if kind != self.admin.kind() => {
+                Line::Export { format, .. } if format != FORMAT => {
+                    let reason =
+                        format!("the export has the unknown format {format}; upgrade Ordu");
+                    return Err(lines.error(reason));
+                }
+                Line::Export { kind, .. } if kind != self.admin.kind() => {
                     return Err(lines.error(format!("this is an export of the kind {kind:?}")));
                 }
                 Line::Export { .. } if exported.is_none() => exported = Some(0),

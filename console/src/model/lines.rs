@@ -13,6 +13,8 @@ use crate::model::requests::ApiError;
 pub enum Line {
     /// Begins an export, which is complete only with its [end](Self::End).
     Export {
+        /// The version of the layout of its lines. This release writes and reads only 1.
+        format: u32,
         /// The kind of its entities.
         kind: String,
     },

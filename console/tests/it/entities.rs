@@ -2,7 +2,7 @@
 
 use ordu::store::MemoryStore;
 use ordu_console::Console;
-use ordu_console::model::{Entity, Health, Imported, Kind, Severity, Snapshot};
+use ordu_console::model::{Entity, Health, Imported, Kind, Line, Severity, Snapshot};
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt;
 
@@ -67,6 +67,26 @@ async fn reading_and_changing_are_separate_rights_and_off_by_default() {
         [(&reader, "kinds", true), (&none, "kinds", false), (&none, "snapshot", false)]
     {
         assert_eq!(http.get(&format!("api/{path}")).await.body.contains(r#"[["1","#), has_keys);
+    }
+}
+
+#[tokio::test]
+async fn golden_export_is_imported_and_written_again() {
+    let golden = include_str!("../golden/export-1.jsonl");
+    let (_node, http) = hotel(&MemoryStore::new()).await;
+    let later = import(&http, &golden.replace(r#""format":1"#, r#""format":2"#)).await;
+    assert!(later.body.contains("unknown format 2; upgrade Ordu"), "{later:?}");
+
+    assert_eq!(import(&http, golden).await.json::<Imported>().created, 1);
+    assert_eq!(Vec::from_iter(export(&http).await.lines()), Vec::from_iter(golden.lines()));
+}
+
+/// These lines have the fields that the golden export lacks.
+#[test]
+fn golden_lines_keep_their_fields() {
+    for text in include_str!("../golden/lines-1.jsonl").lines() {
+        let line: Line = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&line).unwrap(), text);
     }
 }
 
