@@ -41,6 +41,9 @@ mod effect;
 pub mod entity;
 #[cfg(feature = "flight")]
 pub mod flight;
+#[cfg(test)]
+#[path = "../tests/golden/samples.rs"]
+mod golden;
 mod leases;
 mod membership;
 pub mod messages;

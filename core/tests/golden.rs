@@ -1,7 +1,7 @@
 //! Bytes and hashes that must not change once released, because other versions depend on them.
 //!
-//! The folder `golden` has the frames and the journal entries of each protocol version. A unit test
-//! of `wire::entry` checks the entries, because their types are private.
+//! The folder `golden` has the frames and the journal entries of each protocol version. Unit tests
+//! check the files whose types are private. `docs/src/versions.md` names the test of each file.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
 use ordu_core::messages::{AnswerWhen, Arrival, Bundle, CallInfo, EndReason, Peer, TraceContext};
+use ordu_core::resolution::Rule;
 use ordu_core::wire::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
     DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
@@ -24,12 +25,12 @@ use ordu_core::wire::{
     encode, encode_frame, plane_of,
 };
 use ordu_core::{
-    Address, Blob, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId, Scope,
-    SharedSettings, Stamp, Time, VoterRecord, VoterRecordError, WallTime, hash64, hash64_seeded,
-    hash128,
+    Address, Blob, CausalToken, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId,
+    Scope, SharedSettings, Stamp, Time, VoterRecord, VoterRecordError, WallTime, hash64,
+    hash64_seeded, hash128,
 };
 
-use crate::samples::{assert_golden, hex};
+use crate::samples::{Samples, assert_golden, hex};
 
 fn member_id() -> MemberId {
     MemberId::new(NodeId::new("a").unwrap(), Incarnation { counter: 2, nonce: 300 })
@@ -223,6 +224,34 @@ fn each_type_has_a_golden_frame() {
     let types: BTreeSet<u8> = frames.iter().map(|frame| frame[0]).collect();
     let is_known = |&kind: &u8| decode_any(&[kind, 0]) != Err(WireError::UnknownType { kind });
     assert_eq!(types, (0..=u8::MAX).filter(is_known).collect());
+}
+
+#[test]
+fn each_variant_has_a_golden_frame() {
+    let mut samples = Samples::default();
+    samples.add_variants("frame", |message: &Message| {
+        let mut message = message.clone();
+        // The flags byte has no room for an arbitrary range.
+        if let Message::Hello(hello) = &mut message {
+            hello.protocols = ProtocolRange { min: 2, max: 3 };
+        }
+        encode_frame(&Envelope { incarnation: Incarnation::NONE, heartbeat: 0, to: None, message })
+    });
+    samples.add_variants("failure", encode::<CallFailure>);
+    samples.add_variants("end", encode::<EndReason>);
+    samples.add_variants("answer", encode::<AnswerWhen>);
+    samples.add_variants("token", encode::<CausalToken>);
+    samples.assert_golden("protocol-1/frame-variants.txt");
+}
+
+#[test]
+fn golden_names_keep_their_ids() {
+    let mut samples = Samples::default();
+    samples.add("child cart/7", &ChildId::of_name(&Name::new("cart/7").unwrap()).to_bytes());
+    samples.add("scope shop", &Scope::named("shop").to_bytes());
+    samples.add("rule oldest", Rule::oldest().name().as_bytes());
+    samples.add("rule newest", Rule::newest().name().as_bytes());
+    samples.assert_golden("protocol-1/names.txt");
 }
 
 #[test]

@@ -11,19 +11,22 @@ use ordu_core::entity::{
     StoredCall, Timers,
 };
 use ordu_core::placement::Placement;
-use ordu_core::{Blob, CallFailure, DiscardCause, Name, Restart, WallTime};
+use ordu_core::{Blob, CallFailure, ChildSpec, DiscardCause, Name, Restart, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::api::admin::survey::MemberReport;
 use crate::api::health::Finding;
 use crate::builder::sandbox::idle_node;
+use crate::call::recipient::To;
 use crate::call::shard::{EntityPlace, KeysQuery, SHARD_METHOD, SHARDS, ShardReply, ShardRequest};
 use crate::collections::value::encode_key;
-use crate::collections::{Cursor, Log, Map};
-use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES};
+use crate::collections::{Cursor, Log, Map, entry_number};
+use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES, open_pair};
 use crate::encoding::{Data, encode};
 use crate::entity::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
 use crate::entity::shard_kind;
+use crate::entity::sweep::{Sweep, Tally};
+use crate::instance::current::entity_entry;
 use crate::instance::delivery::Delivery;
 use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, NoState};
@@ -33,9 +36,11 @@ use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::testing::{SECOND, process};
 use crate::process::Actor;
+use crate::process::entity::job_call::JobOutcome;
 use crate::process::handle::Handle;
+use crate::process::state::UNFINISHED_IMPORT;
 use crate::store::{CommitId, Key, Shard};
-use crate::tests::golden::{assert_golden, read_golden};
+use crate::tests::golden::{Samples, assert_golden, read_golden};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Jar {
@@ -269,4 +274,47 @@ fn collections_match_their_golden_file() {
         encode(&Cursor { after: Some(log.end()), waits: true }).unwrap(),
     ];
     assert_golden("collections-1.txt", &samples);
+}
+
+fn bytes<T: Data>(value: &T) -> Vec<u8> {
+    encode(value).unwrap()
+}
+
+#[test]
+fn each_variant_has_a_golden_message() {
+    let mut samples = Samples::default();
+    samples.add_variants("request", bytes::<ShardRequest>);
+    samples.add_variants("reply", bytes::<ShardReply>);
+    samples.add_variants("place", bytes::<EntityPlace>);
+    samples.add_variants("edit", bytes::<Edit>);
+    samples.add_variants("verdict", bytes::<Verdict>);
+    samples.add_variants("tally", bytes::<Tally>);
+    samples.add_variants("report", bytes::<MemberReport>);
+    samples.add_variants("inspection", bytes::<Result<String, NoState>>);
+    samples.add_variants("sweep", |sweep: &Sweep| sweep.to_message("jar").to_vec());
+    let caller = entity_entry("jar", &Name::new("7").unwrap());
+    samples.add("entity in the path of a call", &ordu_core::wire::encode(&caller));
+    samples.assert_golden("protocol-1/variants.txt");
+}
+
+/// States, entries, timers and stored messages can contain these values.
+#[test]
+fn golden_stored_values_keep_their_bytes() {
+    #[derive(ordu::Versioned)]
+    #[ordu(version = 2, oldest = 2)]
+    struct Price {
+        cents: u64,
+    }
+
+    let mut samples = Samples::default();
+    samples.add_variants("recipient of a handle", bytes::<To>);
+    samples.add_variants("specification in a handle", bytes::<ChildSpec>);
+    samples.add_variants("outcome of a job", bytes::<JobOutcome<u8>>);
+    samples.add("value in version 2", &bytes(&Price { cents: 5 }));
+    samples.add("method that awaits a reply", &open_pair(("jar", "paid"), &7_u8).unwrap());
+    samples.add("schedule", &bytes(&ordu::Schedule::cron("30 6 * * 1", "Europe/Berlin").unwrap()));
+    samples.add("kind of an unfinished import", UNFINISHED_IMPORT.as_bytes());
+    samples.add("kind of an unfinished copy", crate::entity::copy::MARK.as_bytes());
+    samples.assert_golden("stored-values-1.txt");
+    assert_eq!(entry_number(&[0, 0, 0, 0, 0, 0, 1, 2]), Some(258));
 }

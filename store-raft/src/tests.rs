@@ -1,7 +1,7 @@
 //! The test suite of openraft for logs and state machines, and the golden messages.
 
 #[path = "../../core/tests/golden/samples.rs"]
-mod golden;
+pub(crate) mod golden;
 mod memory;
 
 use std::fmt::Debug;
@@ -20,7 +20,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use crate::disk::{Disk, Place, SimulatedDisk, Worker};
+use crate::disk::{Disk, Label, Place, SimulatedDisk, Worker};
+use crate::frame::small_file;
 use crate::log::Log;
 use crate::machine::Machine;
 use crate::protocol::{Answer, Candidacy, Command, Query, Request, Types, Vote, decode, encode};
@@ -148,4 +149,14 @@ fn golden_messages_keep_their_bytes_and_their_meaning() {
     check::<Request>("format-1/requests.txt");
     check::<Answer>("format-1/answers.txt");
     assert_eq!([WHOLE, PARKED, FETCH], [[1, 0], [1, 1], [1, 2]]);
+}
+
+#[test]
+fn each_variant_has_a_golden_message() {
+    // Each voter of a membership must be one of its nodes.
+    let mut samples = golden::Samples::with_numbers(golden::Numbers::Equal);
+    samples.add_variants::<Request>("request", encode);
+    samples.add_variants::<Answer>("answer", encode);
+    samples.add_variants::<Label>("label", small_file);
+    samples.assert_golden("format-1/variants.txt");
 }

@@ -439,6 +439,7 @@ pub enum ConfigError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::golden::Samples;
     use crate::spec::{Candidate, Choice, PlacementStrategy};
     use crate::testing::network::{address, id};
 
@@ -574,5 +575,20 @@ mod tests {
         }
         let refusal = check([Duration::from_secs(1), Duration::MAX / 2, Duration::MAX]);
         assert!(matches!(refusal, Err(ConfigError::TooShort { what: "forget_after", .. })));
+    }
+
+    /// Nodes compare these hashes. The defaults of `Voters` are a part of them.
+    #[test]
+    fn golden_settings_keep_their_hashes() {
+        let voters = Voters::new([NodeId::new("a").unwrap()]);
+        let mut samples = Samples::default();
+        samples.add("voter set", &VoterSet::of(&voters).fingerprint().to_be_bytes());
+        samples.add_variants("settings", |mode: &Mode| {
+            let mut config = Config::new(id(0), address(0));
+            config.voters = Some(voters.clone());
+            config.modes.insert(Scope::named("shop"), *mode);
+            config.shared_settings().digest.to_be_bytes().to_vec()
+        });
+        samples.assert_golden("protocol-1/settings.txt");
     }
 }

@@ -397,6 +397,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::golden::Samples;
     use crate::testing::network::{address, id};
 
     /// Returns a node that has met so many other peers. All its starts have the same run.
@@ -450,5 +451,12 @@ mod tests {
             assert_eq!(old.met.len(), MET_MAX);
             assert_eq!(meet([&mut old, &mut node(1, 0)]), noticed);
         }
+    }
+
+    #[test]
+    fn golden_handshake_keeps_its_bytes() {
+        let mut samples = Samples::default();
+        samples.add_variants("handshake", encode::<Handshake>);
+        samples.assert_golden("protocol-1/driver-handshake.txt");
     }
 }

@@ -241,6 +241,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::golden::Samples;
 
     fn pair() -> [Stream; 2] {
         [(1 << 40, 2 << 40), (2 << 40, 1 << 40)].map(|(ours, theirs)| {
@@ -317,5 +318,26 @@ mod tests {
         let mut streams = pair();
         streams[0].send_frame(Lane::Bulk, vec![0; FRAME_BYTES_MAX + 1].into());
         assert!(exchange(&mut streams) == Err(Damaged));
+    }
+
+    #[test]
+    fn golden_records_keep_their_bytes() {
+        let mut samples = Samples::default();
+        let mut stream = Stream::default();
+        stream.send_handshake(b"xyz");
+        samples.add("handshake", &stream.take_outgoing());
+
+        stream.set_nonces(5, 7);
+        for (name, lane) in [("control", Lane::Control), ("bulk", Lane::Bulk)] {
+            stream.send_frame(lane, vec![9; BODY_BYTES_MAX + 1].into());
+            let bytes = stream.take_outgoing();
+            let (first, last) = bytes.split_at(HEADER_BYTES + BODY_BYTES_MAX);
+            samples.add(&alloc::format!("{name}: header of a fragment"), &first[..HEADER_BYTES]);
+            samples.add(&alloc::format!("{name}: last fragment"), last);
+        }
+
+        stream.acknowledge(ACK_BYTES);
+        samples.add(&alloc::format!("{ACK_BYTES} bytes have arrived"), &stream.take_outgoing());
+        samples.assert_golden("protocol-1/driver-records.txt");
     }
 }

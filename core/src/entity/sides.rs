@@ -199,3 +199,16 @@ impl Strength {
         self.oldest = self.oldest.take().max(own);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden::Samples;
+
+    #[test]
+    fn golden_note_keeps_its_bytes() {
+        let mut samples = Samples::default();
+        samples.add_variants("note", |note: &Note| encode_row(note).to_vec());
+        samples.assert_golden("note-1.txt");
+    }
+}

@@ -14,10 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{MemberStatus, MemberView, Reply, WaitError};
 use crate::codec;
+use crate::crdt::Version;
 use crate::node::cluster::Cluster;
 use crate::node::requests::Requests;
 use crate::node::waits::Wait;
-use crate::types::{MemberId, NodeId, Set, Time, hash64};
+use crate::types::{MemberId, MemberKey, NodeId, Set, Time, hash64};
 use crate::wire::message::{Condition, Message, Probe};
 
 /// How long one round of the convergence check waits for the answers of the members.
@@ -186,7 +187,10 @@ fn state_hash(cluster: &Cluster<'_>) -> u64 {
     let row = |writer: &MemberId| {
         (writer.key(), journals.closed_head(writer), journals.fingerprint(writer))
     };
-    let mut rows: Vec<_> = not_down(cluster).map(|(member_id, _)| row(member_id)).collect();
+    hash_rows(not_down(cluster).map(|(member_id, _)| row(member_id)).collect())
+}
+
+fn hash_rows(mut rows: Vec<(MemberKey, Version, u64)>) -> u64 {
     rows.sort_unstable();
     hash64(&codec::encode(&rows))
 }
@@ -195,6 +199,7 @@ fn state_hash(cluster: &Cluster<'_>) -> u64 {
 mod tests {
     use super::*;
     use crate::api::{Command, Input, Output};
+    use crate::golden::Samples;
     use crate::node::tests::{ask, founder, member, outputs, start_cart};
 
     #[test]
@@ -241,5 +246,14 @@ mod tests {
         }
         node.handle(Time::from_millis(20), Input::Tick);
         assert_eq!(node.convergence.next, None, "no request waits");
+    }
+
+    #[test]
+    fn golden_journals_keep_their_hash() {
+        let mut samples = Samples::default();
+        samples.add_variants("journals", |rows: &[_; 2]| {
+            hash_rows(rows.to_vec()).to_be_bytes().to_vec()
+        });
+        samples.assert_golden("protocol-1/convergence.txt");
     }
 }

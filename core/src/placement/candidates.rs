@@ -209,8 +209,7 @@ impl CandidateSet {
         // Each child hashes to a fixed number below 100. The child must run the new code if that
         // number is below `percent`. Raising `percent` therefore never moves a child back to the
         // old code.
-        let needs_new =
-            hash64(&generation.stamp().as_u64().to_le_bytes()) % 100 < u64::from(percent);
+        let needs_new = percentile(generation) < u64::from(percent);
         let newest = self.newest_version(kind);
         let is_right = |member: &MemberEntry| (member.version_of(kind) == newest) == needs_new;
         let is_alternative =
@@ -254,10 +253,16 @@ fn weights<'a>(
     members.map(|(node, entry)| (node.clone(), entry.weight)).collect()
 }
 
+/// Returns the place of a child in each rollout. All releases must agree on it.
+fn percentile(generation: Generation) -> u64 {
+    hash64(&generation.stamp().as_u64().to_le_bytes()) % 100
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::codec::{decode, encode};
+    use crate::golden::Samples;
     use crate::spec::Requirement;
     use crate::supervisor::{Child, Creation, RecentSettings};
     use crate::types::{Address, ChildId, Incarnation, MemberId};
@@ -378,5 +383,14 @@ mod tests {
         assert_eq!(owner(Requirement::Node(node("z"))), None);
         let not_y = Requirement::NoLabel { key: "zone".into(), value: "y".into() };
         assert_eq!(owner(not_y), Some(node("a")));
+    }
+
+    #[test]
+    fn golden_generations_keep_their_percentiles() {
+        let mut samples = Samples::default();
+        samples.add_variants("percentiles", |generations: &[Generation; 3]| {
+            encode(&generations.map(percentile))
+        });
+        samples.assert_golden("protocol-1/rollout.txt");
     }
 }

@@ -3,6 +3,7 @@ use alloc::vec;
 
 use super::*;
 use crate::codec::{decode_prefix, encode};
+use crate::golden::Samples;
 use crate::relay::packet::ROUTE_MAX;
 use crate::relay::queues::{BACKLOG_MAX, FRAME_COST};
 use crate::relay::tunnel::window;
@@ -383,4 +384,19 @@ fn sessions_keep_their_contract_under_random_faults() {
             assert_all_arrives(&mut net, high, low);
         }
     }
+}
+
+#[test]
+fn golden_packets_keep_their_bytes() {
+    let route = ["a", "b", "c"].map(|name| NodeId::new(name).unwrap());
+    let mut samples = Samples::default();
+    samples.add_variants("packet", |packet: &Packet| {
+        let frame = packet.encode(&route);
+        assert_eq!(Packet::decode(&frame), Some((route.to_vec(), packet.clone())));
+        frame.to_vec()
+    });
+    // Both ends must agree on these numbers.
+    samples.add("cost of a frame", &encode(&FRAME_COST));
+    samples.add("windows", &encode(&LANES.map(window)));
+    samples.assert_golden("protocol-1/relay.txt");
 }

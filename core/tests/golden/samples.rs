@@ -2,8 +2,18 @@
 
 #![allow(dead_code, reason = "each crate needs only some of the functions")]
 
+#[path = "variants.rs"]
+mod generator;
+
+use std::borrow::ToOwned;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::string::String;
+use std::vec::Vec;
+use std::{env, format, fs};
+
+use serde::de::DeserializeOwned;
+
+pub(crate) use self::generator::{Numbers, variants};
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -23,17 +33,60 @@ pub(crate) fn read_golden(file: &str) -> Vec<(Vec<u8>, String)> {
     lines.lines().map(|line| read(line.split_once(' ').unwrap())).collect()
 }
 
-/// Checks that `file` has exactly one line for each sample. `ORDU_BLESS` writes a missing file, and
-/// never changes one that exists.
+/// Checks that `file` has exactly one line for each sample.
 #[track_caller]
 pub(crate) fn assert_golden(file: &str, samples: &[Vec<u8>]) {
-    let path = golden_path(file);
-    let lines: String = samples.iter().map(|sample| hex(sample) + "\n").collect();
-    if env::var_os("ORDU_BLESS").is_some() && !path.exists() {
-        fs::write(&path, &lines).unwrap();
+    let lines = samples.iter().map(|sample| hex(sample)).collect();
+    Samples { lines, ..Samples::default() }.assert_golden(file);
+}
+
+/// The lines of a golden file. Each has bytes, and a text that says what they mean. The text
+/// reveals two fields of one type that have changed places.
+#[derive(Default)]
+pub(crate) struct Samples {
+    lines: Vec<String>,
+    numbers: Numbers,
+}
+
+impl Samples {
+    pub(crate) fn with_numbers(numbers: Numbers) -> Self {
+        Self { lines: Vec::new(), numbers }
     }
-    let golden = fs::read_to_string(&path).unwrap();
-    let change = golden.lines().zip(lines.lines()).zip(1..).find(|((old, new), _)| old != new);
-    assert_eq!(change, None, "a line of {file} has changed, but other releases depend on it");
-    assert_eq!(golden.lines().count(), samples.len(), "{file} must have these lines:\n{lines}");
+
+    pub(crate) fn add(&mut self, meaning: &str, bytes: &[u8]) {
+        self.lines.push(format!("{} {meaning}", hex(bytes)));
+    }
+
+    /// Adds values that together contain each field and each variant within `T`.
+    pub(crate) fn add_variants<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+        encode: impl Fn(&T) -> Vec<u8>,
+    ) {
+        for (value, text) in variants(self.numbers) {
+            self.add(&format!("{name}: {text}"), &encode(&value));
+        }
+    }
+
+    /// Checks that `file` has exactly these lines. `ORDU_BLESS` writes a missing file, and never
+    /// changes one that exists.
+    #[track_caller]
+    pub(crate) fn assert_golden(&self, file: &str) {
+        let path = golden_path(file);
+        if env::var_os("ORDU_BLESS").is_some() && !path.exists() {
+            fs::write(&path, self.lines.join("\n") + "\n").unwrap();
+        }
+        let golden = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{file}: {error}"));
+        let golden = Vec::from_iter(golden.lines());
+        for index in 0..golden.len().max(self.lines.len()) {
+            let frozen = golden.get(index).copied().unwrap_or("no line");
+            let found = self.lines.get(index).map_or("no line", String::as_str);
+            assert!(
+                frozen == found,
+                "{file}:{} differs, but other releases depend on it; see docs/src/versions.md\n\
+                 frozen: {frozen}\n found: {found}",
+                index + 1
+            );
+        }
+    }
 }

@@ -9,7 +9,7 @@ use ordu_core::{Blob, Map, hash64, wire};
 use crate::store::{Commit, Manifest, Read, Row, RowId, Shard, Store, StoreError};
 
 /// The kind of the record that marks an unfinished copy.
-const MARK: &str = "ordu/copy";
+pub(crate) const MARK: &str = "ordu/copy";
 
 const PAGE: usize = 1_000;
 

@@ -164,3 +164,27 @@ pub(super) fn parse_value(value: &[u8]) -> io::Result<Row> {
     };
     parse().ok_or_else(|| damage("a row is invalid"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::golden::Samples;
+
+    #[test]
+    fn golden_keys_and_values_keep_their_bytes() {
+        // A zero needs an escape.
+        let key = Key::new("a\0b");
+        let time = WallTime::from_millis(5);
+        let row_key = row("jar", &key, b"r");
+        let mut samples = Samples::default();
+        samples.add("row", &row_key);
+        samples.add("listed", &listed(&row("jar", &key, b"")));
+        samples.add("timer", &timer(&row_key));
+        samples.add("due", &due("jar", 3, time, &key, b"r"));
+        let plain = Row::plain("xyz".into());
+        samples.add("plain value", &value(&plain));
+        samples.add("listed value", &value(&Row { is_listed: true, ..plain.clone() }));
+        samples.add("due value", &value(&Row { due: Some(time), ..plain }));
+        samples.assert_golden("format-1/tree.txt");
+    }
+}

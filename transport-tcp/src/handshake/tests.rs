@@ -50,6 +50,14 @@ fn handshake_and_first_record_keep_their_bytes() {
     assert_eq!(hashes, [0x3054d0371e4cedc7, 0x932743434a999176]);
 }
 
+#[test]
+fn later_handshake_gets_the_golden_alert() {
+    let [_, mut acceptor] = sides(true);
+    let error = acceptor.handle(b"ordu\x02\x01").unwrap_err();
+    assert!(error.to_string().contains("version 2, not 1; upgrade"), "{error}");
+    assert_eq!(acceptor.take_output(), b"ordu\x01\x01\x00\x02\x02\x04");
+}
+
 /// Returns whether an acceptor that receives `messages` is asked for a verdict.
 fn reaches_decision(messages: &[Vec<u8>]) -> bool {
     let [_, mut acceptor] = sides(true);

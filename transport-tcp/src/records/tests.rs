@@ -68,3 +68,19 @@ fn altered_truncated_or_reflected_record_is_rejected() {
     assert_eq!(unpacker.unpack(&record, &a), failed, "reflected");
     assert_eq!(unpacker.unpack(&record, &b).map(|unpacked| unpacked.frames.len()), Ok(2));
 }
+
+/// Nodes of other releases read these bytes.
+#[test]
+fn golden_pieces_and_notices_keep_their_bytes() {
+    let mut packer = Packer::new();
+    let both_lanes = record(&mut packer, &["c".into()], &["b".into()], &Plain);
+    assert_eq!(both_lanes, [0, 8, 2, 0, 1, b'c', 3, 0, 1, b'b']);
+    for (notice, flags) in [(Notice::Finished, 4), (Notice::NeedsSecond, 8), (Notice::Switched, 16)]
+    {
+        let mut bytes = Vec::new();
+        packer.pack_notice(notice, &Plain, &mut bytes);
+        assert_eq!(bytes, [0, 3, flags, 0, 0]);
+    }
+    let first_piece = record(&mut packer, &[], &[vec![0; 1 << 16].into()], &Plain);
+    assert_eq!(first_piece[..5], [0xff, 0xef, 1, 0xff, 0xec]);
+}

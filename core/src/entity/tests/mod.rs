@@ -5,6 +5,7 @@ mod callers;
 mod cleanup;
 mod clocks;
 mod faults;
+mod formats;
 mod jobs;
 mod lost_commits;
 mod messages;

@@ -5,6 +5,7 @@ use alloc::{format, vec};
 
 use super::*;
 use crate::crdt::Write;
+use crate::golden::{Samples, hex};
 use crate::placement::Cordon;
 use crate::spec::{Budget, Placement, Requirement};
 use crate::types::WallTime;
@@ -161,10 +162,6 @@ fn entries() -> Vec<(Key, Blob)> {
     [owned_entries(), shared_entries()].concat()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Each line of a golden file contains a key and its entry.
 #[test]
 fn entry_encoding_is_stable() {
@@ -176,6 +173,28 @@ fn entry_encoding_is_stable() {
         let golden = std::fs::read_to_string(&path).unwrap();
         assert!(golden.lines().eq(lines.lines()), "the entries differ from {path}:\n{lines}");
     }
+}
+
+#[test]
+fn each_variant_has_a_golden_entry() {
+    fn bytes<E: Entry>(entry: &E) -> Vec<u8> {
+        entry.encode().to_vec()
+    }
+    let mut samples = Samples::default();
+    samples.add_variants("member", bytes::<MemberEntry>);
+    samples.add_variants("name", bytes::<NameEntry>);
+    samples.add_variants("claim", bytes::<ClaimEntry>);
+    samples.add_variants("specification", bytes::<SpecEntry>);
+    samples.add_variants("ended", bytes::<EndedEntry>);
+    samples.add_variants("merged", bytes::<MergedEntry>);
+    samples.add_variants("handover", bytes::<HandoverEntry>);
+    samples.add_variants("assigned", bytes::<AssignedEntry>);
+    samples.add_variants("write", bytes::<Write>);
+    samples.add_variants("given up", bytes::<GivenUpEntry>);
+    samples.add_variants("eviction", bytes::<EvictionEntry>);
+    samples.add_variants("cordon", bytes::<Cordon>);
+    samples.add_variants("deletion", |reason: &DeletionReason| vec![*reason as u8]);
+    samples.assert_golden("protocol-1/entry-variants.txt");
 }
 
 #[test]

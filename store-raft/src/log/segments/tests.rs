@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::disk::SimulatedDisk;
 use crate::protocol::{Command, Identity};
+use crate::tests::golden::Samples;
 
 /// Has about `bytes` bytes. The term tells entries with one index apart.
 fn entry(term: u64, index: u64, bytes: usize) -> Entry {
@@ -179,4 +180,12 @@ fn each_damage_to_each_file_is_noticed() {
             assert!(open_with(name, Some(&bytes[..at])).is_err(), "{name} ends at {at}");
         }
     }
+}
+
+#[test]
+fn golden_catalog_and_mark_keep_their_bytes() {
+    let mut samples = Samples::default();
+    samples.add_variants::<Catalog>("catalog", small_file);
+    samples.add_variants::<Mark>("mark", small_file);
+    samples.assert_golden("format-1/log.txt");
 }
