@@ -1,4 +1,6 @@
 //! The interface between the console and the cluster that it shows.
+//!
+//! One model has two sources: a running node, and a replay of real or simulated nodes.
 
 use async_trait::async_trait;
 use ordu_core::{ChildId, NodeId};

@@ -1,4 +1,6 @@
 //! The arguments and the results of the procedures in `routines.sql`.
+//!
+//! Each operation of the store is one call of a procedure.
 
 use ordu::store::{
     Commit, CommitId, DueQuery, DueRow, Heartbeat, Key, Manifest, PAGE_BYTES, Page, Read, Row,

@@ -1,4 +1,8 @@
 //! The directory of a replica. Threads run all jobs, so a hanging disk blocks no task.
+//!
+//! There are four threads: for the log, for reads, for checkpoints and for merges. The first
+//! failure stops all of them. `folder` and `tree` are the real files and trees, and `simulated` is
+//! their model.
 
 mod directory;
 mod folder;

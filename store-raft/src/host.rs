@@ -1,5 +1,13 @@
 //! The files of this node, and the replica on them. The host founds or joins a store, opens the
 //! files again after a full disk, and replaces files that the store cannot use.
+//!
+//! A **replica** is one directory with a random id. So an empty disk is a new replica, and never a
+//! voter that has forgotten its votes. The host sets aside a replica that is damaged, or that
+//! contradicts its leader.
+//!
+//! One path gives a node a replica: the leader enrolls its disk, sends a snapshot, and lets it vote
+//! once it has caught up. A new store, a replaced disk, an added node and a restored backup all
+//! take that path.
 
 use std::collections::BTreeMap;
 use std::future::pending;

@@ -11,6 +11,24 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+// The store has an embedded part, which the node mounts, runs, and connects to its peers
+// (`ordu/src/store/embedded.rs`). The modules, from the top down:
+//
+// * This file, `store`, `backup`: the public types. Each method becomes an operation.
+// * `client` brings an operation to the leader, and decides when the node is ready.
+// * `host` owns the directory, and founds or joins a store.
+// * `compaction` times the checkpoints and the sweeps, and shortens the log.
+// * `reconfiguration` changes the voters.
+// * `replica_set` and `founder` decide without I/O which replicas vote, and which node founds.
+// * `fitness` decides without I/O when a replica is muted, hands over, or begins no election.
+// * `followers` decides without I/O which follower has lost entries.
+// * `term`: terms with a random part, so that equal ids mean equal entries.
+// * `replica`, `network`, `runtime`: openraft, and its ways to other replicas and to the runtime.
+// * `wire`, `protocol`: messages of any size, over the sessions of the node.
+// * `log`, `frame`: the log and the vote, in files of frames with checksums.
+// * `machine`, `rows`: the epochs and the rows.
+// * `disk`, `engine`: the threads, and the traits of files and trees.
+
 mod backup;
 mod client;
 mod compaction;

@@ -1,4 +1,14 @@
 //! The log and the vote of a replica.
+//!
+//! A write costs each replica one write and one sync of its log. The log is the only journal: a
+//! checkpoint is one atomic file of lsm-tree, and a restart applies the later entries again.
+//!
+//! The log has its own format, because the journal of fjall 3.1 failed two trials:
+//!
+//! * After 196 of 200 zeroed sectors, and 10 of 200 flipped bits, fjall opened without an error. It
+//!   returned older values or none.
+//! * It kept all 20 MB of deleted rows in that journal after a full compaction, since it begins a
+//!   new journal only at 64 MB.
 
 mod segments;
 

@@ -1,4 +1,6 @@
 //! Reads rows from the tree, and from the changes that it lacks.
+//!
+//! A read sees two immutable layers of changes above the last checkpoint.
 
 mod changes;
 mod keys;

@@ -1,4 +1,7 @@
 //! The routes that show and change entities. Only a running node has them.
+//!
+//! `model/json.rs` turns MessagePack into JSON and back, without the types. `desk.rs` checks the
+//! rights, and logs each change.
 
 mod changes;
 mod desk;

@@ -41,6 +41,15 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+// The driver takes over each duty of a shell that needs no I/O. Its parts do not know each other,
+// and this file routes between them:
+//
+// * `Planes` has the `Node` and the `Router`.
+// * `Sessions` has the connections with their handshakes, and one session for each peer. `Dials`
+//   repeats attempts, and a `Stream` has the checksums and the window of one connection.
+// * `Processes` has the phase, the lease and the open merges of each process.
+// * `Unanswered` has the outputs that wait for an answer.
+
 mod dials;
 mod interface;
 pub(crate) mod planes;

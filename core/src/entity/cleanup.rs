@@ -2,6 +2,9 @@
 //!
 //! The record has this plan, and a due time for its next step. So the work continues on any owner,
 //! and runs no code of the entity. A step reads one page, and commits its removals with the record.
+//!
+//! The steps remove garbage, expired idempotency keys, and the replies of deleted entities. The
+//! timer queue runs them.
 
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -1,4 +1,6 @@
 //! The date and time by which entities run, and which one wrong wall clock cannot move.
+//!
+//! The stamps of journals and the check of certificates use the node's own clock instead.
 
 use alloc::vec::Vec;
 use core::mem;

@@ -10,6 +10,12 @@
 //! Each arrow is one commit of the record. An **attempt** begins only after the commit that names
 //! it, so a job that has never been running has had no effect. Only that attempt can call the
 //! entity or end the job. It runs on until its node reports its end, or leaves the cluster.
+//!
+//! Jobs are a part of the record, as timers are, because turns start and cancel them by name. A job
+//! without a place waits in a second timer queue.
+//!
+//! An attempt outlives its epoch, so its task reports to the entity by requests, from any node.
+//! These are **errands**: they need the record, but no turn.
 
 use alloc::string::String;
 use alloc::vec::Vec;

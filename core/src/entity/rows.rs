@@ -8,6 +8,18 @@
 //! | 3, a sender, a stamp | a message |
 //! | 4 | nothing; it is due when a job may begin |
 //! | 5, a member | nothing; that member runs a job |
+//!
+//! The store keeps the rows in order, and knows nothing of their meaning. `due_index.rs` says which
+//! rows have a due time.
+//!
+//! * **A collection** is a random id and a few numbers in the state. An id that has left the state
+//!   makes its rows **garbage**.
+//! * **A read** goes through the machine. The machine lays the unconfirmed writes over the page,
+//!   and ends the epoch if the page has another one.
+//! * **An idempotency key** is read while its call waits in the mailbox. It expires by the clock of
+//!   its shard (`shard_record.rs`).
+//! * **A deletion** raises the generation of the entity, so that its next rows lie beside the old
+//!   ones.
 
 use alloc::string::{String, ToString};
 use alloc::vec;

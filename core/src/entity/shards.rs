@@ -1,4 +1,17 @@
 //! The shards of one node, and all that they share.
+//!
+//! The state of the machine has five levels:
+//!
+//! * **The node** has `Shards`: the `StoreClient` with its four `RequestQueue`s, the `Outboxes`,
+//!   the `Attempts` of jobs, and the budgets of memory.
+//! * **A kind** has a `KindState`: the settings, the idle entities, and the `Places` for timers and
+//!   for jobs.
+//! * **A shard** has an `OwnedShard`: its current epoch, and the pause after it was fenced.
+//! * **An epoch** has a `ShardEpoch`: the `Mailboxes`, the running turns, the `CommitQueue`, and a
+//!   `TimerQueue` each for timers and jobs. It also has the `Inboxes`, the `CrashScan`, the
+//!   `Followers`, the `ShardRecord` with its clock, and a `Release`.
+//! * **An entity** has an `Activation`: the value, and the `EntityRecord` with the state, the
+//!   `Timers`, the `Jobs`, the `DedupTable` and the `Cleanup`.
 
 use alloc::boxed::Box;
 use alloc::string::String;

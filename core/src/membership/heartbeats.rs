@@ -1,4 +1,7 @@
 //! Sends and handles heartbeats, and determines the current incarnation of each node.
+//!
+//! Above 11 nodes, the peers take turns to get the whole table of counters. A node that misses a
+//! member, or an acknowledgement, asks its peers for that row.
 
 use alloc::string::String;
 use alloc::vec::Vec;

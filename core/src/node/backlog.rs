@@ -3,6 +3,9 @@
 //! A transfer of a journal becomes readable at once, and can change hundreds of thousands of
 //! entries. The node applies them over many inputs, so that it can send heartbeats and renew leases
 //! in between.
+//!
+//! The acknowledgements wait with the changes. Meanwhile the copy of a journal is ahead of the
+//! view, so replies and leases use `Cluster::applied_head`.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -12,6 +12,42 @@
 //! A node consists of parts that own their state, such as membership and replication. A part reads
 //! the others through a `Cluster`, and returns what must happen. `inputs.rs` passes each input to
 //! the parts that need it, and `effects.rs` carries out what they return.
+//!
+//! # Parts
+//!
+//! A `Cluster` is a read-only view, so no part changes another. The supervisor gets a `Context`
+//! instead, which adds the clock and the random numbers. This file has the public methods.
+//!
+//! | part | owns |
+//! |---|---|
+//! | `Membership` | The table of members, the sessions with peers, the join, and the timeouts. |
+//! | `Replication` | The own journal, the copies of the others, and their acknowledgements. |
+//! | `View`, `Children`, `SharedEntries` | The claims, children and values in the journals. |
+//! | `PlacementView`, `Quorums` | The candidates for children, and the quorums. |
+//! | `Announcement`, `Readiness`, `Departure` | This member's entry, bootstrap and leave. |
+//! | `Requests` | Open requests. `Admission` checks a request, and `Answers` builds its reply. |
+//! | `ConvergenceCheck`, `Creator` | The probes for convergence, and the ids of new children. |
+//! | `Joins` | The running nodes that requests dial, and why a dial has failed. |
+//! | `Adoption`, `Cleanup` | The entries to copy from stopped members, and those to delete. |
+//! | `Leasing` | The voter, the holder of leases, and changes of the voter set. |
+//! | `Registry`, `Conflicts` | The names and groups of local processes, and their conflicts. |
+//! | `Supervisor` | The children that this node claims, runs and moves. |
+//!
+//! # The path of a request
+//!
+//! A local write returns as a change of the own journal, and is handled like any other change. So
+//! the registration of a name only writes an entry:
+//!
+//! 1. `admission.rs` checks the request, and returns an `Order`.
+//! 2. `inputs.rs` passes the order to the `Registry`. That checks that the name is free, and
+//!    returns `Effect::Put`.
+//! 3. `effects.rs` carries out the effect.
+//! 4. `Replication` writes the entry, and reports `Changed`. The node decodes the entry.
+//! 5. `update_name` in `effects.rs` lets the claim index determine the holder, and returns
+//!    `Output::View`.
+//! 6. `answers.rs` builds the reply, once enough members hold the entry.
+//!
+//! After `Input::Flush`, the entry reaches the peers. Each of them runs steps 4 and 5.
 
 mod admission;
 mod adoption;

@@ -1,4 +1,7 @@
 //! Bootstrap: a node becomes ready once it has copied the state of the other members.
+//!
+//! A joining node receives a higher incarnation, and copies all journals. Before that, it starts no
+//! children and registers no names. No timeout ends the wait for the state of one ready member.
 
 use alloc::vec::Vec;
 use core::mem;

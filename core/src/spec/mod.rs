@@ -1,3 +1,5 @@
+//! What users specify: children, placement strategies and voters.
+
 mod built_in;
 pub(crate) mod child;
 mod placement;

@@ -16,6 +16,22 @@
 //! [`Children`] is what all journals say about the children. The [`Supervisor`] is what this node
 //! does about them. Its `Placer` decides which children to claim, its [`Runs`] start and stop their
 //! processes, and its `Moves` decide which of them go to other nodes.
+//!
+//! # The start of a child
+//!
+//! 1. The caller's node checks the request (`node/admission.rs`), creates a generation
+//!    (`node/creator.rs`), and writes the specification (`node/inputs.rs`).
+//! 2. Each member records the specification (`children.rs`), and computes the same ring owner from
+//!    the same data (`placer/`). The owner writes a claim. It gets a lease and fetches a state if
+//!    it must, and returns `Output::Start` (`runs/`).
+//! 3. The shell runs the process, and reports `ProcessEvent::Started`. The claim changes to
+//!    running, and all nodes see it.
+//! 4. The caller's node answers when the process runs and a second member has the specification
+//!    (`node/requests.rs`, `node/answers.rs`).
+//!
+//! A failover needs no further messages. The claims of a down member are hidden, so step 2 applies
+//! again. A node that was itself late takes these children over at a rising pace
+//! (`failover_pace.rs`).
 
 mod child;
 mod children;

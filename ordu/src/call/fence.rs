@@ -1,4 +1,6 @@
 //! Keeps code that can run twice from changing an entity twice.
+//!
+//! A turn cannot await a write, and a job needs an idempotency key for one.
 
 use ordu_core::CallError;
 use ordu_core::entity::AttemptId;

@@ -3,6 +3,9 @@
 //! A follower knows the position of its last entry, and takes only the entry that comes next. So no
 //! repetition and no move can drop or double one. It asks the entity for pages until it has caught
 //! up, and then reads the [tail](crate::node::tails) of its node.
+//!
+//! Its calls only read. The machine of the shards adds the rows to such a reply, or holds the reply
+//! until a turn changes rows. On each node, one such call for each log fills the tail.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,38 @@
 //! Calls of methods on any node.
+//!
+//! # The path of a call
+//!
+//! Messages to processes bypass the state machine. This is `cart.add(item).await`:
+//!
+//! 1. `macros/src/expand.rs`: the generated `CartHandle::add` puts the arguments into a struct.
+//! 2. `process/method.rs`: `Handle::call` adds the kind and the name of the method, and returns a
+//!    `Call`.
+//! 3. This file determines the deadline and the trace.
+//! 4. `route.rs` finds the process, and waits while the child has none. It remembers a local
+//!    process, so the next call needs no lookup. A local mailbox gets the struct itself, at step 8.
+//! 5. `remote.rs` waits for room in the session with another node. A one-way message needs a credit
+//!    of its mailbox.
+//! 6. `links/mod.rs` lets the core's `Peer` make a frame for one process of one incarnation, and
+//!    sends it. One-way messages share a frame.
+//! 7. On the other node, `driver/transport_events.rs` receives the frame, and `node/dispatch.rs`
+//!    finds the mailbox.
+//! 8. `instance/mod.rs` puts the message into the mailbox, or refuses it. `instance/shedding.rs`
+//!    refuses a call that waits there for too long.
+//! 9. `process/runner.rs` runs the method.
+//! 10. `instance/delivery.rs` wakes a local caller, or replies by steps 6 and 7.
+//!
+//! # What the core's `Router` shares
+//!
+//! `ordu_core::messages::routing` makes the decisions of steps 4 to 7. The `Router`, which
+//! embedders and the simulator use, calls the same code and the same `Peer`. Three things differ:
+//!
+//! * **The tables.** `Router` and `ReadView` belong to one thread, and treat their own node as a
+//!   peer. Here, each link and each mailbox has its own lock, names need none, and a local call is
+//!   not encoded. Both views apply the same `ViewChange`s.
+//! * **Waiting.** `Router` fails at once. Only this shell repeats a message, when `routing::Resend`
+//!   allows it.
+//! * **Mailboxes.** `Router` leaves them to its embedder. So only this shell has their limits,
+//!   credits and `GoAway`, and only `tests/shell` simulates these.
 
 pub(crate) mod deadlock;
 pub(crate) mod entity;

@@ -4,6 +4,10 @@
 //! Types see the format as human-readable. Serde buffers the content of `flatten`, `tag` and
 //! `untagged`, and always replays it as human-readable. An `IpAddr` or a `Uuid` in such a place
 //! could otherwise be written, but not read.
+//!
+//! The core treats these values as bytes. `process/state.rs` adds the kind and the version to a
+//! state. `versions` converts earlier versions, and `unknown` keeps the fields that the running
+//! code does not know. `entity/sweep.rs` counts and rewrites the versions in a store.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

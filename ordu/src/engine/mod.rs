@@ -7,6 +7,9 @@
 //!
 //! The driver task shares its thread with the transport, so it works in short turns. Urgent mails,
 //! such as heartbeats, overtake the others.
+//!
+//! By default, the driver task and the transport have a thread of their own. A turn lasts 2 ms.
+//! `driver/transport_events.rs` decides which frames are urgent.
 
 pub(crate) mod lifecycle;
 pub(crate) mod mail;

@@ -1,4 +1,6 @@
 //! Asks peers for their time, on each node that runs entities or has called one.
+//!
+//! The answers feed the core's `ClusterClock`, from which entities take their wall time.
 
 use std::time::Duration;
 

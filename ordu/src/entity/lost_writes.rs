@@ -1,4 +1,7 @@
 //! Tells the owners of shards which commits this node has seen, and that a loss is accepted.
+//!
+//! Each reply and each request names the last commit of its shard, which the node keeps in
+//! `node/seen_commits.rs`. The core's `entity/history.rs` tells whether the shard has that commit.
 
 use std::time::Duration;
 

@@ -1,4 +1,11 @@
 //! The messages between this node and its peers.
+//!
+//! Each pair of nodes has one session, on every transport. The default transport carries its
+//! messages on a second connection, which runs on the threads of the processes.
+//!
+//! While the link between two members is broken, their session is a tunnel through other members.
+//! `Sessions` puts the core's `Relay` between the transport and the rest of the node. So both
+//! planes use a tunnel like any session.
 
 pub(crate) mod credit;
 mod go_away;

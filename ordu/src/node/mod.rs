@@ -1,4 +1,8 @@
 //! The handle of a running node, and its parts.
+//!
+//! Each part owns its state, and knows nothing of the node. `Identity`, `EntityStore` and `Tails`
+//! are here, and lower modules have further parts. `dispatch` brings arriving messages to
+//! mailboxes, and `LocalProcess` reports the start and the end of a process.
 
 pub(crate) mod awaited_reads;
 pub(crate) mod call_ids;

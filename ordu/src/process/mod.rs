@@ -1,4 +1,7 @@
 //! The types that users write: [`Process`], `Entity`, and the [`Actor`] that both build on.
+//!
+//! This module also runs the code of processes, with a supervisor or without. The settings of a
+//! child are in `supervisor/start.rs`.
 
 pub(crate) mod context;
 pub(crate) mod entity;

@@ -1,4 +1,14 @@
 //! Writes the history of a run, from what its nodes report.
+//!
+//! 1. A simulated node has an `Observer` (`ordu/src/telemetry/observer.rs`). It learns of each
+//!    turn, call, timer and merge.
+//! 2. The `Witness` writes these facts into a `History`. After the run, the store tells which turns
+//!    have committed.
+//! 3. `oracle` repeats the turns on a value outside the cluster (`ordu/src/builder/sandbox.rs`),
+//!    with the clocks and the replies that they saw.
+//! 4. A failure shrinks like that of any plan. `story` and `diagram` show its history.
+//!
+//! Ordu tests its own shell with the kit, in `tests/shell/stress`.
 
 use std::future::poll_fn;
 use std::pin::pin;

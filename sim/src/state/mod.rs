@@ -1,6 +1,9 @@
 //! The parts of a world, and the questions that tests and invariants ask of them.
 //!
 //! Each part owns its state, and knows nothing of the world, which routes between them.
+//!
+//! The parts are `Timeline`, `HostState`, `Sessions`, `Processes`, `Requests` and `Oracle`.
+//! `WorldState` answers the questions.
 
 pub(crate) mod event;
 mod event_queue;

@@ -1,4 +1,25 @@
 //! Faults that a test can inject into a cluster, and their repairs.
+//!
+//! A new fault touches these files:
+//!
+//! 1. This file: a method of `World` causes it in a part of `state`, and notes it in the trace.
+//!    Scenarios need no more.
+//! 2. `plan/mod.rs`: a variant of `Fault` puts it into plans.
+//! 3. `plan/references.rs` names its machines, so that a plan can shrink.
+//! 4. `plan/episode.rs`: a `FaultKind` draws its beginning and its end. Random plans draw only the
+//!    kinds in `ALL`.
+//! 5. `run/tier.rs`: `inject` calls the method. `repair_host` or `repair_links` ends a lasting
+//!    fault after the last step.
+//!
+//! If it needs a running node, say so in `is_possible` (`plan/interpreter.rs`). Reports show its
+//! debug format unless `plan/words.rs` has a sentence for it.
+//!
+//! The tier of complete nodes needs it in `Cluster::inject` (`shell/cluster.rs`) and in `KINDS`
+//! (`plan/stress.rs`). The kit refuses it until `supports` lists it (`kit/simulation.rs`), and
+//! draws it as a `RandomFault` or under stress.
+//!
+//! A fault that consists of other faults needs no method of `World`. Expand it in
+//! `Interpreter::apply`, and both tiers have it.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! lsm-tree verifies each block that it reads. This module checks the two parts that it trusts:
 //! the list of its files, and the length of the table of contents in each file.
+//!
+//! lsm-tree is pinned, because these checks know its files, and because this module reads and
+//! writes through its undocumented methods.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};

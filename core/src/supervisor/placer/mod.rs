@@ -19,6 +19,8 @@
 //! If a child needs a lease, the chosen member may fail to get it. Once the child has been
 //! unclaimed for a fifth of the lease duration, another member that the strategy accepts may claim
 //! it.
+//!
+//! The `Contention` has the turns and the back-offs of these requests for leases.
 
 mod contention;
 

@@ -1,4 +1,7 @@
 //! The processes of children on this node: how they start, end and restart.
+//!
+//! `Runs` owns the table of `Instances`, the `KeptStates` of children that have left, the `Fetches`
+//! of states that arrive, and the `LeaveTimer`.
 
 mod handover;
 mod stops;

@@ -1,4 +1,12 @@
 //! Registries of the names that processes register, and the results of their queries.
+//!
+//! A registration runs in the caller's task, unless the engine is busy:
+//!
+//! 1. `Registry::register` sends a command to the engine.
+//! 2. `driver/machine.rs` passes it to the state machine as `Input::Request`. The top of
+//!    `core/src/node/mod.rs` has the steps within the core.
+//! 3. `driver/effects` carries out `Output::View`, and then `Output::Reply`. So `engine/view`
+//!    updates the map that `lookup` reads before the caller continues.
 
 mod select;
 mod subscription;

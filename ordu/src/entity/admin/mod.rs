@@ -1,4 +1,7 @@
 //! What operators do to entities. Reads go to the store, and changes to the owner of the entity.
+//!
+//! So a stuck or undecodable entity hides nothing. An edit is a turn on the encoded state, without
+//! a value and without hooks.
 
 mod deletion;
 mod error;
