@@ -124,6 +124,30 @@ fn links_in_documents_lead_to_files() {
     }
 }
 
+#[test]
+fn guide_names_each_golden_file_and_its_test() {
+    let page = fs::read_to_string(root().join("docs/src/versions.md")).unwrap();
+    let mut listed = Vec::new();
+    for section in page.split("### In `").skip(1) {
+        let (package, table) = section.split_once('`').unwrap();
+        let code = String::from_iter(sources(package, &["rs"]).into_values());
+        for row in table.lines().filter(|row| row.ends_with("` |")) {
+            let cells = Vec::from_iter(row.split('|'));
+            let test = cells[3].trim_matches([' ', '`']);
+            assert!(code.contains(&format!("fn {test}()")), "{package} has no test {test}");
+            let files = cells[2].split('`').skip(1).step_by(2);
+            listed.extend(files.map(|file| format!("{package}/tests/golden/{file}")));
+        }
+    }
+    for file in &listed {
+        assert!(root().join(file).exists(), "{file} is missing");
+    }
+    let files = sources("", &["txt", "sql", "jsonl"]).into_keys();
+    for file in files.filter(|file| file.contains("/tests/golden/")) {
+        assert!(listed.contains(&file), "docs/src/versions.md does not list {file}");
+    }
+}
+
 /// These pages show code that other tests run.
 #[test]
 fn pages_quote_the_tested_code() {
