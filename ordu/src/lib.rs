@@ -364,7 +364,8 @@ pub use ordu_macros::Versioned;
 /// | `removed = ["token"]` | The next write drops these fields, if the type lacks them. |
 ///
 /// A missing conversion is an error of the compiler. Raise `oldest` only after
-/// [`EntityAdmin::count_versions`](admin::EntityAdmin::count_versions) has found no earlier version.
+/// [`EntityAdmin::count_versions`](admin::EntityAdmin::count_versions) has found no earlier
+/// version.
 ///
 /// A removed field has a path of stored names, such as `"lines.note"`. A list or an `Option` adds
 /// no name to the path. `*` stands for each key of a map, and for each variant of an enum. The

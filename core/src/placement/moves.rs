@@ -16,8 +16,8 @@ pub enum Rebalance {
     /// The children stay where they run.
     Passive,
     /// The node stops the children that belong on another node, up to
-    /// [`max_concurrent_moves`](crate::Config::max_concurrent_moves) at a time. Each stopped child starts on the
-    /// node where it belongs. A child does not move if its specification sets
+    /// [`max_concurrent_moves`](crate::Config::max_concurrent_moves) at a time. Each stopped child
+    /// starts on the node where it belongs. A child does not move if its specification sets
     /// [`pinned`](crate::ChildSpec::pinned).
     Active {
         /// How long the set of members must be unchanged before children move. If a member was

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! A child that belongs on another node is *misplaced*. One scan lists the misplaced children as
-//! *due*. The *window* holds the unfinished moves, up to `Config::max_concurrent_moves`. Each move that
-//! ends makes room for the next due child, which runs until then. So the pace follows the slowest
-//! of source, network and target, as with the sliding window of TCP.
+//! *due*. The *window* holds the unfinished moves, up to `Config::max_concurrent_moves`. Each move
+//! that ends makes room for the next due child, which runs until then. So the pace follows the
+//! slowest of source, network and target, as with the sliding window of TCP.
 
 use core::time::Duration;
 

@@ -248,12 +248,13 @@ impl Node {
     /// timeout restarts whenever a child has moved, so a leave with many children can take longer.
     ///
     /// Each child stops on this node, and then starts on another node with its
-    /// [state](crate::manual::Actor::STATE). Up to [`max_concurrent_moves`](crate::Config::max_concurrent_moves)
-    /// children move at a time, and the others keep running. The node runs until all states have
-    /// arrived, until all connected members know that it leaves, and until another member has a
-    /// copy of all data that this node stores for stopped nodes. The leave returns an error if a
-    /// state is lost, even on the last member of a cluster. A voter also waits until the other
-    /// voters can renew the leases without it.
+    /// [state](crate::manual::Actor::STATE). Up to
+    /// [`max_concurrent_moves`](crate::Config::max_concurrent_moves) children move at a time, and
+    /// the others keep running. The node runs until all states have arrived, until all connected
+    /// members know that it leaves, and until another member has a copy of all data that this node
+    /// stores for stopped nodes. The leave returns an error if a state is lost, even on the last
+    /// member of a cluster. A voter also waits until the other voters can renew the leases without
+    /// it.
     ///
     /// The node begins no further [job](crate::Job), and tells the running ones. It waits for them
     /// while their shards move, and drops them after half of the timeout. They then begin again on

@@ -39,11 +39,10 @@ impl Admin {
     /// [Cordons](Admin::cordon) the member `node`, and moves all its children to other members,
     /// with their states. Completes when the member runs no children. Default timeout: 5 min.
     ///
-    /// Up to [`max_concurrent_moves`](crate::Config::max_concurrent_moves) children move at a time, even while
-    /// rebalancing is off or paused.
-    /// [`plan_moves`](crate::Supervisor::plan_moves) shows the moves in advance,
-    /// [`Admin::cordons`] shows the progress, and [`Admin::uncordon`] cancels the drain. Dropping
-    /// the future does not cancel it.
+    /// Up to [`max_concurrent_moves`](crate::Config::max_concurrent_moves) children move at a time,
+    /// even while rebalancing is off or paused. [`plan_moves`](crate::Supervisor::plan_moves) shows
+    /// the moves in advance, [`Admin::cordons`] shows the progress, and [`Admin::uncordon`] cancels
+    /// the drain. Dropping the future does not cancel it.
     ///
     /// Returns an error if the member loses a state, or stops before it is empty.
     pub fn drain(&self, node: &NodeId) -> Operation<Result<(), DrainError>> {

@@ -141,9 +141,9 @@ impl Admin {
     /// is a voter. Default timeout: 30 s.
     ///
     /// A majority of the old voters and a majority of the new voters must store the change
-    /// ([`NodeBuilder::voter_storage`](crate::NodeBuilder::voter_storage)). A change of the voters ends
-    /// no lease. The next change must wait until all leases of the previous voters have expired,
-    /// which takes about 5 s by default.
+    /// ([`NodeBuilder::voter_storage`](crate::NodeBuilder::voter_storage)). A change of the voters
+    /// ends no lease. The next change must wait until all leases of the previous voters have
+    /// expired, which takes about 5 s by default.
     ///
     /// To replace a failed voter, first add another node, then remove the failed voter. If the
     /// added node fails before the change is complete, start a node with the same name, because an
