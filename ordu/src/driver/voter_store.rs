@@ -98,12 +98,9 @@ fn replace_file(path: &Path, record: &[u8]) -> io::Result<()> {
     file.write_all(record)?;
     file.sync_all()?;
     fs::rename(&temporary_path, path)?;
-    // Sync the directory too, so that the renaming survives a power loss. Only Unix can open a
-    // directory to sync it.
-    if cfg!(unix) {
-        File::open(parent(path))?.sync_all()?;
-    }
-    Ok(())
+    // The new name must survive a power loss. Unix syncs it with the directory, and Windows with
+    // the file.
+    if cfg!(unix) { File::open(parent(path))?.sync_all() } else { file.sync_all() }
 }
 
 fn panic_error<T>(text: String) -> io::Result<T> {
@@ -198,7 +195,10 @@ mod tests {
         }
         for (path, kind) in [
             ("voters", io::ErrorKind::InvalidData),
+            #[cfg(unix)]
             (".", io::ErrorKind::IsADirectory),
+            #[cfg(windows)]
+            (".", io::ErrorKind::PermissionDenied),
             ("unmounted/voters", io::ErrorKind::NotFound),
         ] {
             let error = load(Some(&VoterFile::new(folder.path().join(path)))).await.unwrap_err();

@@ -1,4 +1,7 @@
 //! The real directory of a replica or a backup.
+//!
+//! Windows can refuse a rename or a removal while another program, such as a virus scanner, has the
+//! file open. There, [`retry_transient_io`] repeats the operation for half a second.
 
 use std::fs::{self, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -7,6 +10,8 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use lsm_tree::file::retry_transient_io;
 
 use crate::disk::tree::{LsmTree, Shared};
 use crate::engine::{File, Tree, Volume};
@@ -58,9 +63,9 @@ impl Volume for Folder {
         file.set_len(0)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        drop(file);
-        fs::rename(draft, self.path.join(name))?;
-        sync_directory(&self.path)
+        retry_transient_io(|| fs::rename(&draft, self.path.join(name)))?;
+        // Windows syncs the new name with the file.
+        if cfg!(unix) { sync_directory(&self.path) } else { file.sync_all() }
     }
 
     fn open_file(&self, name: &str) -> io::Result<Box<dyn File>> {
@@ -79,7 +84,8 @@ impl Volume for Folder {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.path.join(name);
-        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+        let remove = if path.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+        retry_transient_io(|| remove(&path))
     }
 
     #[cfg(unix)]
@@ -176,8 +182,9 @@ fn sync_name(path: &Path) -> io::Result<()> {
 }
 
 /// Gives a whole, closed directory its name, durably. A rename replaces only an empty directory.
+/// On Windows, it fails while any file in the directory is open.
 pub(crate) fn publish(partial: &Path, path: &Path) -> io::Result<()> {
-    fs::rename(partial, path)?;
+    retry_transient_io(|| fs::rename(partial, path))?;
     sync_name(path)
 }
 
