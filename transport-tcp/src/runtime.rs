@@ -138,6 +138,10 @@ impl Net for TokioNet {
         if cfg!(unix) {
             socket.set_reuseaddr(true)?;
         }
+        // On Linux and macOS, `[::]` includes IPv4 by default.
+        if cfg!(windows) && address.is_ipv6() {
+            SockRef::from(&socket).set_only_v6(false)?;
+        }
         socket.bind(address)?;
         let listener = socket.listen(Self::BACKLOG)?;
         let address = listener.local_addr()?;
@@ -146,7 +150,11 @@ impl Net for TokioNet {
 
     async fn accept(&self, listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
         let (stream, address) = listener.accept().await?;
-        set_options(&stream)?;
+        // macOS refuses options once the peer has reset the connection. That is no failure of the
+        // listener, and the first read reports it.
+        if let Err(error) = set_options(&stream) {
+            tracing::debug!(%address, %error, "cannot set the options of a connection");
+        }
         Ok((stream, address))
     }
 
@@ -219,7 +227,8 @@ fn elapsed() -> Duration {
     Duration::try_from(clock_gettime(CLOCK)).expect("the time is not negative")
 }
 
-/// Returns the time since the first call, on the clock of the standard library.
+/// Returns the time since the first call, on the clock of the standard library. On Windows, that is
+/// `QueryPerformanceCounter`, which continues while the machine is suspended.
 #[cfg(not(unix))]
 fn elapsed() -> Duration {
     static ORIGIN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
