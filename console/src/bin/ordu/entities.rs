@@ -64,10 +64,12 @@ impl Run<'_> {
         let (old, tag) = self.read_state()?;
         // Only its owner can read the file.
         let file = tempfile::Builder::new().prefix("ordu-").suffix(".json").tempfile()?;
+        // On Windows, an editor may fail to save a file that is still open here.
+        let file = file.into_temp_path();
         let shown = format!("{old:#}\n");
         fs::write(&file, &shown)?;
         loop {
-            run_editor(file.path())?;
+            run_editor(&file)?;
             let edited = fs::read(&file)?;
             if edited == shown.as_bytes() {
                 return Err(Failure::Unmet("the editor has saved no change".into()));
@@ -78,7 +80,7 @@ impl Run<'_> {
                     confirm(&format!("{mistake}. Edit it again?"))?;
                 }
                 Err(failure) => {
-                    let (_, path) = file.keep().map_err(io::Error::from)?;
+                    let path = file.keep().map_err(io::Error::from)?;
                     writeln!(io::stderr(), "your text for the tag {tag} is in {}", path.display())?;
                     return Err(failure);
                 }
