@@ -15,7 +15,7 @@ mod pool;
 mod procedures;
 mod race;
 mod schema;
-#[cfg(all(unix, feature = "test-server"))]
+#[cfg(feature = "test-server")]
 mod test_server;
 #[cfg(all(test, unix))]
 mod tests;
@@ -39,7 +39,7 @@ use crate::connector::Connector;
 use crate::pool::Pool;
 use crate::procedures::Procedures;
 use crate::schema::Schema;
-#[cfg(all(unix, feature = "test-server"))]
+#[cfg(feature = "test-server")]
 pub use crate::test_server::TestServer;
 
 /// A [`Store`] in the tables `ordu_*` of one schema.

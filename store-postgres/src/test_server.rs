@@ -2,7 +2,9 @@
 
 use std::io::{self, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
+#[cfg(unix)]
 use std::os::unix::fs::{MetadataExt, chown};
+#[cfg(unix)]
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -10,6 +12,7 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 /// PostgreSQL refuses to run as root.
+#[cfg(unix)]
 const UNPRIVILEGED: u32 = 65534;
 
 /// Cleans up when its input closes, so also after a test was killed.
@@ -34,8 +37,8 @@ impl TestServer {
     /// Starts a server on 127.0.0.1. `settings` are further lines of `postgresql.conf`, such as
     /// `listen_addresses = '*'`.
     ///
-    /// If PostgreSQL is not installed, prints `SKIPPED` and returns `None`. With the variable
-    /// `ORDU_NEEDS_POSTGRES`, it panics instead.
+    /// On Windows, or if PostgreSQL is not installed, prints `SKIPPED` and returns `None`. With the
+    /// variable `ORDU_NEEDS_POSTGRES`, it panics instead.
     pub fn start(settings: &[&str]) -> Option<Self> {
         let programs = Self::find("initdb")?.parent()?.to_owned();
         let server = Self::create(programs).expect("the temporary folder is writable");
@@ -109,23 +112,24 @@ impl TestServer {
 
     /// Returns the path of a program such as `pgbouncer`, or skips as [`TestServer::start`] does.
     pub fn find(program: &str) -> Option<PathBuf> {
+        if cfg!(not(unix)) {
+            skip("`TestServer` needs Unix");
+            return None;
+        }
         let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
         let debian = versions.map(|version| version.path().join("bin"));
         let found = env::split_paths(&env::var_os("PATH").unwrap_or_default())
             .chain(debian.chain(["/usr/sbin".into()]))
             .find_map(|folder| folder.join(program).canonicalize().ok());
         if found.is_none() {
-            let reason = format!("{program} is missing; install postgresql and pgbouncer");
-            assert!(env::var_os("ORDU_NEEDS_POSTGRES").is_none(), "{reason}");
-            // The test harness would hide the output of `eprintln`.
-            let test = thread::current();
-            drop(writeln!(io::stderr(), "SKIPPED {}: {reason}", test.name().unwrap_or("a test")));
+            skip(&format!("{program} is missing; install postgresql and pgbouncer"));
         }
         found
     }
 
     fn create(programs: PathBuf) -> io::Result<Self> {
         let folder = tempfile::Builder::new().prefix("ordu-postgres-").tempdir()?.keep();
+        #[cfg(unix)]
         if folder.metadata()?.uid() == 0 {
             chown(&folder, Some(UNPRIVILEGED), Some(UNPRIVILEGED))?;
         }
@@ -140,7 +144,9 @@ impl TestServer {
         let mut server = Self { programs, folder, port, _reservation, password, janitor: None };
         let mut janitor = server.command("/bin/sh");
         janitor.args(["-c", JANITOR]).arg(server.programs.join("pg_ctl"));
-        server.janitor = Some(janitor.stdin(Stdio::piped()).process_group(0).spawn()?);
+        #[cfg(unix)]
+        janitor.process_group(0);
+        server.janitor = Some(janitor.stdin(Stdio::piped()).spawn()?);
         Ok(server)
     }
 
@@ -215,12 +221,15 @@ impl TestServer {
 
     fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(self.programs.join(program));
+        #[cfg(unix)]
         if self.folder.metadata().is_ok_and(|folder| folder.uid() == UNPRIVILEGED) {
             command.uid(UNPRIVILEGED).gid(UNPRIVILEGED);
         }
         command.current_dir(&self.folder).env("PGDATA", self.folder.join("data"));
         command.envs([("PGHOST", "127.0.0.1"), ("PGUSER", "ordu"), ("PGDATABASE", "postgres")]);
         command.env("PGPORT", self.port.to_string()).env("PGPASSWORD", &self.password);
+        // On macOS, the server refuses to start without a locale.
+        command.env("LC_ALL", "C");
         command
     }
 }
@@ -230,4 +239,11 @@ impl Drop for TestServer {
         // Waiting closes the input.
         drop(self.janitor.as_mut().map(Child::wait));
     }
+}
+
+fn skip(reason: &str) {
+    assert!(env::var_os("ORDU_NEEDS_POSTGRES").is_none(), "{reason}");
+    // The test harness would hide the output of `eprintln`.
+    let test = thread::current();
+    drop(writeln!(io::stderr(), "SKIPPED {}: {reason}", test.name().unwrap_or("a test")));
 }
