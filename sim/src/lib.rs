@@ -47,20 +47,26 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(feature = "world"), allow(dead_code, reason = "the tiers share `base` and `plan`"))]
 
-#[cfg(all(feature = "madsim", not(madsim)))]
+#[cfg(all(feature = "madsim", not(unix)))]
+compile_error!(
+    "feature `madsim` needs Linux or macOS; on Windows, run the simulations in WSL, or move \
+     `ordu-sim` to [target.'cfg(unix)'.dev-dependencies] and mark them with #[cfg(unix)]"
+);
+
+#[cfg(all(feature = "madsim", not(madsim), unix))]
 compile_error!(
     "feature `madsim` needs `--cfg madsim`; a RUSTFLAGS variable replaces the flags of \
      .cargo/config.toml, so add it there, too"
 );
 
 mod base;
-#[cfg(all(feature = "madsim", madsim))]
+#[cfg(all(feature = "madsim", madsim, unix))]
 pub mod embedding;
 #[cfg(feature = "world")]
 pub mod fuzz;
 #[cfg(feature = "world")]
 pub mod invariants;
-#[cfg(all(feature = "madsim", madsim))]
+#[cfg(all(feature = "madsim", madsim, unix))]
 pub mod kit;
 #[cfg(feature = "console")]
 pub mod page;
@@ -69,7 +75,7 @@ pub mod plan;
 mod run;
 #[cfg(feature = "world")]
 mod search;
-#[cfg(all(feature = "madsim", madsim))]
+#[cfg(all(feature = "madsim", madsim, unix))]
 pub mod shell;
 #[cfg(feature = "world")]
 mod state;

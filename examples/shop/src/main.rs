@@ -5,7 +5,7 @@ mod customer;
 mod order;
 mod payments;
 mod routes;
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod simulation;
 mod stock;
 
