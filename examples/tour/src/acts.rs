@@ -180,7 +180,10 @@ async fn blackout(cluster: &mut Cluster) -> Result<Measurements, Failure> {
     let doomed: Vec<_> = cluster.live().into_iter().map(|index| cluster.take(index)).collect();
 
     let began = Instant::now();
-    doomed.iter().try_for_each(|node| node.process.signal(Signal::Kill))?;
+    // The drop kills them too, but waits for the end of each before it kills the next.
+    if cfg!(unix) {
+        doomed.iter().try_for_each(|node| node.process.signal(Signal::Kill))?;
+    }
     drop(doomed);
     cluster.start_nodes([0; NODES]).await?;
     let detected = began.elapsed();

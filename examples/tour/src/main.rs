@@ -3,7 +3,8 @@
 //! It starts five node processes, which use TCP on loopback, and a supervised child for each of
 //! 5,000 names. Three nodes keep 100 entities on their disks. Six acts follow: one process is
 //! killed, it restarts under the same name, another is frozen for a while, the network is
-//! partitioned and heals, a node leaves, and all processes are killed at once.
+//! partitioned and heals, a node leaves, and all processes are killed at once. On Windows, the tour
+//! freezes no process.
 //!
 //! After each act, every node calls every child by name, and every process counts the children that
 //! run in it. Each child counts its calls in its state, and the sum of all counters must match the
@@ -123,6 +124,10 @@ async fn tour(
     acts::prepare(&cluster).await?;
     let mut acts = Vec::new();
     for fault in Fault::ALL {
+        if fault == Fault::Freeze && cfg!(not(unix)) {
+            progress.note("skipping the act `freeze`, which needs the signals of Unix");
+            continue;
+        }
         if fault == Fault::Blackout && arguments.dumps.is_some() {
             let paths: Vec<String> = cluster.ask_each(&cluster.live(), Request::Dump).await?;
             progress.note(&format!("flight dumps: {}", paths.join(" ")));

@@ -1,7 +1,6 @@
 //! Runs the example `tour` as a user does, with real processes and signals, and checks its exit
 //! status.
 
-#![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::fs;
@@ -32,7 +31,13 @@ fn tour_loses_and_duplicates_nothing() {
     assert_eq!(report["double"], 0);
     let acts = report["acts"].as_array().unwrap();
     let played: Vec<&str> = acts.iter().map(|act| act["name"].as_str().unwrap()).collect();
-    assert_eq!(played, ["kill", "restart", "freeze", "cut", "leave", "blackout"]);
+    if cfg!(unix) {
+        assert_eq!(played, ["kill", "restart", "freeze", "cut", "leave", "blackout"]);
+        assert_eq!(acts[2]["resolved"], acts[2]["affected"], "the frozen node ran its children");
+    } else {
+        assert_eq!(played, ["kill", "restart", "cut", "leave", "blackout"]);
+        assert!(errors.contains("skipping the act `freeze`"), "{errors}");
+    }
 
     // Each fault affected some children, and both sides of the partition ran all of them.
     for act in acts.iter().filter(|act| act["name"] != "restart") {
@@ -42,8 +47,8 @@ fn tour_loses_and_duplicates_nothing() {
     assert!(acts.iter().all(|act| act["sum"] == act["calls"] && act["sum"] != 0), "{report}");
     assert!(acts.iter().all(|act| act["arrived"] == act["transfers"] && act["arrived"] != 0));
     assert!(acts.iter().all(|act| act["total"] == 100_000), "{report}");
-    assert_eq!(acts[2]["resolved"], acts[2]["affected"], "the frozen node ran its children, too");
-    assert_eq!(acts[3]["resolved"], 200, "both sides of the partition ran all children");
+    let cut = acts.iter().find(|act| act["name"] == "cut").unwrap();
+    assert_eq!(cut["resolved"], 200, "both sides of the partition ran all children");
 }
 
 #[test]
