@@ -10,7 +10,7 @@ on:
 permissions:
   contents: read
 
-# The scripts install Debian packages, and only as root. So both jobs run in a container.
+# The scripts install Debian packages, and only as root. So their jobs run in a container.
 # `--init` reaps the processes that the tests kill.
 jobs:
   run:
@@ -24,6 +24,25 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install
       - run: .ci/run
+
+  # The two commands of the README.
+  platforms:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
+    env:
+      CARGO_INCREMENTAL: "0"
+      CARGO_PROFILE_DEV_DEBUG: "false"
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install
+      - run: cargo run --locked -p tour
+      - run: cargo test --locked --no-fail-fast
+        if: ${{ !cancelled() }}
 
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
