@@ -65,7 +65,7 @@ impl Process {
     /// Returns an amount of memory in bytes, such as `VmRSS` or its peak `VmHWM`. Needs Linux.
     pub fn memory(&self, field: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.id()));
-        let status = status.expect("the process has a status in /proc");
+        let status = status.expect("the process runs, and the system is Linux");
         let mut words = status.split([':', ' ', '\t', '\n']).skip_while(|word| *word != field);
         1_024 * words.find_map(|word| word.parse::<u64>().ok()).expect("the status has the field")
     }

@@ -131,6 +131,7 @@ async fn free_port() -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(target_os = "macos", ignore = "macOS lacks the addresses 127.0.0.2 and 127.0.0.3")]
 async fn nodes_discover_each_other_through_dns() {
     let server = NameServer::start(&[]).await;
     let port = free_port().await;

@@ -14,6 +14,7 @@ mod table;
 use std::time::{Duration, Instant};
 
 use clap::{Command, arg, value_parser};
+#[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 
@@ -54,11 +55,18 @@ fn main() {
             .default_value("1"),
     ]);
     let given = given.get_matches();
+    if cfg!(not(target_os = "linux")) {
+        eprintln!("this benchmark needs Linux, because it reads /proc");
+        std::process::exit(2);
+    }
     let scale = Scale::new(*given.get_one("scale").unwrap());
 
     // Each follower takes a socket.
-    let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    #[cfg(unix)]
+    {
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    }
 
     // One thread makes the load, so that the servers get the other cores.
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();

@@ -30,7 +30,7 @@ impl Cli {
     async fn run(&self, words: &str) -> (i32, String, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ordu"));
         command.args(words.split(' ')).env("ORDU_URL", &self.url).env("ORDU_TOKEN", self.token);
-        command.env("VISUAL", "true");
+        command.env("VISUAL", if cfg!(windows) { "cmd /c rem" } else { "true" });
         let output = tokio::task::spawn_blocking(move || command.output()).await;
         let Output { status, stdout, stderr } = output.expect("no panic").expect("ordu starts");
         let text = |bytes| String::from_utf8(bytes).expect("the output is text");

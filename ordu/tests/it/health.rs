@@ -1,6 +1,6 @@
 //! Each wrong configuration appears in the health report, and disappears with its cause.
 
-use std::io::ErrorKind::WouldBlock;
+use std::io::ErrorKind::{TimedOut, WouldBlock};
 use std::io::{Write as _, copy, sink};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -114,7 +114,8 @@ async fn invalid_connections_are_closed_without_effect() {
         stranger.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         // The node may close the connection before it has read everything.
         drop(stranger.write_all(garbage));
-        let is_open = copy(&mut stranger, &mut answer).is_err_and(|of| of.kind() == WouldBlock);
+        let is_open = copy(&mut stranger, &mut answer)
+            .is_err_and(|error| matches!(error.kind(), WouldBlock | TimedOut));
         assert!(!is_open && answer.is_empty(), "{garbage:?} gets the reply {answer:?}");
     }
     assert_eq!((counter.add(1).await, node.members().len()), (Ok(1), 1));

@@ -78,6 +78,7 @@ fn carts_survive_upgrade_from_previous_release() {
 /// The first third of the time fills the carts. The last third may then use only a little more than
 /// the second one. A steady leak would need half as much again.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it reads /proc")]
 fn resources_level_off_with_a_fault_each_minute() {
     let minutes: usize = env::var("ORDU_DRILL_MINUTES").map_or(15, |text| text.parse().unwrap());
     let mut shop = Shop::new(PROGRAM.into(), None);
