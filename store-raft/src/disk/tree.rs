@@ -251,9 +251,16 @@ where
 fn convert(error: lsm_tree::Error) -> io::Error {
     match error {
         // A damaged position leads to an invalid seek.
-        lsm_tree::Error::Io(error) if error.kind() != ErrorKind::InvalidInput => error,
+        lsm_tree::Error::Io(error) if !is_invalid_seek(&error) => error,
         other => damage(format!("a file of the rows is invalid ({other})")),
     }
+}
+
+fn is_invalid_seek(error: &io::Error) -> bool {
+    /// The standard library has no kind for this error of Windows.
+    const ERROR_NEGATIVE_SEEK: i32 = 131;
+    error.kind() == ErrorKind::InvalidInput
+        || (cfg!(windows) && error.raw_os_error() == Some(ERROR_NEGATIVE_SEEK))
 }
 
 /// The file `current` has the number and the checksum of the list. lsm-tree ignores that checksum,
