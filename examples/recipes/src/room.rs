@@ -128,11 +128,15 @@ mod tests {
         let connection = browser.lock().unwrap().connections;
         let mut messages = follow(client.node(), "lobby", &browser.lock().unwrap().headers);
         while let Ok(Some(entry)) = timeout(10 * SECOND, messages.next()).await {
-            let (position, text) = entry?;
             let mut browser = browser.lock().unwrap();
             if browser.connections != connection {
                 break;
             }
+            let (position, text) = match entry {
+                // The follower tries again, and misses nothing.
+                Err(FollowError::Call(_)) => continue,
+                entry => entry?,
+            };
             assert!(!browser.shown.contains(&text), "the browser shows {text} twice");
             browser.shown.push(text);
             browser.headers.insert("last-event-id", position.to_string().parse()?);
