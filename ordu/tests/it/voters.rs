@@ -154,7 +154,7 @@ async fn start_that_keeps_trying_ends_with_its_node() {
     let start = tokio::spawn(start.into_future());
     pass(1).await;
 
-    a.abort().await;
+    a.leave().await.unwrap();
     pass(1).await;
     assert!(start.is_finished());
     assert_eq!(start.await.unwrap().unwrap_err(), RequestError::Interrupted.into());
