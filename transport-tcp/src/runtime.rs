@@ -231,7 +231,7 @@ fn elapsed() -> Duration {
 /// `QueryPerformanceCounter`, which continues while the machine is suspended.
 #[cfg(not(unix))]
 fn elapsed() -> Duration {
-    static ORIGIN: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
+    static ORIGIN: OnceLock<std::time::Instant> = OnceLock::new();
     ORIGIN.get_or_init(std::time::Instant::now).elapsed()
 }
 
