@@ -89,14 +89,7 @@ impl<'a, P: Process> Runner<'a, P> {
         let mut cx = Context::new(local.clone());
         let instance = local.instance();
         let state = instance.take_initial_state();
-        let watch = local.node().watch(|| {
-            let child = instance.start().map(|start| (start.scope, start.child))?;
-            let id = instance.id().clone();
-            let name = instance.name().cloned();
-            let args = args.clone();
-            let state = state.clone();
-            Some(Activity::Process { id, kind: P::KIND, child, name, args, state })
-        });
+        let watch = watch_child(local, &args, state.as_ref());
         let mut process = Contained::new(match state {
             Some(state) => {
                 cx.unpack(&state).map_err(|error| undecodable(&cx, "the state", error))?
@@ -206,6 +199,21 @@ impl<'a, P: Process> Runner<'a, P> {
     }
 }
 
+/// Tells a simulation that the process of a child runs, until the result is dropped.
+fn watch_child(local: &LocalProcess, args: &Blob, state: Option<&Blob>) -> Watch {
+    let instance = local.instance();
+    local.node().watch(|| {
+        Some(Activity::Process {
+            id: instance.id().clone(),
+            kind: instance.kind().name().to_owned(),
+            child: instance.child()?,
+            name: instance.name().cloned(),
+            args: args.clone(),
+            state: state.cloned(),
+        })
+    })
+}
+
 pub(crate) async fn run_function<Fut>(
     local: LocalProcess,
     run: impl FnOnce(Context) -> Fut,
@@ -215,6 +223,8 @@ where
 {
     local.report_started().await;
     local.instance().set_code(UserCode::Function);
+    // A simulation needs arguments only to repeat turns, and a function has no turns.
+    let _watch = watch_child(&local, &Blob::default(), None);
     let running = run(Context::new(local.clone()));
     select! {
         biased;

@@ -48,7 +48,7 @@ pub enum Activity {
         /// The id of the new process.
         id: ProcessId,
         /// The name of the kind.
-        kind: &'static str,
+        kind: String,
         /// The supervisor and the id of the child.
         child: (Scope, ChildId),
         /// The name of the child, if it has one.

@@ -274,8 +274,8 @@ fn no_duplicate(excepted: Vec<&'static str>) -> MomentCheck {
 /// * Each node sees exactly the running nodes as alive.
 /// * All nodes show the same names and children, in the registry and the supervisor `default`.
 ///   Lookups, counts and subscriptions agree.
-/// * Each process that they show runs, and they show each running process of a child. Of a function
-///   or an unsupervised process, the check knows only whether its node runs.
+/// * Each process that they show runs, and they show each running process of a child. Of an
+///   unsupervised process, the check knows only whether its node runs.
 ///
 /// A child that keeps failing or ending can fail this check.
 pub fn consistent_views() -> Expectation {

@@ -131,7 +131,7 @@ pub(super) struct ChildRecord {
     pub(super) host: Host,
     pub(super) release: usize,
     pub(super) id: ProcessId,
-    pub(super) kind: &'static str,
+    pub(super) kind: String,
     pub(super) child: (Scope, ChildId),
     pub(super) name: Option<Name>,
     pub(super) args: Blob,

@@ -95,7 +95,8 @@ impl Moment<'_> {
     /// words.
     pub(super) fn duplicates(&self, excepted: &[&str]) -> Vec<(Host, Host, String)> {
         let counts = |process: &ChildRecord| {
-            self.cluster.status(process.host) == Status::Up && !excepted.contains(&process.kind)
+            self.cluster.status(process.host) == Status::Up
+                && !excepted.contains(&process.kind.as_str())
         };
         let mut children = BTreeMap::<(Scope, ChildId), Vec<Host>>::new();
         let mut pairs = Vec::new();

@@ -79,7 +79,7 @@ fn check_processes(
     nodes: &BTreeMap<Host, Node>,
 ) -> Result<(), String> {
     let runs = |process: &ProcessId| {
-        // The history has no functions and no unsupervised processes.
+        // The history has no unsupervised processes.
         let record = history.processes.iter().rfind(|record| record.id == *process);
         Host::of(process.node()).is_some_and(|host| nodes.contains_key(&host))
             && record.is_none_or(|record| !record.has_ended)

@@ -205,6 +205,19 @@ fn duplicates_break_the_expectations_that_forbid_them() {
 }
 
 #[test]
+fn function_that_runs_twice_is_a_duplicate() {
+    let simulation = Simulation::new(3)
+        .configure(|node| node.kind_fn("worker", |_| std::future::pending::<()>()))
+        .on_start(async |client| {
+            client.node().supervisor("default").ensure_fn("worker", "worker", ()).await?;
+            Ok(())
+        });
+    let simulation = simulation.duration(20 * SECOND).faults([]).seeds(1);
+    let simulation = simulation.at(5 * SECOND, Fault::Cut(Topology::Isolated));
+    assert_fails(simulation.expect(at_most_one()), Class::Safety, "both run child worker");
+}
+
+#[test]
 fn exclusive_child_runs_at_most_once() {
     let exclusive = carts::<Cart>().faults(RandomFault::ALL).configure(|node| {
         node.voters(["n1", "n2", "n3"]).supervisor(SupervisorConfig::exclusive("default"))

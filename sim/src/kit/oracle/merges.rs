@@ -12,7 +12,7 @@ pub(in crate::kit) fn check(case: Case<'_>) -> Result<(), Finding> {
     case.rehearse(0, || {
         case.advance_to(case.end);
         for merge in &case.history.merges {
-            if !case.excepted.contains(&case.history.processes[merge.winner].kind) {
+            if !case.excepted.contains(&case.history.processes[merge.winner].kind.as_str()) {
                 let is_judged = check_merge(case, merge)?;
                 case.unjudged_merges.fetch_add(usize::from(!is_judged), Relaxed);
             }
@@ -31,7 +31,7 @@ fn check_merge(case: Case<'_>, merge: &MergeRecord) -> Result<bool, Finding> {
     };
     let name = winner.name.clone().unwrap_or_else(|| Name::new("child").expect("valid name"));
     let place = (winner.host, winner.release, &winner.id);
-    let Some(replica) = Replica::new(case, (winner.kind, name), place) else { return Ok(false) };
+    let Some(replica) = Replica::new(case, (&winner.kind, name), place) else { return Ok(false) };
     let mut bench = Bench { history, merge, replica, args: &winner.args, is_judged: true };
 
     let [own, other, merged] = [ours, theirs, result].map(|state| show_state(Some(state)));
