@@ -10,7 +10,7 @@ use axum::routing::get;
 use axum::{BoxError, Router};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use ordu::store::MemoryStore;
-use ordu::{Job, JobOutcome, JobResult, Log, Name, Node, Position, Turn};
+use ordu::{FollowError, Job, JobOutcome, JobResult, Log, Name, Node, Position, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -102,11 +102,18 @@ async fn watch(
     let last: Option<Position> =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
     let parts = node.entity::<Answer>(key).parts().after(last);
-    let events = parts.map(|entry| -> Result<Event, BoxError> {
-        let (position, part) = entry?;
-        Ok(Event::default().id(position.to_string()).json_data(part)?)
-    });
-    Sse::new(events).keep_alive(KeepAlive::default())
+    Sse::new(parts.map(to_event)).keep_alive(KeepAlive::default())
+}
+
+fn to_event(entry: Result<(Position, Part), FollowError>) -> Result<Event, BoxError> {
+    match entry {
+        Ok((position, part)) => Ok(Event::default().id(position.to_string()).json_data(part)?),
+        // The stream ends here. The empty id makes the browser start anew.
+        Err(FollowError::Position(error)) => {
+            Ok(Event::default().id("").event("reset").data(error.to_string()))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 #[tokio::main]

@@ -40,7 +40,8 @@ impl Reporter {
     }
 
     fn begin(&mut self, cx: &mut Turn<Self>) {
-        let period = self.covered_until..cx.wall_time();
+        // A clock can step back.
+        let period = self.covered_until..cx.wall_time().max(self.covered_until);
         self.covered_until = period.end;
         self.last_number += 1;
         let report = Report { number: self.last_number, period };

@@ -32,10 +32,12 @@ impl Account {
 
     /// Returns whether the account accepts the money.
     fn credit(&mut self, amount: u64) -> bool {
-        if self.is_open {
+        let fits = (self.balance + self.pending).checked_add(amount).is_some();
+        let accepts = self.is_open && fits;
+        if accepts {
             self.balance += amount;
         }
-        self.is_open
+        accepts
     }
 
     #[ordu(reply)]

@@ -14,6 +14,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = ordu_store_raft::Raft::new("data");
     // In place of `()`, you can pass what the methods need, such as an HTTP client.
     let node = ordu::Node::builder("a").store(store).entity::<Counter>(()).start().await?;
+    node.wait_ready().await?;
     let visits = node.entity::<Counter>("visits");
     loop {
         println!("{}", visits.increment().await?);

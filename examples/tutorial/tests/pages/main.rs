@@ -65,6 +65,7 @@ fn tutorial_creates_a_project_with_the_dependencies_of_this_package() {
 }
 
 #[test]
+#[ignore = "a node that stalls for 3 s changes the output; `.ci/long processes` runs it"]
 fn tutorial_shows_what_the_terminals_print() {
     let directory = tempfile::tempdir().unwrap();
     let mut free_ports = free_ports();

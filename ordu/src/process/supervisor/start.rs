@@ -63,6 +63,9 @@ impl<H> StartChild<H> {
     /// The [timeout](Self::timeout) then applies to each attempt, and the wait has no limit. It
     /// ends with any other error, or when this node stops. The start of a child without a name is
     /// repeated only while it has created nothing.
+    ///
+    /// [`UnknownKind`](StartChildError::UnknownKind) also ends the wait, so that a missing
+    /// [`kind`](crate::NodeBuilder::kind) does not hang the program.
     pub fn keep_trying(self) -> Self {
         Self { keeps_trying: true, ..self }
     }
