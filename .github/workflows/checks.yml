@@ -30,7 +30,6 @@ jobs:
           init-shell: none
       - run: .ci/run
 
-  # The two commands of the README.
   platforms:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
     strategy:
@@ -46,7 +45,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup toolchain install
       - run: cargo run --locked -p tour
-      - run: cargo test --locked --no-fail-fast
+      - run: cargo test --locked --no-fail-fast --workspace --exclude ordu-tests --exclude recipes
         if: ${{ !cancelled() }}
 
   long:

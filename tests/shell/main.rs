@@ -6,7 +6,6 @@ mod clusters;
 mod counter;
 mod deploys;
 mod discovery;
-mod embedding;
 mod entities;
 mod errors;
 mod harness;
@@ -17,8 +16,6 @@ mod links;
 mod mail;
 mod moves;
 mod own_shell;
-#[path = "../../examples/embedding/tests/planted/mod.rs"]
-mod planted;
 mod releases;
 mod replays;
 mod rules;

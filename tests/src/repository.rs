@@ -31,7 +31,7 @@ pub fn cargo() -> Command {
 ///
 /// Panics if the example cannot be built.
 pub fn example(name: &str) -> PathBuf {
-    let arguments = ["build", "--workspace", "--locked", "--example", name];
+    let arguments = ["build", "--workspace", "--locked", "--profile=test", "--example", name];
     let output = cargo().args(arguments).current_dir(root()).output().expect("cargo runs");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "cannot build the example {name}: {errors}");

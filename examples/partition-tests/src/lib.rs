@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod partitions;
 
 /// The items of one customer. As an entity, it never loses what it has answered.

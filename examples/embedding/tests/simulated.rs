@@ -1,4 +1,8 @@
-//! The shell of `examples/embedding` under madsim, as it is and with planted mistakes.
+//! The shell under madsim, as it is and with planted mistakes.
+
+#![cfg(unix)]
+
+mod planted;
 
 use std::time::Duration;
 
