@@ -47,7 +47,7 @@ fn shell_is_right() -> Result<(), Box<dyn std::error::Error>> {
 
 fn with(mistake: Mistake) -> ShellSimulation {
     ShellSimulation::new(move |config, app, machine: Machine| async move {
-        let shell = crate::planted::shell::Shell::new(mistake.plant(config), SuiteApp(app));
+        let shell = planted::shell::Shell::new(mistake.plant(config), SuiteApp(app));
         let mut shell = shell.expect("the configuration is valid");
         machine.listen();
         let mut network = Simulated(machine);
