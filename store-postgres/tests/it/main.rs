@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use ordu::store::{Commit, DueQuery, Key, Manifest, Read, Row, Shard, Store, StoreError};
-use ordu::{CallError, Log, Node, NodeBuilder, StartNodeError, Turn, WallTime};
+use ordu::{Log, Node, NodeBuilder, StartNodeError, Turn, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::{sleep, timeout};
 
@@ -249,7 +249,7 @@ async fn calls_name_the_trouble_and_continue_after_it() {
         }
         eventually(async || {
             let error = add(Duration::from_millis(200)).await.unwrap_err();
-            matches!(error, CallError::StoreUnavailable { reason } if reason.contains(cause))
+            matches!(error, ordu::CallError::StoreUnavailable { reason } if reason.contains(cause))
         })
         .await;
         eventually(is_reported).await;
