@@ -86,6 +86,13 @@ fn follow_map(old: &Extras, before: Vec<(&[u8], &[u8])>, after: Vec<(&[u8], &[u8
     for (key, value) in after {
         if let Some(before) = earlier.remove(key) {
             let inner = follow_value(old.entry(key), before, value);
+            // A name such as `best_bid` is no identity.
+            if !inner.extras.fields.is_empty()
+                && looks_replaced(before, value)
+                && let Some(field) = inner.extras.field()
+            {
+                footprint.join(Footprint::of_doubt(Doubt::Misplaced(field)));
+            }
             extras.entries.extend(inner.extras.at(key));
             footprint.join(inner.footprint);
             continue;
@@ -185,6 +192,16 @@ fn one_edit(before: &[&[u8]], after: &[&[u8]]) -> Option<Vec<Option<usize>>> {
     let origin =
         |index: usize| if index < head { Some(index) } else { Some(from + index.checked_sub(to)?) };
     (is_clear && before[from..] == after[to..]).then(|| (0..after.len()).map(origin).collect())
+}
+
+/// Returns whether several fields of a struct have changed, and more than half of them.
+fn looks_replaced(before: &[u8], after: &[u8]) -> bool {
+    let (Parts::Map(before), Parts::Map(after)) = (split(before), split(after)) else {
+        return false;
+    };
+    let earlier = Map::from_iter(before);
+    let changed = after.iter().filter(|(key, value)| earlier.get(key) != Some(value)).count();
+    1 < changed && after.len() < 2 * changed
 }
 
 /// Returns the number of places in which two values differ.

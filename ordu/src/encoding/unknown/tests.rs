@@ -92,6 +92,17 @@ fn element_that_differs_in_two_fields_can_be_a_new_one() {
 }
 
 #[test]
+fn named_struct_that_differs_in_most_fields_can_be_a_new_one() {
+    #[derive(Serialize, Deserialize)]
+    struct Auction {
+        best: Line,
+    }
+    let after = |change| rewritten::<Auction>(json!({"best": line(7, 1)}), change).unwrap();
+    assert_eq!(after(|auction| auction.best.count = 2), (json!({"best": line(7, 2)}), false));
+    assert!(after(|auction| auction.best = Line { count: 2, id: 8 }).1);
+}
+
+#[test]
 fn copy_is_in_doubt_because_it_lacks_the_field() {
     let stored = json!({"a": [line(7, 1)], "b": []});
     let written = rewritten::<BTreeMap<String, Vec<Line>>>(stored, |lists| {
