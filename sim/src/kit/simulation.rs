@@ -262,7 +262,12 @@ impl Simulation {
     /// Panics with the counterexample if a run fails, and like [`check`](Self::check).
     #[track_caller]
     pub fn run(self) -> Summary {
-        let counterexample = match self.check() {
+        let announce = |seed, violation: &Violation| {
+            let reason = &violation.reason;
+            let wait = "The search for a shorter schedule can take minutes.";
+            _ = writeln!(io::stderr(), "Seed {seed} fails: {reason}\n{wait}");
+        };
+        let counterexample = match self.search(&announce) {
             Ok(summary) => {
                 // The harness of tests hides only the output of the macros.
                 _ = writeln!(io::stderr(), "{summary}");
@@ -293,6 +298,15 @@ impl Simulation {
     /// Panics if the simulation is invalid, or if no call was answered in any run.
     #[track_caller]
     pub fn check(&self) -> Result<Summary, Box<Counterexample>> {
+        self.search(&|_, _| ())
+    }
+
+    /// Calls `before_shrinking` with the seed that fails.
+    #[track_caller]
+    fn search(
+        &self,
+        before_shrinking: &dyn Fn(u64, &Violation),
+    ) -> Result<Summary, Box<Counterexample>> {
         assert!(0 < self.seeds, "a simulation needs a seed");
         let repeats = if self.program.has_stress { STRESS_REPEATS } else { 1 };
         let mut summary = Summary::default();
@@ -303,6 +317,7 @@ impl Simulation {
                 self.repeat(&plan, &trial)?;
             }
             if let Some(violation) = trial.violation {
+                before_shrinking(seed, &violation);
                 let failure = FailedRun { plan: plan.clone(), violation, record: trial.history };
                 return Err(Box::new(Counterexample::of_history(&plan, self.shrink(failure))));
             }
