@@ -1,4 +1,4 @@
-//! Runs the conformance suite over real TCP. `simulated.rs` runs it on virtual time.
+//! Runs the conformance suite over real TCP. `duties.rs` runs it on virtual time.
 
 mod planted;
 

@@ -208,7 +208,7 @@ fn duplicates_break_the_expectations_that_forbid_them() {
 fn function_that_runs_twice_is_a_duplicate() {
     let simulation = Simulation::new(3)
         .configure(|node| node.kind_fn("worker", |_| std::future::pending::<()>()))
-        .on_start(async |client| {
+        .client(SECOND, async |client| {
             client.node().supervisor("default").ensure_fn("worker", "worker", ()).await?;
             Ok(())
         });
