@@ -36,7 +36,7 @@ impl Arguments {
     pub(crate) fn parse() -> Self {
         let ports = value_parser!(u16).range(1..=i64::from(u16::MAX) - (NODES as i64 - 1));
         let command = Command::new("tour").about(ABOUT).after_help(EXIT_STATUS).args([
-            arg!([FILE] "Names of the children, one per line, 1 to 512 bytes each; default: 5,000 names")
+            arg!([FILE] "Names of the children, one per line, 1 to 512 bytes each; default: bundled names")
                 .value_parser(value_parser!(PathBuf)),
             arg!(--json "Print one JSON object instead of lines"),
             arg!(--port <PORT> "Listen on PORT and the next four ports; default: any free ports")

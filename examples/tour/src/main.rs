@@ -1,10 +1,10 @@
 //! The tour: five processes keep children and entities through various faults.
 //!
 //! It starts five node processes, which use TCP on loopback, and a supervised child for each of
-//! 5,000 names. Three nodes keep 100 entities on their disks. Six acts follow: one process is
-//! killed, it restarts under the same name, another is frozen for a while, the network is
-//! partitioned and heals, a node leaves, and all processes are killed at once. On Windows, the tour
-//! freezes no process.
+//! 500 names, or of 5,000 with `--release`. Three nodes keep 100 entities on their disks. Six acts
+//! follow: one process is killed, it restarts under the same name, another is frozen for a while,
+//! the network is partitioned and heals, a node leaves, and all processes are killed at once. On
+//! Windows, the tour freezes no process.
 //!
 //! After each act, every node calls every child by name, and every process counts the children that
 //! run in it. Each child counts its calls in its state, and the sum of all counters must match the
@@ -105,7 +105,7 @@ async fn tour(
     let children = names.len();
     let progress = Progress::new();
     if cfg!(debug_assertions) {
-        progress.note("this build is not optimized; with --release, the times are shorter");
+        progress.note("this build is not optimized; --release is faster, and runs more children");
     }
     progress.begin(&format!("starting {NODES} processes"));
     let mut cluster = Cluster::start(names, ports, arguments.dumps.clone()).await?;

@@ -9,10 +9,18 @@ use ordu::Name;
 /// The bundled names: 5,000 names of real packages.
 const BUNDLED: &str = include_str!("names.txt");
 
+/// How many of them the tour uses. Five unoptimized nodes on two cores cannot merge 5,000 children
+/// within the deadline of an act.
+const BUNDLED_USED: usize = if cfg!(debug_assertions) { 500 } else { 5_000 };
+
 /// Returns the names in `file`, one per line, or the bundled ones. Lines end with LF or CRLF.
 /// An error names the first problem, and its line.
 pub(crate) fn read(file: Option<&Path>) -> Result<Vec<String>, String> {
-    let Some(file) = file else { return parse(BUNDLED.as_bytes()) };
+    let Some(file) = file else {
+        let mut names = parse(BUNDLED.as_bytes())?;
+        names.truncate(BUNDLED_USED);
+        return Ok(names);
+    };
     parse(&fs::read(file).map_err(|error| format!("cannot read the file: {error}"))?)
 }
 
@@ -45,7 +53,8 @@ mod tests {
 
     #[test]
     fn bundled_names_are_valid() {
-        assert_eq!(read(None).unwrap().len(), 5_000);
+        assert_eq!(parse(BUNDLED.as_bytes()).unwrap().len(), 5_000);
+        assert_eq!(read(None).unwrap().len(), BUNDLED_USED);
     }
 
     #[test]
