@@ -1,5 +1,5 @@
 //! Measures three nodes behind HTTP, beside what a user would take instead, and prints one table.
-//! `docs/src/benchmarks.md` explains the rows. Needs Linux, and 10 GB of disk.
+//! `docs/contributing/measurements.md` explains the rows. Needs Linux, and 10 GB of disk.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
 

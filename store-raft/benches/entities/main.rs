@@ -1,5 +1,5 @@
-//! Measures three nodes under faults and at scale. `docs/src/benchmarks.md` explains the rows.
-//! Needs Linux, and 8 GB of disk. Arguments select: `timers`, `scale`, `faults`, `overload`,
+//! Measures three nodes under faults and at scale. `docs/contributing/measurements.md` explains the
+//! rows. Needs Linux, and 8 GB of disk. Arguments select: `timers`, `scale`, `faults`, `overload`,
 //! `kinds`. The last two run their nodes in this process. `benches/table` measures the speed.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints or fails")]
