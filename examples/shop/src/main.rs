@@ -5,7 +5,8 @@ mod customer;
 mod order;
 mod payments;
 mod routes;
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod simulation;
 mod stock;
 
