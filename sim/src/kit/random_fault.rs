@@ -51,20 +51,23 @@ pub enum RandomFault {
 }
 
 impl RandomFault {
-    /// All kinds of faults.
-    pub const ALL: [Self; 11] = [
-        Self::Partitions,
-        Self::Crashes,
-        Self::Leaves,
-        Self::Freezes,
-        Self::BadLinks,
-        Self::ClockErrors,
-        Self::StoreFaults,
-        Self::ServiceFaults,
-        Self::Overload,
-        Self::SickNodes,
-        Self::LongOutages,
-    ];
+    /// Returns all kinds of faults. A later release can add kinds.
+    pub fn all() -> impl Iterator<Item = Self> {
+        [
+            Self::Partitions,
+            Self::Crashes,
+            Self::Leaves,
+            Self::Freezes,
+            Self::BadLinks,
+            Self::ClockErrors,
+            Self::StoreFaults,
+            Self::ServiceFaults,
+            Self::Overload,
+            Self::SickNodes,
+            Self::LongOutages,
+        ]
+        .into_iter()
+    }
 
     /// Returns the episodes of which a fault is one. A kind with a schedule of its own has none.
     fn episodes(self) -> &'static [FaultKind] {

@@ -84,7 +84,7 @@ impl Simulation {
             seeds: 20,
             duration: Duration::from_secs(60),
             intervals: Vec::new(),
-            random_faults: RandomFault::ALL.into(),
+            random_faults: RandomFault::all().collect(),
             fault_interval: Duration::from_secs(6),
             scheduled_faults: Vec::new(),
             may_roll_back: true,

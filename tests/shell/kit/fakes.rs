@@ -120,7 +120,7 @@ fn job_with_stable_keys_survives_all_faults() {
         equal(moment.sum(|writer: &Writer| writer.letters), moment.fake::<Post>().0.len())
     });
     let simulation = writers(|writer| writer.write(Habit::Careful)).expect(total);
-    let summary = simulation.faults(RandomFault::ALL).duration(10 * SECOND).seeds(24).run();
+    let summary = simulation.faults(RandomFault::all()).duration(10 * SECOND).seeds(24).run();
     assert!(0 < summary.effects() && 0 < summary.failed_requests(), "{summary}");
 }
 

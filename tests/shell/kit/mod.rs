@@ -219,7 +219,7 @@ fn function_that_runs_twice_is_a_duplicate() {
 
 #[test]
 fn exclusive_child_runs_at_most_once() {
-    let exclusive = carts::<Cart>().faults(RandomFault::ALL).configure(|node| {
+    let exclusive = carts::<Cart>().faults(RandomFault::all()).configure(|node| {
         node.voters(["n1", "n2", "n3"]).supervisor(SupervisorConfig::exclusive("default"))
     });
     assert!(0 < exclusive.expect(at_most_one()).seeds(16).run().restarts());
