@@ -14,6 +14,7 @@ use crate::crdt::Change;
 use crate::node::STEPS_MAX;
 use crate::replication::ReplicationOutput;
 use crate::types::{Blob, MemberId};
+use crate::wire::entry::Key;
 use crate::wire::message::Message;
 
 /// The outputs of replication that wait behind a large change, in order.
@@ -55,6 +56,15 @@ impl Backlog {
         }
         self.outputs.push_back(output);
         None
+    }
+
+    /// Returns whether the next output adds or removes a write of a shared entry.
+    pub(super) fn is_at_shared_write(&self) -> bool {
+        let Some(ReplicationOutput::Changed { changes, .. }) = self.outputs.front() else {
+            return false;
+        };
+        let key = changes.last().map(|change| &change.key).filter(|key| Key::is_shared_key(key));
+        matches!(key.and_then(|key| Key::decode(key)), Some(Key::SharedEntry(..)))
     }
 
     /// Takes the next output. It contains at most one change.

@@ -129,6 +129,12 @@ impl Node {
                 // `handle_shared_change` updates the list of those nodes.
             } else if self.steps == STEPS_MAX {
                 return true;
+            } else if self.view.backlog().is_at_shared_write() {
+                // `handle_shared_change` reads all writes of a key, so it must not follow each one.
+                while self.steps < STEPS_MAX && self.view.backlog().is_at_shared_write() {
+                    self.carry_out_backlog();
+                    self.steps += 1;
+                }
             } else if self.carry_out_backlog() || self.update_next_entry() {
                 // Update the view before assigning children to nodes, or this node could miss
                 // that another member already runs a child.

@@ -6,7 +6,7 @@ use std::string::ToString as _;
 use serde::Serialize;
 
 use super::*;
-use crate::api::{Output, Target};
+use crate::api::{Output, Target, ViewChange};
 use crate::codec::{encode, encode_onto};
 use crate::crdt::{DeltaLimits, Journal};
 use crate::driver::planes::PlanesOutput;
@@ -63,6 +63,7 @@ pub(super) struct Seen {
     pub(super) dials: Vec<Address>,
     pub(super) exit: Option<ExitReason>,
     pub(super) deliveries: usize,
+    pub(super) metadata_changes: usize,
     /// The counts of started processes and of answered calls, summed over all nodes.
     pub(super) starts: usize,
     pub(super) answers: usize,
@@ -434,6 +435,8 @@ impl Cluster {
         let is_victim = node == 0;
         if let Output::Start(_) = output {
             self.seen.starts += 1;
+        } else if let Output::View(ViewChange::Meta { .. }) = output {
+            self.seen.metadata_changes += usize::from(is_victim);
         } else if let Output::Reply { request_id, reply } = output {
             let text = format!("{reply:?}");
             self.seen.errors.extend(text.contains("(Err(").then_some(text));

@@ -90,6 +90,8 @@ const CROWDS: &[Row] = &[
         let key = SharedKey::Meta(scope(), name("color"));
         let value = |writer| Blob::from(format!("{writer}").as_str());
         write_all(c, (1..=5_000).map(|writer| shared(key.clone(), writer, value(writer))));
+        // Each change has read all writes of the key.
+        assert!((1..50).contains(&c.seen.metadata_changes), "{}", c.seen.metadata_changes);
         c.reincarnate();
         c.run_for(2 * SECOND);
         assert!(1_000 < c.copy(&c.a).len(), "{}", c.copy(&c.a).len());
