@@ -92,6 +92,7 @@ impl JobTask {
         let node = &driver.node;
         let runtime = node.runtime();
         let grace = run.grace;
+        let job = run.name.clone();
         let fence = Arc::new(JobFence::new(self.id));
         let milestones = run.milestones();
         let notices = Arc::new(JobNotices::default());
@@ -121,7 +122,7 @@ impl JobTask {
                 let end = end.unwrap_or_else(panicked);
                 // The code can return the error of a refused call at once.
                 if !(fence.is_refused() && matches!(end, JobReport::Failed(_))) {
-                    return self.judge(driver, end, notices.has_any());
+                    return self.judge(driver, &job, end, notices.has_any());
                 }
                 (JobReport::Broken(REFUSED.into()), REFUSED)
             }
@@ -135,7 +136,13 @@ impl JobTask {
     }
 
     /// An error of an attempt that was asked to stop is no failure.
-    fn judge(&self, driver: &ShardDriver, report: JobReport, is_stopping: bool) -> JobReport {
+    fn judge(
+        &self,
+        driver: &ShardDriver,
+        job: &str,
+        report: JobReport,
+        is_stopping: bool,
+    ) -> JobReport {
         if is_stopping && matches!(report, JobReport::Failed(_)) {
             return JobReport::Stopped;
         }
@@ -144,7 +151,8 @@ impl JobTask {
         {
             let repeats = driver.node.reporter().repeats();
             let kind = self.kind.name();
-            counted!(repeats, warn, "an attempt of a job has failed", kind, key = %self.key, error);
+            let key = &self.key;
+            counted!(repeats, warn, "an attempt of a job has failed", kind, key = %key, job, error);
         }
         report
     }
