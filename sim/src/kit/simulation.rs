@@ -57,6 +57,7 @@ pub struct Simulation {
     fault_interval: Duration,
     scheduled_faults: Vec<Step>,
     may_roll_back: bool,
+    shrinks: bool,
 }
 
 impl Simulation {
@@ -88,6 +89,7 @@ impl Simulation {
             fault_interval: Duration::from_secs(6),
             scheduled_faults: Vec::new(),
             may_roll_back: true,
+            shrinks: true,
         }
     }
 
@@ -251,6 +253,12 @@ impl Simulation {
         Self { duration, ..self }
     }
 
+    /// Reports a failure at once, with its whole schedule. By default, up to 300 further runs
+    /// search for a shorter one.
+    pub fn without_shrinking(self) -> Self {
+        Self { shrinks: false, ..self }
+    }
+
     /// Runs all seeds, and prints the summary to standard error.
     ///
     /// If the program has the argument `--open`, a failure writes its
@@ -263,9 +271,10 @@ impl Simulation {
     #[track_caller]
     pub fn run(self) -> Summary {
         let announce = |seed, violation: &Violation| {
-            let reason = &violation.reason;
-            let wait = "The search for a shorter schedule can take minutes.";
-            _ = writeln!(io::stderr(), "Seed {seed} fails: {reason}\n{wait}");
+            let Violation { promise, reason, .. } = violation;
+            let wait = "The search for a shorter schedule can take minutes. \
+                        `.without_shrinking()` skips it.";
+            _ = writeln!(io::stderr(), "Seed {seed} breaks `{promise}`: {reason}\n{wait}");
         };
         let counterexample = match self.search(&announce) {
             Ok(summary) => {
@@ -317,9 +326,13 @@ impl Simulation {
                 self.repeat(&plan, &trial)?;
             }
             if let Some(violation) = trial.violation {
-                before_shrinking(seed, &violation);
-                let failure = FailedRun { plan: plan.clone(), violation, record: trial.history };
-                return Err(Box::new(Counterexample::of_history(&plan, self.shrink(failure))));
+                let mut failure =
+                    FailedRun { plan: plan.clone(), violation, record: trial.history };
+                if self.shrinks {
+                    before_shrinking(seed, &failure.violation);
+                    failure = self.shrink(failure);
+                }
+                return Err(Box::new(Counterexample::of_history(&plan, failure)));
             }
             summary.add(&trial);
             if summary.answered() == 0 && summary.runs() == seeds(self.seeds).count() {

@@ -100,6 +100,14 @@ fn no_answered_item_is_lost_in_splits_and_freezes_under_any_rule() {
 }
 
 #[test]
+fn failure_without_shrinking_keeps_its_whole_schedule() {
+    let counterexample = carts::<Unmerged>().without_shrinking().check().unwrap_err();
+    let steps = counterexample.plan().steps.len();
+    let report = counterexample.to_string();
+    assert!(report.contains(&format!("has {steps} of {steps} steps")), "{report}");
+}
+
+#[test]
 fn finished_runs_drop_their_nodes() {
     #[derive(Default, Serialize, Deserialize)]
     struct Idle;
