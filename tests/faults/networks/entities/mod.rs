@@ -28,6 +28,7 @@ mod workload;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{env, fs, iter, process, thread};
@@ -332,7 +333,10 @@ impl<'a> Run<'a> {
         server: Option<&'a TestServer>,
         seed: u64,
     ) -> Self {
-        let folder = env::temp_dir().join(format!("ordu-{program}-{}-{seed}", process::id()));
+        // A failed run keeps its folder, and later tests have the same seeds.
+        static RUNS: AtomicU32 = AtomicU32::new(0);
+        let run = RUNS.fetch_add(1, Ordering::Relaxed);
+        let folder = env::temp_dir().join(format!("ordu-{program}-{}-{run}-{seed}", process::id()));
         fs::create_dir(&folder).and_then(|()| fs::write(folder.join("history"), "")).unwrap();
         server.inspect(|server| clear(server));
         Self {

@@ -18,8 +18,10 @@ use crate::networks::entities::{
 };
 use crate::networks::node::PORT;
 
-/// After this time, calls through ready nodes must succeed, and no node may be fenced.
+/// After this time, calls through ready nodes must succeed, and no node may take another's shard.
 const RULE: Duration = Duration::from_secs(5);
+/// A node counts a fence when it notices it. For an idle shard, that takes up to this time.
+const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
 const OBSERVATION: Duration = Duration::from_secs(8);
 
 /// Within this time, the last node to join gets its share of the shards.
@@ -163,15 +165,16 @@ impl Run<'_> {
     /// at its end.
     fn observe(&self, sick: &[usize], code: &str) -> Duration {
         thread::sleep(RULE);
-        let fences =
-            || Vec::from_iter((0..self.network.ips.len()).map(|host| self.health(host).fences));
-        let before = fences();
         for host in 0..self.network.ips.len() {
             let health = self.health(host);
             println!("{host}: {health:?}");
             assert_eq!(health.is_ready, !sick.contains(&host));
             assert!(health.is_ready || health.has(code));
         }
+        thread::sleep(EPOCH_CHECK_PERIOD);
+        let fences =
+            || Vec::from_iter((0..self.network.ips.len()).map(|host| self.health(host).fences));
+        let before = fences();
         thread::sleep(OBSERVATION);
         assert_eq!(fences(), before);
         now()
