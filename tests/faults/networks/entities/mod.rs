@@ -135,7 +135,7 @@ struct Run<'a> {
     /// The test that is the program of each node.
     program: &'static str,
     shards: Mutex<u32>,
-    /// The time whose writes a restore has undone.
+    /// A restore has undone the writes of this period.
     undone: Mutex<Range<Duration>>,
 }
 

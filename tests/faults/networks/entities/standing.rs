@@ -18,7 +18,7 @@ use crate::networks::entities::{
 };
 use crate::networks::node::PORT;
 
-/// After this time, calls through ready nodes must succeed, and no node may take another's shard.
+/// After this time, calls through ready nodes must succeed.
 const RULE: Duration = Duration::from_secs(5);
 /// A node counts a fence when it notices it. For an idle shard, that takes up to this time.
 const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
