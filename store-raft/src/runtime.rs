@@ -60,6 +60,10 @@ fn current() -> Option<Arc<Scope>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
+fn has_scope_ended() -> bool {
+    current().is_some_and(|scope| scope.ended.initialized())
+}
+
 /// Rounds up to the microseconds of the clock. openraft repeats a sleep that ends early, and would
 /// do so for ever on virtual time.
 pub(crate) fn sleep(runtime: &dyn Runtime, duration: Duration) -> BoxFuture<()> {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use openraft::async_runtime as rt;
 use tokio::sync::{Mutex, MutexGuard, Notify, mpsc, oneshot, watch};
 
+use crate::runtime::has_scope_ended;
+
 pub(crate) struct Channels;
 
 /// Lets this crate implement the traits of openraft for a type of tokio.
@@ -114,7 +116,13 @@ impl rt::Watch for Channels {
 
 impl<T: Send + Sync> rt::WatchSender<Channels, T> for Watched<watch::Sender<T>> {
     fn send(&self, value: T) -> Result<(), rt::watch::SendError<T>> {
-        self.end.send(value).map_err(|error| rt::watch::SendError(error.0))?;
+        // The last poll of a task can overlap the end of its scope, which drops the receivers.
+        // openraft would log that as an error.
+        if let Err(error) = self.end.send(value)
+            && !has_scope_ended()
+        {
+            return Err(rt::watch::SendError(error.0));
+        }
         self.bell.0.notify_waiters();
         Ok(())
     }
@@ -157,5 +165,23 @@ impl<T: Send + Sync> rt::WatchReceiver<Channels, T> for Watched<watch::Receiver<
 
     fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
         self.end.borrow_and_update()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordu_transport_tcp::TokioNet;
+    use rt::{Watch, WatchSender};
+
+    use super::*;
+    use crate::runtime::Scope;
+
+    #[tokio::test]
+    async fn closed_watch_is_an_error_only_before_the_end_of_the_scope() {
+        let scope = Scope::new(Arc::new(TokioNet::current()));
+        let (sender, _) = <Channels as Watch>::channel(0);
+        assert!(scope.enter(async { sender.send(1) }).await.is_err());
+        scope.end();
+        assert!(scope.enter(async { sender.send(2) }).await.is_ok());
     }
 }
