@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::test::Network;
-use ordu::{Context, Event, Later, Node};
+use ordu::{Context, Event, Job, JobOutcome, JobResult, Later, Node, Turn};
+use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber, set_default};
@@ -191,4 +192,34 @@ async fn drops_of_a_hundred_keys_have_their_own_lines() {
     pass(12).await;
     assert_eq!(log.counts("cause=the method \"panic\" panicked: on demand"), [1; 100]);
     assert_eq!(log.counts("dropped a turn")[100..], [2]);
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Mailer;
+
+#[ordu::entity(kind = "mailer")]
+impl Mailer {
+    fn welcome(&mut self, cx: &mut Turn<Self>) {
+        cx.start_job("greeting", cx.handle().deliver(), cx.handle().delivered());
+    }
+
+    #[ordu(job)]
+    async fn deliver(_job: &Job<Self>) -> JobResult<()> {
+        Err(std::io::Error::other("no route").into())
+    }
+
+    #[ordu(reply)]
+    fn delivered(&mut self, _outcome: JobOutcome<()>) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_attempt_has_kind_key_job_and_error() {
+    let log = Log::capture();
+    let store = ordu::store::MemoryStore::new();
+    let [node] =
+        Network::new().cluster(["a"], |node| node.store(store.clone()).entity::<Mailer>(())).await;
+    node.entity::<Mailer>("ida").welcome().await.unwrap();
+    pass(1).await;
+    let line = r#"has failed kind="mailer" key=ida job="greeting" error="no route""#;
+    assert!(!log.counts(line).is_empty());
 }

@@ -18,6 +18,7 @@ struct OldLine {
 struct NewLine {
     sku: u64,
     count: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     gift: Option<u64>,
 }
 
@@ -97,6 +98,10 @@ impl NewCart {
         self.lines.push(NewLine { sku, count: 1, gift: Some(sku) });
     }
 
+    fn add_without_gift(&mut self, sku: u64) {
+        self.lines.push(NewLine { sku, count: 1, gift: None });
+    }
+
     fn take(&mut self) -> Vec<NewLine> {
         std::mem::take(&mut self.lines)
     }
@@ -137,4 +142,20 @@ async fn message_waits_if_its_reply_would_lose_a_new_field() {
     pass(5).await;
     let failed = node.admin().failed_messages();
     assert!(matches!(&failed[..], [message] if message.cause.contains("gift")), "{failed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn skipped_field_lets_old_code_move_its_struct() {
+    let mut deploys = Deploys::new();
+    let cart = deploys.next::<NewCart>().await.entity::<NewCart>("7");
+    cart.add_without_gift(1).await.unwrap();
+    cart.add_without_gift(2).await.unwrap();
+
+    let node = deploys.next::<OldCart>().await;
+    node.entity::<OldCart>("7").save().await.unwrap();
+    node.entity::<OldCart>("order").fetch("7".into()).await.unwrap();
+    pass(5).await;
+
+    let order = deploys.next::<NewCart>().await.entity::<NewCart>("order");
+    assert_eq!(order.take().await.unwrap(), [NewLine { sku: 2, count: 1, gift: None }]);
 }
