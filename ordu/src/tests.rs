@@ -18,7 +18,9 @@ use crate::api::admin::survey::MemberReport;
 use crate::api::health::Finding;
 use crate::builder::sandbox::idle_node;
 use crate::call::recipient::To;
-use crate::call::shard::{EntityPlace, KeysQuery, SHARD_METHOD, SHARDS, ShardReply, ShardRequest};
+use crate::call::shard::{
+    EntityPlace, KeysPage, KeysQuery, SHARD_METHOD, SHARDS, ShardReply, ShardRequest,
+};
 use crate::collections::value::encode_key;
 use crate::collections::{Cursor, Log, Map, entry_number};
 use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES, open_pair};
@@ -29,10 +31,11 @@ use crate::entity::sweep::{Sweep, Tally};
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::Delivery;
 use crate::instance::handover_payload::HandoverPayload;
-use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, NoState};
+use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, MailboxLoad, NoState};
 use crate::links::publications::{Author, PublicationStamp};
 use crate::links::{CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER};
 use crate::node::Node;
+use crate::node::awaited_reads::Target;
 use crate::node::decoder::decode_on;
 use crate::node::testing::{SECOND, process};
 use crate::process::Actor;
@@ -295,6 +298,15 @@ fn each_variant_has_a_golden_message() {
     let caller = entity_entry("jar", &Name::new("7").unwrap());
     samples.add("entity in the path of a call", &ordu_core::wire::encode(&caller));
     samples.assert_golden("protocol-1/variants.txt");
+}
+
+#[test]
+fn golden_lists_keep_their_bytes() {
+    let mut samples = Samples::default();
+    samples.add_variants("page of keys", bytes::<KeysPage>);
+    samples.add_variants("awaited reads", bytes::<Vec<Target>>);
+    samples.add_variants("mailbox", bytes::<MailboxLoad>);
+    samples.assert_golden("protocol-1/lists.txt");
 }
 
 /// States, entries, timers and stored messages can contain these values.

@@ -26,7 +26,6 @@ use crate::log::Log;
 use crate::machine::Machine;
 use crate::protocol::{Answer, Candidacy, Command, Query, Request, Types, Vote, decode, encode};
 use crate::runtime::{Scope, sleep};
-use crate::wire::{FETCH, PARKED, WHOLE};
 
 struct Files;
 
@@ -148,7 +147,6 @@ fn golden_messages_keep_their_bytes_and_their_meaning() {
     }
     check::<Request>("format-1/requests.txt");
     check::<Answer>("format-1/answers.txt");
-    assert_eq!([WHOLE, PARKED, FETCH], [[1, 0], [1, 1], [1, 2]]);
 }
 
 #[test]

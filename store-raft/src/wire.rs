@@ -21,9 +21,9 @@ const FORMAT: u8 = 1;
 
 /// The second byte says what follows: a message, the number and the length of a parked one, or the
 /// number and the offset of a part to fetch.
-pub(crate) const WHOLE: &[u8] = &[FORMAT, 0];
-pub(crate) const PARKED: &[u8] = &[FORMAT, 1];
-pub(crate) const FETCH: &[u8] = &[FORMAT, 2];
+const WHOLE: &[u8] = &[FORMAT, 0];
+const PARKED: &[u8] = &[FORMAT, 1];
+const FETCH: &[u8] = &[FORMAT, 2];
 
 const SMALL_FRAME_BYTES: usize = 128;
 
@@ -138,5 +138,42 @@ impl Wire {
             parked.remove(&number);
         }
         Some(part)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use ordu::Blob;
+    use ordu::store::Payload;
+    use ordu_transport_tcp::TokioNet;
+
+    use super::*;
+
+    /// A node that has parked the text "abc" under the number 7.
+    struct Sender;
+
+    #[async_trait]
+    impl Peers for Sender {
+        fn members(&self) -> Option<Vec<NodeId>> {
+            None
+        }
+
+        async fn call(&self, _: &NodeId, request: &[u8], _: Duration) -> Option<Payload> {
+            match request {
+                b"\x01\x02\x92\x07\x00" => Some(Blob::from(Vec::from(b"\xa3a")).into()),
+                b"\x01\x02\x92\x07\x02" => Some(Blob::from(Vec::from(b"bc")).into()),
+                _ => None,
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn large_message_moves_in_golden_frames() {
+        let wire = Wire::new(Arc::new(Sender), Arc::new(TokioNet::current()));
+        assert_eq!(wire.pack(&"abc", 0), b"\x01\x00\xa3abc");
+        let sender = NodeId::new("a").unwrap();
+        let text = wire.unpack::<String>(&sender, b"\x01\x01\x92\x07\x04").await;
+        assert_eq!(text.as_deref(), Some("abc"));
     }
 }

@@ -93,6 +93,9 @@ table! {
         assert_eq!(s.kept[0].read(&mut [0]).await.unwrap(), 0);
     };
     h4_one_byte, [Tls], Rejected(Other), |s| s.send(b"?").await;
+    h4_golden_application_protocol, [Tls], Delivered(0), |s| {
+        configure(s, |client| client.alpn_protocols = vec![Vec::from(b"ordu/1")]).await;
+    };
     h4_other_application_protocol, [Tls], Rejected(Other), |s| {
         for offered in [vec![], vec![Vec::from(b"h2")]] {
             configure(s, |client| client.alpn_protocols = offered).await;

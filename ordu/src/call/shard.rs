@@ -35,6 +35,9 @@ pub(crate) struct KeysQuery {
     pub(crate) limit: usize,
 }
 
+/// The answer to a [`KeysQuery`].
+pub(crate) type KeysPage = Vec<Name>;
+
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ShardRequest {
     Entity(Request),

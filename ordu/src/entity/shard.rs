@@ -10,7 +10,7 @@ use tokio::select;
 use tokio::sync::Semaphore;
 
 use crate::call::deadlock::VISITS_MAX;
-use crate::call::shard::{EntityPlace, KeysQuery, ShardCaller, ShardRequest};
+use crate::call::shard::{EntityPlace, KeysPage, KeysQuery, ShardCaller, ShardRequest};
 use crate::encoding::decode_own;
 use crate::entity::clock_rounds::wait_until_settled;
 use crate::entity::driver::{Ownership, ShardDriver};
@@ -262,8 +262,8 @@ impl ShardChild {
             let deadline = caller.deadline().unwrap_or_default();
             let response = match store_calls::limited(&node, deadline, scan).await {
                 Ok(keys) => {
-                    let names =
-                        Vec::from_iter(keys.iter().flat_map(|key| Name::new(key.bytes().clone())));
+                    let names: KeysPage =
+                        keys.iter().flat_map(|key| Name::new(key.bytes().clone())).collect();
                     encode_reply(&names).map_or_else(Response::Discarded, Response::Reply)
                 }
                 Err(failure) => Response::StoreUnavailable(failure.to_string()),

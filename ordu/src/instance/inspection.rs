@@ -3,13 +3,18 @@
 //! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
 //! Therefore, no message of a user looks like a question.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::util::panics::catch;
 
-/// The answer is the result of [`Instance::mailbox`](super::Instance::mailbox).
+/// How many messages wait, and for how long the oldest has waited.
+pub(crate) type MailboxLoad = (usize, Duration);
+
+/// The answer is a [`MailboxLoad`].
 pub(crate) const ASK_MAILBOX: &[u8] = &[255, 0];
 
 /// The answer is a `Result<String, NoState>`.

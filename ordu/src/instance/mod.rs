@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 use crate::instance::delivery::{Delivery, Rejected};
 use crate::instance::handover_payload::HandoverPayload;
-use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, NoState, WaitingSenders};
+use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, MailboxLoad, NoState, WaitingSenders};
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
 use crate::instance::shedding::Load;
@@ -504,7 +504,7 @@ impl Instance {
     }
 
     /// Returns the number of unread messages, and how long the next one has waited at `now`.
-    pub(crate) fn mailbox(&self, now: Time) -> (usize, Duration) {
+    pub(crate) fn mailbox(&self, now: Time) -> MailboxLoad {
         let state = lock(&self.state);
         let since = state.messages.front().and_then(|next| next.since);
         (state.messages.len(), now.since(since.unwrap_or(now)))
