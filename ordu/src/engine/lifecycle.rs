@@ -128,6 +128,10 @@ impl Lifecycle {
         self.shards_created.set(()).ok();
     }
 
+    pub(crate) fn has_created_shards(&self) -> bool {
+        self.shards_created.initialized()
+    }
+
     pub(crate) async fn shards_created(&self) {
         self.shards_created.wait().await;
     }

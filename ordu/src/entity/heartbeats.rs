@@ -32,7 +32,10 @@ pub(super) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
         let mut fitness =
             Vec::from_iter(kinds.iter().map(|kind| (shard_kind(kind), standing.fitness(kind))));
         fitness.retain(|(_, fitness)| *fitness != Fitness::Fit);
-        if fitness != announced {
+        // Nodes that recover together each believe that the others still doubt. Each would start
+        // all shards that wait for their first owner.
+        let is_early = fitness.is_empty() && !node.lifecycle().has_created_shards();
+        if fitness != announced && !is_early {
             tracing::info!(?fitness, "the fitness of this node for shards has changed");
             announced.clone_from(&fitness);
             node.engine().send(Mail::Input(Input::Fitness(fitness))).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu::config::Role;
+use ordu::placement::Fitness;
 use ordu::store::{Fault, MemoryStore};
 use ordu::test::Network;
 use ordu::{CallError, Log, Node, NodeBuilder, Turn};
@@ -207,6 +208,38 @@ async fn no_shard_moves_if_all_nodes_lose_the_store() {
         pass(20).await;
         assert!(is_ready(&client).await);
         assert_eq!(client.supervisor("shards").children(), before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_recover_together_start_no_new_shard_twice() {
+    // The shards start when the third node joins. For some of these pauses, the doubts end then.
+    for pause in (2_500..3_100).step_by(100).map(Duration::from_millis) {
+        let network = Network::new();
+        let fault = Arc::new(Mutex::new(None));
+        let current = Arc::clone(&fault);
+        let next = move || *current.lock().unwrap();
+        let store = MemoryStore::new().with_faults(network.runtime(), next);
+        let node = |name| {
+            let builder = network.node(name).store(store.clone()).shards(SHARDS as u32);
+            builder.entity::<Meter>(Arc::default()).configure(|config| config.min_members = 3)
+        };
+        let a = node("a").start().await.unwrap();
+        let b = node("b").seeds([a.local_addr()]).start().await.unwrap();
+        *fault.lock().unwrap() = Some(Fault::Refuse);
+        sleep(Duration::from_millis(1_700)).await;
+        *fault.lock().unwrap() = None;
+        for (from, to) in [(&a, &b), (&b, &a)] {
+            network.hub().delay(from.id(), to.id(), Duration::from_millis(200));
+        }
+
+        sleep(pause).await;
+        let c = started(node("c").seeds([a.local_addr()])).await;
+        pass(3).await;
+        for member in c.members() {
+            assert_eq!(member.fitness_for("meter/shard"), Some(Fitness::Fit), "{pause:?}");
+        }
+        assert_eq!([a, b, c].map(|node| node.stats().totals.conflicts), [0; 3], "{pause:?}");
     }
 }
 
