@@ -9,7 +9,7 @@ use crate::telemetry::repeats::{Repeats, counted};
 pub(crate) fn event(repeats: &Repeats, event: &Event) {
     match event {
         Event::Joined { member_id } => info!(%member_id, "joined the cluster"),
-        Event::Ready { member_id } => info!(%member_id, "the node is ready"),
+        Event::Ready { member_id } => info!(%member_id, "received the state of the cluster"),
         Event::MemberUp { member_id } => info!(%member_id, "a member is up"),
         Event::MemberSuspect { member_id } => info!(%member_id, "a member is suspected to be down"),
         Event::MemberDown { member_id, silent } => warn!(%member_id, ?silent, "a member is down"),

@@ -77,10 +77,14 @@ impl fmt::Display for Counterexample {
         writeln!(f, "{} fails on seed {seed}: {}\n", violation.promise, violation.reason)?;
         let steps = plan.steps.len();
         let hosts = Vec::from_iter(plan.hosts().map(String::from)).join(", ");
-        writeln!(
-            f,
-            "The shortest schedule found has {steps} of {steps_before} steps, on {hosts}:"
-        )?;
+        if steps == *steps_before {
+            writeln!(f, "The schedule has {steps} steps, on {hosts}:")?;
+        } else {
+            writeln!(
+                f,
+                "The shortest schedule found has {steps} of {steps_before} steps, on {hosts}:"
+            )?;
+        }
         let skipped = plan.steps.len().saturating_sub(EVENTS_SHOWN);
         for step in &plan.steps[..steps - skipped] {
             writeln!(f, "{}", line(after_ms(step.at_ms), &step.action))?;

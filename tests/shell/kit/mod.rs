@@ -104,7 +104,7 @@ fn failure_without_shrinking_keeps_its_whole_schedule() {
     let counterexample = carts::<Unmerged>().without_shrinking().check().unwrap_err();
     let steps = counterexample.plan().steps.len();
     let report = counterexample.to_string();
-    assert!(report.contains(&format!("has {steps} of {steps} steps")), "{report}");
+    assert!(report.contains(&format!("The schedule has {steps} steps")), "{report}");
 }
 
 #[test]
