@@ -238,7 +238,7 @@ impl Workspace {
             Some((suite.target, name))
         }));
         let passes = |(suite, name): (&str, &String)| match self.failing_test("", suite, name)? {
-            Some(failure) => Err(format!("{failure} fails without any mutant")),
+            Some(failure) => Err(format!("{suite} {name} fails without any mutant: {failure}")),
             None => Ok(true),
         };
         check_all(Vec::from_iter(suites), jobs, passes).map(drop)
