@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use ordu_core::entity::FeedReply;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, Name, NameError, RequestError};
+use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
 use tokio::select;
 
 use crate::call::entity::{self, Query};
@@ -190,14 +190,23 @@ struct Reader {
     after: Option<Position>,
     page: VecDeque<Blob>,
     tail: Option<Arc<Tail>>,
+    /// When the entity has last answered a call of this follower.
+    answered_at: Time,
     has_begun: bool,
     has_failed: bool,
 }
 
 impl Reader {
     fn new(source: Source) -> Self {
-        let page = VecDeque::new();
-        Self { source, after: None, page, tail: None, has_begun: false, has_failed: false }
+        Self {
+            source,
+            after: None,
+            page: VecDeque::new(),
+            tail: None,
+            answered_at: Time::ZERO,
+            has_begun: false,
+            has_failed: false,
+        }
     }
 
     fn pop(&mut self) -> (&Node, Position, Blob) {
@@ -230,7 +239,7 @@ impl Reader {
                 None => _ = self.read_own_page().await?,
             }
             if self.page.is_empty() {
-                tail.changed(version).await?;
+                tail.changed(version, self.answered_at).await?;
             }
         }
         Ok(())
@@ -241,6 +250,7 @@ impl Reader {
         // The box keeps the future small that a follower allocates for each live entry.
         let read = Box::pin(while_running(&self.source.node, self.source.read(self.after, false)));
         let (after, entries) = read.await??;
+        self.answered_at = self.source.node.runtime().now();
         self.after = Some(after);
         self.page = entries;
         Ok(after)
@@ -313,6 +323,7 @@ impl Source {
         let runtime = self.node.runtime();
         let mut after = Some(end);
         while !self.node.tails().remove_unused(&self.name) {
+            let began = runtime.now();
             // After a gap, the tail learns at once where the log continues.
             match self.read(after, after.is_some()).await {
                 Ok((start, entries)) => {
@@ -320,7 +331,7 @@ impl Source {
                     tail.push(start.place(), entries);
                 }
                 Err(FollowError::Call(error)) => {
-                    tail.fail(error);
+                    tail.fail(began, error);
                     runtime.sleep_until(runtime.now() + PAUSE).await;
                 }
                 Err(FollowError::Position(_)) => after = None,

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use ordu_core::{Blob, CallError, Map, Name, RequestError};
+use ordu_core::{Blob, CallError, Map, Name, RequestError, Time};
 use tokio::sync::Notify;
 
 use crate::util::locks::{lock, wait_for};
@@ -40,8 +40,8 @@ struct TailState {
     end: Option<Place>,
     entries: VecDeque<Blob>,
     bytes: usize,
-    /// Why the last call has failed.
-    failure: Option<CallError>,
+    /// When the last call began, and why it has failed.
+    failure: Option<(Time, CallError)>,
     /// Whether the [`TailWriter`] is gone.
     is_closed: bool,
 }
@@ -84,13 +84,17 @@ impl Tail {
         (state.version, skipped.map(|skipped| state.entries.range(skipped..).cloned().collect()))
     }
 
-    /// Waits for a later version than `seen`.
-    pub(crate) async fn changed(&self, seen: u64) -> Result<(), CallError> {
+    /// Waits for a later version than `seen`. The failure of a call that began before `answered_at`
+    /// does not count, because the follower has reached the entity since.
+    pub(crate) async fn changed(&self, seen: u64, answered_at: Time) -> Result<(), CallError> {
         let result = |state: &mut TailState| {
             if state.is_closed {
                 return Some(Err(RequestError::Interrupted.into()));
             }
-            (seen < state.version).then(|| state.failure.clone().map_or(Ok(()), Err))
+            (seen < state.version).then(|| match &state.failure {
+                Some((began, error)) if answered_at <= *began => Err(error.clone()),
+                Some(_) | None => Ok(()),
+            })
         };
         wait_for(&self.state, &self.changed, result).await
     }
@@ -127,9 +131,9 @@ impl Tail {
         self.changed.notify_waiters();
     }
 
-    pub(crate) fn fail(&self, error: CallError) {
+    pub(crate) fn fail(&self, began: Time, error: CallError) {
         let mut state = lock(&self.state);
-        state.failure = Some(error);
+        state.failure = Some((began, error));
         state.version += 1;
         self.changed.notify_waiters();
     }

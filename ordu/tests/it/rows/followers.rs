@@ -72,6 +72,29 @@ async fn follower_sees_no_entry_before_its_commit_and_reports_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lost_reply_fails_only_the_followers_that_have_waited_for_it() {
+    let (world, node, room) = World::with_room().await;
+    let client = client(&world).await;
+    room.fill(1, 0).await.unwrap();
+    let mut early = client.entity::<Room>("7").messages();
+    expect(&mut early, [1]).await;
+    expect_silence(&mut early, 1).await;
+    world.network.hub.cut_one_way(node.id(), client.id());
+    room.fill(1, 0).await.unwrap();
+    tokio::time::sleep(SECOND / 10).await;
+    world.network.hub.heal();
+    pass(20).await;
+
+    let mut late = client.entity::<Room>("7").messages();
+    expect(&mut late, [1, 2]).await;
+    let (failed, ()) = tokio::join!(early.next(), expect_silence(&mut late, 15));
+    assert!(matches!(failed, Some(Err(FollowError::Call(CallError::TimedOut { .. })))));
+    room.fill(1, 0).await.unwrap();
+    expect(&mut early, [2, 3]).await;
+    expect(&mut late, [3]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn followers_continue_through_leaves_and_crashes_and_delay_no_leave() {
     let world = World::new();
     let nodes: [Node; 3] = cluster(|name| world.node::<Room>(name).max_awake_bytes(0)).await;
