@@ -348,7 +348,7 @@ fn panics_of_processes_and_of_clients_fail() {
 }
 
 #[test]
-fn run_without_a_hit_says_so() {
+fn run_without_a_hit_is_reported() {
     let quiet = Simulation::new(3).entity::<DurableCart>(|_| ()).client(SECOND, async |client| {
         Ok(client.node().entity::<DurableCart>(client.below(9).to_string()).add(1).await?)
     });
