@@ -52,6 +52,14 @@ const TLS_1_2_HELLO: &[u8] = b"\x16\x03\x01\0\x58\x01\0\0\x54\x03\x03\
     \0\x0d\0\x04\0\x02\x04\x03\0\x0a\0\x06\0\x04\0\x1d\0\x17\0\x0b\0\x02\x01\0\
     \0\x17\0\0\0\x10\0\x09\0\x07\x06ordu/1";
 
+#[tokio::test(start_paused = true)]
+async fn h4_golden_application_protocol() {
+    Scene::run(Tls, Delivered(0), async |scene: &mut Scene| {
+        configure(scene, |client| client.alpn_protocols = vec![Vec::from(b"ordu/1")]).await;
+    })
+    .await;
+}
+
 macro_rules! table {
     ($($name:ident, $modes:expr, $expected:expr, |$scene:ident| $attack:expr;)*) => {$(
         #[tokio::test(start_paused = true)]
@@ -93,9 +101,6 @@ table! {
         assert_eq!(s.kept[0].read(&mut [0]).await.unwrap(), 0);
     };
     h4_one_byte, [Tls], Rejected(Other), |s| s.send(b"?").await;
-    h4_golden_application_protocol, [Tls], Delivered(0), |s| {
-        configure(s, |client| client.alpn_protocols = vec![Vec::from(b"ordu/1")]).await;
-    };
     h4_other_application_protocol, [Tls], Rejected(Other), |s| {
         for offered in [vec![], vec![Vec::from(b"h2")]] {
             configure(s, |client| client.alpn_protocols = offered).await;
