@@ -312,8 +312,9 @@ describe("recorded", () => {
     await page.getByLabel("Speed").selectOption("0.1");
     await until("the speed", async () => (await overview()).controls.speed === 0.1);
     await button("Play").press("Enter");
+    await until("a later time", async () => earlier < (await overview()).time_ms);
     await button("Pause").press("Enter");
     await button("Play").waitFor();
-    assert.ok(earlier < (await overview()).time_ms);
+    assert.ok((await overview()).controls.paused);
   });
 });
