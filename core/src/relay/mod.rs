@@ -28,13 +28,17 @@ use crate::api::{Config, MemberStatus, MemberView};
 use crate::relay::packet::{Packet, Route, Segment, Stage};
 use crate::relay::queues::PacketQueues;
 use crate::relay::tunnel::{Opening, Tunnel};
-use crate::types::{Address, Blob, Map, NodeId, Random, Time};
+use crate::types::{Address, Blob, Map, NodeId, Random, Sort as _, Time};
 use crate::wire::message::Lane;
 
 pub use crate::relay::queues::Transmit;
 
 /// How many neighbours get a probe for one member in each round.
 const PROBES_MAX: usize = 3;
+
+/// How many missed members get probes in each round. Further members take turns. In a split or an
+/// overload, the probes would otherwise be many times the heartbeats.
+const SEARCHES_MAX: usize = 4;
 
 /// When a frame tries a full session again.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
@@ -121,6 +125,7 @@ enum Direct {
 #[derive(Debug)]
 struct Search {
     since: Time,
+    last_probe: Option<Time>,
     first_echo: Option<Time>,
     /// Counts the probes from a random number, so that the neighbours take turns.
     turn: usize,
@@ -128,7 +133,7 @@ struct Search {
 
 impl Search {
     fn new(since: Time, random: &mut Random) -> Self {
-        Self { since, first_echo: None, turn: random.draw() as usize }
+        Self { since, last_probe: None, first_echo: None, turn: random.draw() as usize }
     }
 }
 
@@ -272,7 +277,7 @@ impl Relay {
     }
 
     /// Does the work that is due. Also call it once the node has handled the events of an input.
-    /// Twice in a heartbeat interval, it takes O(n) time for n members.
+    /// Twice in a heartbeat interval, it takes O(n log n) time for n members.
     pub fn handle_tick(&mut self, now: Time) {
         assert!(self.events.is_empty(), "a status confirms only frames that the node has handled");
         let is_round = self.next_round <= now;
@@ -341,8 +346,9 @@ impl Relay {
             contact.status.is_some() && contact.search.is_none() && self.is_neighbour(node)
         });
         let neighbours = Vec::from_iter(neighbours.map(|(node, _)| node.clone()));
-        for (peer, contact) in self.contacts.iter_mut() {
-            let Some(search) = &mut contact.search else { continue };
+        for peer in self.next_searches() {
+            let search = self.contact_mut(&peer).search.as_mut().expect("the peer is missed");
+            search.last_probe = Some(now);
             let Some(first) = search.turn.checked_rem(neighbours.len()) else { return };
             search.turn = first.saturating_add(PROBES_MAX);
             for via in neighbours[first..].iter().chain(&neighbours[..first]).take(PROBES_MAX) {
@@ -350,6 +356,16 @@ impl Relay {
                 self.queues.send(&route, &Packet::Probe(now));
             }
         }
+    }
+
+    /// Returns the missed members that have waited longest for a probe.
+    fn next_searches(&self) -> Vec<NodeId> {
+        let missed = self.contacts.iter().filter_map(|(peer, contact)| {
+            Some((contact.search.as_ref()?.last_probe, peer.clone()))
+        });
+        let mut missed = Vec::from_iter(missed);
+        missed.order();
+        missed.into_iter().take(SEARCHES_MAX).map(|(_, peer)| peer).collect()
     }
 
     /// Ends any session with `peer`, and proposes the tunnel `id`.

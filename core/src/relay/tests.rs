@@ -231,6 +231,31 @@ fn paused_member_keeps_its_sessions() {
     }
 }
 
+/// Only the host 0 connects the two sides.
+#[test]
+fn many_missed_members_take_turns_and_all_get_a_tunnel() {
+    let side = 2 * SEARCHES_MAX;
+    let mut net = cluster(0, 2 * side + 1, SECOND / 2);
+    for left in 1..=side {
+        (1..=side).for_each(|right| net.cut_link(left, side + right));
+    }
+    let is_own_probe = |frame: &Blob| {
+        Packet::is_in(frame)
+            && matches!(Packet::decode(frame), Some((route, Packet::Probe(_))) if route[0] == id(1))
+    };
+    let end = net.now + 2 * SECOND;
+    let mut most_probes = 0;
+    while net.step(end) {
+        let probes = net.in_flight.iter().filter(|(.., (_, frame))| is_own_probe(frame));
+        most_probes = most_probes.max(probes.count());
+    }
+    assert_eq!(most_probes, SEARCHES_MAX * PROBES_MAX);
+
+    net.run_for(5 * SECOND);
+    (1..=2 * side).for_each(|host| assert_eq!(net[host].relay.tunnels.len(), side));
+    (1..=side).for_each(|right| assert_all_arrives(&mut net, 1, side + right));
+}
+
 #[test]
 fn death_of_the_peer_or_of_the_carrier_ends_a_tunnel_at_once() {
     for dead in [1, 2] {
