@@ -172,6 +172,12 @@ impl ClaimIndex {
         winner != loser && better == Some(winner)
     }
 
+    /// Returns whether the claims on `claim_key` conflict, and `member_id` has the best one.
+    pub(crate) fn is_won_by(&self, claim_key: &ClaimKey, member_id: &MemberId) -> bool {
+        self.contested.contains(claim_key)
+            && self.processes(claim_key).next().is_some_and(|best| best.member_id == *member_id)
+    }
+
     /// Returns the claimants of `claim_key`, sorted by the conflict rule with the winner first.
     pub(crate) fn claimants(&self, claim_key: &ClaimKey) -> Cow<'_, [Claimant]> {
         match self.claim_keys.get(claim_key) {

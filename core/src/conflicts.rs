@@ -18,6 +18,8 @@
 //! processes never stop each other.
 
 use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::time::Duration;
@@ -60,9 +62,12 @@ pub(crate) struct Conflicts {
     offers: Map<(MemberKey, u64), (MemberId, LoserState)>,
     transfers: Transfers<(MemberKey, u64)>,
     rounds: u64,
-    /// The conflicts for which this node has yet to notify the losers, if it runs the winner. This
-    /// set ensures that each losing process gets only one notice, even if a delta changes many
-    /// claims on a name.
+    /// The conflicts in which this node has the best claim. Only these cost time at each heartbeat.
+    /// The node may not report the end of the last conflict, which then stays until its next turn.
+    won: Set<ClaimKey>,
+    /// The conflicts in `won` for which this node has yet to notify the losers. This set ensures
+    /// that each losing process gets only one notice, even if a delta changes many claims on a
+    /// name.
     due: Set<ClaimKey>,
     /// The unresolved conflicts for which this node has sent notices and awaits the answers, each
     /// with the value of `heartbeats` at that time.
@@ -170,9 +175,17 @@ impl Conflicts {
         self.notices.values().map(Map::len).sum()
     }
 
+    pub(crate) fn audit(&self, me: &MemberId, claims: &ClaimIndex) -> Result<(), String> {
+        let mut won = claims.contested().iter().filter(|key| claims.is_won_by(key, me));
+        let missed = won.find(|key| !self.won.contains(key));
+        missed.map_or(Ok(()), |key| Err(format!("the node does not know that it wins {key:?}")))
+    }
+
     /// Resends the unanswered messages that resolve conflicts between processes. A winning process
     /// again tells each loser that it has lost. A losing process again offers its state to the
     /// winner. `expects_claims` tells whether the claims of a member are about to appear.
+    ///
+    /// A node with a lag omits this call at some heartbeats.
     pub(crate) fn handle_heartbeat(
         &mut self,
         own: &mut LocalState<'_>,
@@ -200,8 +213,8 @@ impl Conflicts {
         }
         // Finish a pass over the conflicts before the next begins, so that each has its turn.
         if self.due.is_empty() {
-            let contested = own.claim_index.contested().iter();
-            self.due.extend(contested.filter(|key| !self.notified.contains_key(key)).cloned());
+            let silent = self.won.iter().filter(|key| !self.notified.contains_key(key));
+            self.due.extend(silent.cloned());
         }
         let numbers = self.frozen.keys().copied();
         let (done, rest): (Vec<u64>, Vec<u64>) = numbers.partition(|at| *at < self.next_offer);
@@ -227,8 +240,10 @@ impl Conflicts {
         let mut count = 0_usize;
         while count < limit && self.may_notify() {
             let claim_key = self.due.pop_first().expect("a conflict is due");
-            if own.claim_index.contested().contains(&claim_key) {
+            if own.claim_index.is_won_by(&claim_key, own.me) {
                 self.notify(own, &claim_key);
+            } else {
+                self.won.remove(&claim_key);
             }
             count = count.saturating_add(1);
         }
@@ -236,9 +251,12 @@ impl Conflicts {
     }
 
     pub(crate) fn handle_claims_changed(&mut self, own: &mut LocalState<'_>, claim_key: &ClaimKey) {
-        if own.claim_index.contested().contains(claim_key) {
+        if own.claim_index.is_won_by(claim_key, own.me) {
+            self.won.insert(claim_key.clone());
             self.due.insert(claim_key.clone());
         } else {
+            self.won.remove(claim_key);
+            self.due.remove(claim_key);
             self.notified.remove(claim_key);
         }
         if !self.has_losers() {
@@ -448,15 +466,13 @@ impl Conflicts {
         });
     }
 
-    /// Notifies all losers of the conflict over `claim_key`, if the winner runs on this node and
-    /// has lost no other conflict.
+    /// Notifies all losers of the conflict over `claim_key`, which this node wins. Does nothing
+    /// unless the winner runs, and has lost no other conflict.
     fn notify(&mut self, own: &mut LocalState<'_>, claim_key: &ClaimKey) {
         let claimants = own.claim_index.claimants(claim_key);
         let Some(best) = claimants.first() else { return };
         let winner = best.rank.process.number;
-        let is_ours = best.rank.process.member_id == *own.me;
-        if !is_ours
-            || !best.running
+        if !best.running
             || self.frozen.contains_key(&winner)
             || !own.registry.is_running(winner)
             || !own.is_unbeaten(winner)

@@ -63,6 +63,8 @@ pub struct Config {
     /// How long a member may be silent before it is considered down. Default: 3 s. A shorter
     /// timeout detects failures sooner, but marks slow members as down more often. All other
     /// timeouts of failure detection derive from `failure_timeout` and `heartbeat_interval`.
+    ///
+    /// A node waits longer while it runs late itself, or has a [lag](crate::Input::Lag).
     pub failure_timeout: Duration,
     /// The heartbeat interval. Default: 500 ms; maximum: a third of `failure_timeout`. Less
     /// frequent heartbeats save bandwidth, but delay failure detection.

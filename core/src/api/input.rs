@@ -106,6 +106,15 @@ pub enum Input {
         /// Whether the session now runs through other members.
         is_relayed: bool,
     },
+    /// How long the oldest message of a peer has waited in the queue of the caller. The value holds
+    /// until the next one. Default: zero. A caller without such a queue does not need this input.
+    ///
+    /// A heartbeat or an answer that the node misses may be in that queue. So the node adds the lag
+    /// to its failure timeout, and waits for twice the lag before it repeats a request.
+    ///
+    /// The node limits the lag to ten failure timeouts, and to the excess of
+    /// [`Config::forget_after`](crate::Config::forget_after) over its minimum.
+    Lag(Duration),
 }
 
 /// A request of a user. The reply reflects only what this node knows.

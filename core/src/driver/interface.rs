@@ -116,6 +116,9 @@ pub enum Input<T> {
     Seeds(Vec<Address>),
     /// Replaces [`Config::address`](crate::Config::address).
     Address(Address),
+    /// How long the oldest received bytes have waited in the shell. This input is optional; see
+    /// [`Input::Lag`](crate::Input::Lag).
+    Lag(Duration),
 }
 
 /// What a driver asks of its shell, which must carry out all outputs in order.

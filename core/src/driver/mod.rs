@@ -284,6 +284,7 @@ impl<T> Driver<T> {
                 self.tell_node(NodeInput::Persisted { number, is_stored });
             }
             Input::Request { tag, request } => self.handle_request(tag, request),
+            Input::Lag(lag) => self.tell_node(NodeInput::Lag(lag)),
             Input::Seeds(addresses) => self.tell_node(NodeInput::Seeds(addresses)),
             Input::Address(address) => self.tell_node(NodeInput::Address(address)),
         }

@@ -85,6 +85,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Input::HoldLeave(_)
             | Input::Fitness(_)
             | Input::Rerouted { .. }
+            | Input::Lag(_)
             | Input::Address(_)
             | Input::Seeds(_) => RouterInput::Tick,
         };

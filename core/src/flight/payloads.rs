@@ -65,6 +65,7 @@ impl Input {
             | Self::HoldLeave(_)
             | Self::Fitness(_)
             | Self::Rerouted { .. }
+            | Self::Lag(_)
             | Self::Address(_)
             | Self::Seeds(_) => None,
         }

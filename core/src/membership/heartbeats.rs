@@ -210,6 +210,7 @@ impl Membership {
     fn ask_for_missed(&mut self, mut peers: Vec<NodeId>) {
         // A heartbeat can be a little late. Even so, the answer arrives within three intervals.
         let timeout = self.settings.heartbeat_interval.saturating_mul(5) / 4;
+        let timeout = timeout.saturating_add(self.lag().one_way());
         let is_heard = |node: &NodeId| {
             *node == self.settings.id
                 || self.peers.is_open(node) && self.peers.silence(self.now, node) < timeout

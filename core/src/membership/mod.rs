@@ -41,7 +41,9 @@ use crate::membership::peers::{NodeRecord, Peers};
 use crate::membership::policy::{Policy, exit_reason};
 use crate::membership::rivals::Rivals;
 use crate::membership::timeouts::Timeouts;
-use crate::types::{Address, Incarnation, MemberId, MemberKey, NodeId, Random, Role, Stamp, Time};
+use crate::types::{
+    Address, Incarnation, Lag, MemberId, MemberKey, NodeId, Random, Role, Stamp, Time,
+};
 use crate::wire::entry::{EvictionEntry, MemberEntry};
 use crate::wire::message::Message;
 
@@ -376,6 +378,14 @@ impl Membership {
         self.timeouts.is_starved()
     }
 
+    pub(crate) fn lag(&self) -> Lag {
+        self.timeouts.lag()
+    }
+
+    pub(crate) fn set_lag(&mut self, wait: Duration) {
+        self.timeouts.set_lag(self.now, wait);
+    }
+
     pub(crate) fn down_after(&self) -> Duration {
         self.timeouts.down_after()
     }
@@ -419,15 +429,15 @@ impl Membership {
     /// Returns whether this node knows enough about the members to choose nodes for children.
     ///
     /// Without the journal of a member, this node cannot tell which children run on that member.
-    /// Placement therefore waits up to the failure timeout for each missing journal. A journal is
-    /// missing in these cases:
+    /// Placement therefore waits up to the failure timeout for each missing journal, and longer
+    /// with a lag. A journal is missing in these cases:
     ///
     /// * The member is up, but its `MemberEntry` has not arrived.
     /// * The member was down, and is now coming back up. The wait restarts with each part of its
     ///   journal.
     /// * Only the address of the member is known.
     pub(crate) fn is_informed(&self, now: Time) -> bool {
-        let timeout = self.settings.failure_timeout;
+        let timeout = self.settings.failure_timeout.saturating_add(self.lag().round_trip());
         self.is_joined()
             && !self.peers.iter().any(|(node, known)| {
                 let awaits = self.members.awaits_journal(now, node, timeout, &self.timeouts);

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use crate::api::Config;
-use crate::types::{Time, quotient};
+use crate::types::{Lag, Time, quotient};
 
 /// If no member can reach an incarnation, this node waits at least this long before it marks the
 /// incarnation as down.
@@ -15,6 +15,10 @@ const LATENESS_MAX: u32 = 8;
 /// timeouts triple at `LATENESS_MAX`. The score rises when this node sends its own heartbeats late.
 const LATENESS_STEP: u32 = 4;
 
+/// The longest lag that counts, in failure timeouts. Even a node that stays behind must notice a
+/// dead member.
+const LAG_TIMEOUTS_MAX: u32 = 10;
+
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Timeouts {
@@ -23,6 +27,8 @@ pub(super) struct Timeouts {
     /// A score for how late this node sent its recent heartbeats. With a higher value, this node
     /// waits longer before it considers a silent member failed.
     lateness: u32,
+    lag: Lag,
+    lag_max: Duration,
     next_check: Time,
     /// This node marks no member as down before this time.
     grace_until: Time,
@@ -32,10 +38,14 @@ pub(super) struct Timeouts {
 
 impl Timeouts {
     pub(super) fn new(config: &Config, now: Time) -> Self {
+        // A member must be down on this node before other nodes forget it.
+        let room = config.forget_after.saturating_sub(config.failure_timeout.saturating_mul(4));
         Self {
             heartbeat_interval: config.heartbeat_interval,
             failure_timeout: config.failure_timeout,
             lateness: 0,
+            lag: Lag::default(),
+            lag_max: config.failure_timeout.saturating_mul(LAG_TIMEOUTS_MAX).min(room),
             next_check: now + config.failure_timeout,
             grace_until: now,
             takeover_after: now,
@@ -50,19 +60,31 @@ impl Timeouts {
         duration.saturating_mul(LATENESS_STEP.saturating_add(self.lateness)) / LATENESS_STEP
     }
 
-    /// Returns whether this node has recently sent a heartbeat late.
+    /// Returns whether this node has recently sent a heartbeat late, or is behind by a heartbeat.
     pub(super) fn is_starved(&self) -> bool {
-        0 < self.lateness
+        0 < self.lateness || self.heartbeat_interval <= self.lag.one_way()
+    }
+
+    pub(super) fn lag(&self) -> Lag {
+        self.lag
+    }
+
+    pub(super) fn set_lag(&mut self, now: Time, wait: Duration) {
+        let lag = Lag::new(wait.min(self.lag_max));
+        if lag < self.lag {
+            self.check_at(now);
+        }
+        self.lag = lag;
     }
 
     /// Returns how long an incarnation must be silent to become suspect.
     pub(super) fn suspect_after(&self) -> Duration {
-        self.extended(self.failure_timeout / 2)
+        self.extended(self.failure_timeout / 2).saturating_add(self.lag.one_way())
     }
 
     /// Returns how long this node waits before it marks a silent incarnation as down.
     pub(super) fn down_after(&self) -> Duration {
-        self.extended(self.failure_timeout)
+        self.extended(self.failure_timeout).saturating_add(self.lag.one_way())
     }
 
     /// Returns how long an incarnation must be unreachable for all members before this node marks

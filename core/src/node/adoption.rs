@@ -19,13 +19,17 @@ use core::time::Duration;
 use crate::crdt::{Dot, Version, Write};
 use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
+use crate::ring::Ring;
 use crate::supervisor::{Child, End};
-use crate::types::{Blob, Map, MemberId, Set, Time, quotient};
+use crate::types::{Blob, Map, MemberId, NodeId, Set, Time};
 use crate::wire::entry::{Entry as _, Key, SharedKey};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
-/// appears within this time, another member tries.
+/// appears within this time, another member tries. A lag extends the limit.
 const ADOPTION_DELAY: Duration = Duration::from_secs(2);
+
+/// How many members try after the first one.
+const STAND_INS_MAX: usize = 8;
 
 /// The maximum total size of undecodable entries that a node copies into its journal from stopped
 /// members. Users cannot delete such entries. Without this limit, a faulty member could permanently
@@ -45,6 +49,9 @@ pub(super) struct Adoption {
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 struct InactiveWriter {
+    /// How many members after the top-ranked one may copy an entry by now.
+    stand_ins: usize,
+    /// When the writer became inactive, or `stand_ins` has last grown.
     since: Time,
     /// Whether the member's journal has ever had an entry that must outlive the member, such as a
     /// child specification.
@@ -114,7 +121,7 @@ impl Adoption {
     }
 
     /// Copies the entries for which it is this node's turn. Deletes the journal of a stopped member
-    /// once the journal is no longer needed. Runs at every heartbeat.
+    /// once the journal is no longer needed. Takes O(n) time for n entries without a copy.
     ///
     /// Returns the writers with entries that this node cannot copy, each with the reason.
     pub(super) fn adopt(
@@ -134,11 +141,9 @@ impl Adoption {
             let reason = self.abandon_unknown(cluster, member_id, writer);
             refusals.extend(reason.map(|reason| (member_id.clone(), reason)));
             let mut lacks_room = false;
-            let turn = quotient(cluster.now.since(writer.since), ADOPTION_DELAY);
-            let turn = usize::try_from(turn).unwrap_or(usize::MAX);
+            writer.add_due_stand_in(cluster);
             for key in &writer.orphans {
-                let is_ours = (0..=turn.min(8))
-                    .any(|turn| cluster.candidates.candidate(key, turn) == Some(me.node()));
+                let is_ours = writer.may_adopt(&cluster.candidates.ring, me.node(), key);
                 if is_ours && let Some(value) = cluster.replication.value(member_id, key) {
                     // If this node's journal has no room for an entry, the entry stays in the
                     // journal of `member_id`.
@@ -225,6 +230,22 @@ impl Adoption {
 }
 
 impl InactiveWriter {
+    fn add_due_stand_in(&mut self, cluster: &Cluster<'_>) {
+        let due = self.since + ADOPTION_DELAY + cluster.membership.lag().round_trip();
+        if due <= cluster.now && self.stand_ins < STAND_INS_MAX {
+            self.stand_ins += 1;
+            self.since = cluster.now;
+        }
+    }
+
+    fn may_adopt(&self, ring: &Ring, node: &NodeId, key: &[u8]) -> bool {
+        match self.stand_ins {
+            // This lookup is much faster, and most adoptions need no other.
+            0 => ring.owner(key) == Some(node),
+            stand_ins => ring.candidates(key).take(stand_ins + 1).any(|other| other == node),
+        }
+    }
+
     fn is_adopted_everywhere(&mut self, cluster: &Cluster<'_>) -> bool {
         // If a member in `adopted_at` goes down, its journal may never reach all members. Rebuild
         // the list from the live members in that case.

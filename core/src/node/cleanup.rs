@@ -102,7 +102,7 @@ impl Cleanup {
         }
         let heard = |member| (cluster.replication.holds_all_listed_by(member), member.node());
         let (at, node) = cluster.connected_peers().map(heard).min()?;
-        let is_old = at <= Some(self.unshared_until + cluster.config.failure_timeout);
+        let is_old = at <= Some(self.in_transit_until(cluster));
         (is_old && cluster.membership.table().omits_rows(node)).then(|| node.clone())
     }
 
@@ -120,8 +120,12 @@ impl Cleanup {
             self.unshared_until = cluster.now;
             return false;
         };
-        let since = self.unshared_until + cluster.config.failure_timeout;
+        let since = self.in_transit_until(cluster);
         heard.into_iter().all(|at| since < at)
+    }
+
+    fn in_transit_until(&self, cluster: &Cluster<'_>) -> Time {
+        self.unshared_until + cluster.config.failure_timeout + cluster.membership.lag().round_trip()
     }
 
     /// Takes the next step in computing a new watermark. After the last step, returns the journal

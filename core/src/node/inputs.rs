@@ -76,6 +76,10 @@ impl Node {
                 }
             }
             Input::Rerouted { peer, is_relayed } => self.membership.reroute(&peer, is_relayed),
+            Input::Lag(lag) => {
+                self.membership.set_lag(lag);
+                self.replication.set_lag(self.membership.lag());
+            }
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
             Input::Address(address) => {
                 self.membership.handle_address(address.clone());
@@ -122,10 +126,28 @@ impl Node {
         if !self.placement_view.candidates().cluster_health().is_informed {
             self.placement_view.mark_changed();
         }
+        self.check_joins();
+        if self.membership.lag().round_trip() <= self.now.since(self.last_chores) {
+            self.last_chores = self.now;
+            self.run_chores();
+        }
+        self.leasing.handle_heartbeat(&cluster!(self));
+        let can_lease = self.leasing.can_lease(&cluster!(self), self.announcement.can_lease());
+        self.supervisor.set_journal_full(self.cluster().reserve_bytes() == 0);
+        self.announce(self.supervisor.is_full(&self.config), can_lease);
+        let is_informed = self.placement_view.candidates().cluster_health().is_informed;
+        let may_rebalance = is_informed && !self.readiness.is_copying();
+        self.with_supervisor(|own, context| own.handle_heartbeat(context, may_rebalance));
+    }
+
+    /// Does the part of the upkeep that can wait: repeats requests, and scans the journals.
+    ///
+    /// A node with a lag does this less often. If the scans took a whole heartbeat interval, they
+    /// would otherwise run again with each input.
+    fn run_chores(&mut self) {
         for peer in self.readiness.missing_digests(&cluster!(self)) {
             self.replication.send_digest(&peer, true);
         }
-        self.check_joins();
         self.ask_large_cluster();
         let expects_claims = !self.view.is_current() || !self.membership.is_informed(self.now);
         let interval = self.config.heartbeat_interval;
@@ -142,13 +164,6 @@ impl Node {
             refusals.iter().for_each(|(writer, reason)| self.refuse(writer, reason));
             self.collect();
         }
-        self.leasing.handle_heartbeat(&cluster!(self));
-        let can_lease = self.leasing.can_lease(&cluster!(self), self.announcement.can_lease());
-        self.supervisor.set_journal_full(self.cluster().reserve_bytes() == 0);
-        self.announce(self.supervisor.is_full(&self.config), can_lease);
-        let is_informed = self.placement_view.candidates().cluster_health().is_informed;
-        let may_rebalance = is_informed && !self.readiness.is_copying();
-        self.with_supervisor(|own, context| own.handle_heartbeat(context, may_rebalance));
     }
 
     /// Asks for the acknowledgements and digests that a small cluster sends often enough by itself.

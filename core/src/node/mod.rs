@@ -116,14 +116,14 @@ use crate::types::{
     Random, Scope, Stamp, TableSecret, Time,
 };
 use crate::wire::entry::{Entry as _, Key, Presence, SharedKey};
-use crate::wire::message::ClaimKey;
+use crate::wire::message::{ClaimKey, Lane};
 
 /// The maximum number of times that the node fires all expired timers while it handles one input.
 const TIMER_ROUNDS_MAX: usize = 8;
 
 /// The maximum number of steps for one input. A step applies one journal entry to `Node::view`,
 /// looks at one conflict, or places or moves one child. Any remaining steps are left for the
-/// following inputs.
+/// following inputs, except for control messages.
 const STEPS_MAX: usize = 512;
 
 /// Only a clock that has wrapped around shows a later time. Timers could not be set beyond it.
@@ -237,9 +237,11 @@ pub struct Node {
     /// The current incarnation of this node; `None` until the node has joined.
     me: Option<MemberId>,
     has_stopped: bool,
-    /// How many steps the node has made in the current input, at most `STEPS_MAX`.
+    /// How many steps the node has made in the last input that allowed any, at most `STEPS_MAX`.
     steps: usize,
     next_upkeep: Time,
+    /// The time of the last [`Self::run_chores`].
+    last_chores: Time,
     /// The last process number that this node has assigned.
     last_process: u64,
     /// The random numbers of the supervisor.
@@ -329,6 +331,7 @@ impl Node {
             has_stopped: false,
             steps: 0,
             next_upkeep: now + config.heartbeat_interval,
+            last_chores: now,
             last_process: 0,
             membership,
             replication: Replication::new(settings, fork(), secret),
@@ -382,7 +385,11 @@ impl Node {
         }
         let now = self.now.max(now);
         self.now = now;
-        self.steps = 0;
+        // Control messages leave unfinished work alone, or the next heartbeats would wait for it.
+        let skips_steps = self.steps == STEPS_MAX && is_control_message(&input);
+        if !skips_steps {
+            self.steps = 0;
+        }
         self.membership.advance(now);
         // Expire leases before handling the input. The node may have been paused, and no process
         // may act under a lease that ended during the pause.
@@ -944,6 +951,7 @@ impl Node {
             journal.check_deeply();
         }
         Audit(&self.cluster()).run(&self.registry)?;
+        self.me.iter().try_for_each(|me| self.conflicts.audit(me, self.view.claims()))?;
         self.requests.audit()?;
         self.leasing.voter().map_or(Ok(()), Voter::audit)?;
         Ok(())
@@ -985,6 +993,10 @@ impl Node {
         self.conflicts.visit_payloads(&mut visit);
         self.supervisor.runs_mut().visit_payloads(&mut visit);
     }
+}
+
+fn is_control_message(input: &Input) -> bool {
+    matches!(input, Input::Message { envelope, .. } if envelope.message.lane() == Lane::Control)
 }
 
 #[cfg(test)]

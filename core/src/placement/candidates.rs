@@ -222,13 +222,6 @@ impl CandidateSet {
         self.members.values().filter_map(|member| member.version_of(kind)).max()
     }
 
-    /// Orders the members by the hash ring's preference for `key`, and returns the one at index
-    /// `place`. Index 0 is the most preferred member. `place` is taken modulo the number of
-    /// members.
-    pub(crate) fn candidate(&self, key: &[u8], place: usize) -> Option<&NodeId> {
-        self.ring.candidates(key).nth(place.checked_rem(self.members.len())?)
-    }
-
     /// Records that a member is down. Behind a network partition, the member may still run children
     /// that are unknown to this node. `is_complete` therefore stays `false` until the next call of
     /// `update`.
@@ -345,14 +338,14 @@ mod tests {
     #[test]
     fn ring_follows_the_members() {
         let mut set = set_of(&[A]);
-        assert_eq!(set.candidate(b"key", 0), Some(&node("a")));
+        assert_eq!(set.ring.owner(b"key"), Some(&node("a")));
         update(&mut set, &[B], ALL);
         let decoded: CandidateSet = decode(&encode(&set)).unwrap();
-        for (set, place) in [(&set, 0), (&set, 1), (&decoded, 0)] {
-            assert_eq!(set.candidate(b"key", place), Some(&node("b")));
+        for set in [&set, &decoded] {
+            assert!(set.ring.candidates(b"key").eq([&node("b")]));
         }
         update(&mut set, &[], ALL);
-        assert_eq!(set.candidate(b"key", 0), None);
+        assert_eq!(set.ring.owner(b"key"), None);
     }
 
     #[test]

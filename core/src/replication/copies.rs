@@ -11,7 +11,7 @@ use core::time::Duration;
 use crate::crdt::{Applied, Delta, DeltaError, Journal, JournalCopy, Version};
 use crate::replication::ReplicationSettings;
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{Map, MemberId, MemberKey, NodeId, Set, Time};
+use crate::types::{Lag, Map, MemberId, MemberKey, NodeId, Set, Time};
 use crate::wire::message::DigestRow;
 
 /// A copy of a journal may grow to this size even if the other copies have used up
@@ -131,6 +131,8 @@ pub(super) struct CopyState {
     request: Option<PendingRequest>,
     /// The time at which the copy was created or last extended by a delta.
     last_progress: Time,
+    /// When a heartbeat has first shown missing entries, since `last_progress`.
+    behind_since: Option<Time>,
     /// The version at which this copy was last known to equal the original journal. The field is
     /// set when a digest from the journal's owner matches the copy's latest version and content
     /// hash. The field is also set after this node has fetched the whole journal again from the
@@ -154,12 +156,16 @@ struct PendingRequest {
 
 impl CopyState {
     pub(super) fn new(now: Time, silence: Duration, journal: Journal) -> Self {
-        let copy = journal.into();
-        let request = None;
-        let confirmed = None;
-        let ahead_of_owner = None;
-        let is_direct = false;
-        Self { copy, silence, request, last_progress: now, confirmed, ahead_of_owner, is_direct }
+        Self {
+            copy: journal.into(),
+            silence,
+            request: None,
+            last_progress: now,
+            behind_since: None,
+            confirmed: None,
+            ahead_of_owner: None,
+            is_direct: false,
+        }
     }
 
     pub(super) fn copy(&self) -> &JournalCopy {
@@ -209,6 +215,7 @@ impl CopyState {
         let applied = self.copy.apply_within(delta, size_max)?;
         if matches!(applied, Applied::Staged(_) | Applied::Closed(_)) {
             self.last_progress = now;
+            self.behind_since = None;
             self.request = None;
         }
         if refetched && matches!(applied, Applied::Closed(_)) {
@@ -218,11 +225,17 @@ impl CopyState {
         Ok(applied)
     }
 
-    /// Returns whether the copy is behind the version `head`, and no delta has arrived recently.
-    pub(super) fn lags(&self, now: Time, head: Version) -> bool {
+    /// Handles a heartbeat that shows the version `head`. Returns whether entries seem lost: the
+    /// copy lacks them, and no delta has arrived recently.
+    pub(super) fn suspects_loss(&mut self, now: Time, head: Version, lag: Lag) -> bool {
+        if head <= self.copy.head() {
+            return false;
+        }
+        // The heartbeat may have overtaken the deltas.
+        let may_be_queued = now.since(*self.behind_since.get_or_insert(now)) < lag.one_way();
         let is_staged = self.copy.staged_until().is_some();
         let timeout = if is_staged { RETRY_AFTER_STAGED } else { RETRY_AFTER };
-        timeout <= now.since(self.last_progress) && self.copy.head() < head
+        !may_be_queued && timeout <= now.since(self.last_progress)
     }
 
     /// Handles the owner's report that its journal ends at `head`. Returns whether the copy has
@@ -268,7 +281,7 @@ impl CopyState {
     }
 
     /// Returns the version above which to request entries from `peer`, which has all entries up to
-    /// `head` and no tombstones up to `floor`. `interval` is the digest interval.
+    /// `head` and no tombstones up to `floor`. An unfinished transfer may stall for `interval`.
     pub(super) fn missing(
         &mut self,
         now: Time,
@@ -286,8 +299,7 @@ impl CopyState {
         }
         if self.copy.staged_until().is_some_and(|until| head < until) {
             // This node has received only the first deltas of a journal transfer, and `peer` lacks
-            // the rest. Abandon the unfinished transfer if no delta has arrived for one digest
-            // interval.
+            // the rest. Abandon the unfinished transfer if no delta has arrived for `interval`.
             if now.since(self.last_progress) < interval {
                 return None;
             }
@@ -297,11 +309,11 @@ impl CopyState {
     }
 
     /// Records a request to `peer` for the entries above version `need`. Returns `false` if a
-    /// pending request blocks it, which it does for [`RETRY_AFTER`]. A request to the same peer for
-    /// a different version is never blocked.
-    pub(super) fn request(&mut self, now: Time, peer: &NodeId, need: Version) -> bool {
+    /// pending request blocks it, which it does for [`RETRY_AFTER`] and the `lag`. A request to the
+    /// same peer for a different version is never blocked.
+    pub(super) fn request(&mut self, now: Time, peer: &NodeId, need: Version, lag: Lag) -> bool {
         if let Some(request) = &self.request
-            && now.since(request.at) < RETRY_AFTER
+            && now.since(request.at) < RETRY_AFTER.saturating_add(lag.round_trip())
             && (request.from == need || request.of != *peer)
         {
             return false;

@@ -44,7 +44,7 @@ use crate::replication::acks::Acks;
 use crate::replication::copies::{Copies, CopyState};
 use crate::replication::send::Stream;
 use crate::replication::token_bucket::TokenBucket;
-use crate::types::{Blob, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
+use crate::types::{Blob, Lag, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
 use crate::wire::message::Message;
 
 /// A journal with at most this many tombstones keeps each one until even the down members have
@@ -118,6 +118,7 @@ pub struct Replication {
     /// For each peer, the journals that this node must acknowledge at the next flush.
     acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
+    lag: Lag,
     outputs: VecDeque<ReplicationOutput>,
 }
 
@@ -157,6 +158,7 @@ impl Replication {
             unsent: false,
             acks_due: Map::new(),
             next_digest: None,
+            lag: Lag::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -232,6 +234,10 @@ impl Replication {
     pub fn set_live(&mut self, live: Vec<NodeId>) {
         assert!(live.is_sorted(), "the live members are sorted");
         self.live = live;
+    }
+
+    pub(crate) fn set_lag(&mut self, lag: Lag) {
+        self.lag = lag;
     }
 
     /// Sets the time since the last direct or relayed heartbeat of `member_id`.

@@ -206,7 +206,7 @@ impl Replication {
         } else if self.peer_of(of).is_some() {
             return;
         }
-        if self.copies.get(of).is_some_and(|held| held.lags(now, head)) {
+        if self.copies.get_mut(of).is_some_and(|held| held.suspects_loss(now, head, self.lag)) {
             self.request_missing(now, &peer, of, head, 0);
         }
     }
@@ -363,7 +363,7 @@ impl Replication {
         head: Version,
         floor: Version,
     ) {
-        let interval = self.settings.digest_interval;
+        let interval = self.settings.digest_interval.saturating_add(self.lag.round_trip());
         let Some(held) = self.copies.get_mut(member_id) else { return };
         if let Some(need) = held.missing(now, peer, (head, floor), interval) {
             self.send_need(now, peer, member_id, need);
@@ -374,7 +374,7 @@ impl Replication {
     /// request blocks that.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.copies.get_mut(member_id) else { return };
-        if !held.request(now, peer, need) {
+        if !held.request(now, peer, need, self.lag) {
             return;
         }
         let message = Message::Need(Need { member_id: member_id.clone(), from: need });

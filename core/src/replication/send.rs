@@ -133,7 +133,7 @@ impl Replication {
         self.schedule_digest(now);
         self.collect_tombstones();
         let timeout = self.settings.digest_interval.saturating_mul(STAGED_INTERVALS);
-        self.copies.give_up_staged(now, timeout);
+        self.copies.give_up_staged(now, timeout.saturating_add(self.lag.round_trip()));
         let pick = self.random.below(self.peers.len().max(1) as u64) as usize;
         if let Some(peer) = self.peers.keys().nth(pick).cloned() {
             self.send_digest(&peer, true);

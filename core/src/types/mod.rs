@@ -2,6 +2,7 @@ pub(crate) mod blob;
 pub(crate) mod clock;
 pub(crate) mod hash;
 pub(crate) mod id;
+mod lag;
 mod law;
 pub mod limits;
 mod map;
@@ -17,5 +18,5 @@ pub(crate) mod time;
 
 pub use crate::types::law::LawViolation;
 pub use crate::types::{blob::*, clock::*, hash::*, id::*, name::*, random::*, role::*, time::*};
+pub(crate) use crate::types::{lag::Lag, short_list::ShortList, table::*, thin_list::ThinList};
 pub use crate::types::{map::Map, set::Set, sort::Sort};
-pub(crate) use crate::types::{short_list::ShortList, table::*, thin_list::ThinList};

@@ -8,6 +8,7 @@ use ordu_core::{Event, Input, Output, Time, WallTime};
 
 use crate::driver::effects::Effects;
 use crate::driver::go_away::end_calls;
+use crate::driver::lag::LagMeter;
 use crate::engine::MailHandler;
 use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Mail;
@@ -25,6 +26,7 @@ pub(crate) struct Machine {
     now: Time,
     /// The wall time that the core knows.
     wall: Option<WallTime>,
+    lag: LagMeter,
     /// Whether the core has received an input after the last [`Input::Flush`].
     is_unflushed: bool,
     is_aborted: bool,
@@ -58,6 +60,7 @@ impl Machine {
             effects,
             now,
             wall,
+            lag: LagMeter::default(),
             is_unflushed,
             is_aborted,
             is_ending_calls,
@@ -74,6 +77,13 @@ impl Machine {
         if self.wall.is_none_or(|before| Self::WALL_STEP_MS <= moved(before)) {
             self.wall = Some(wall);
             self.handle_input(Input::WallTime(wall));
+        }
+    }
+
+    /// `taken` is a mail that has left the queue, and that the core has not seen yet.
+    fn report_lag(&mut self, taken: Option<&Mail>) {
+        if let Some(lag) = self.lag.measure(self.now, self.node.engine(), taken) {
+            self.handle_input(Input::Lag(lag));
         }
     }
 
@@ -155,6 +165,7 @@ impl Machine {
 impl MailHandler<Mail> for Machine {
     fn handle(&mut self, mail: Mail) {
         self.read_clocks();
+        self.report_lag(Some(&mail));
         match mail {
             Mail::Input(input) => {
                 if let Input::Process { number, event } = &input {
@@ -162,7 +173,7 @@ impl MailHandler<Mail> for Machine {
                 }
                 self.handle_input(input);
             }
-            Mail::Transport(input, _room) => self.handle_input(input),
+            Mail::Transport { input, room: _room, .. } => self.handle_input(input),
             Mail::Request { command, deadline, launch, answer } => {
                 let timeout = deadline.since(self.now);
                 let request_id = self.effects.expect_reply(launch, answer);
@@ -185,6 +196,7 @@ impl MailHandler<Mail> for Machine {
 
     fn keep(&mut self) {
         self.read_clocks();
+        self.report_lag(None);
         if self.poll_timeout().is_some_and(|at| at <= self.now) {
             self.handle_input(Input::Tick);
         }

@@ -3,6 +3,7 @@
 pub(crate) mod discovery;
 pub(crate) mod effects;
 mod go_away;
+mod lag;
 pub(crate) mod machine;
 pub(crate) mod transport_events;
 pub(crate) mod voter_store;

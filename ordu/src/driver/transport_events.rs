@@ -75,6 +75,7 @@ impl Inbox {
     /// Queues `input`, which came in a frame of `bytes` bytes. Waits while there is no room.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other inputs belong to no session")]
     async fn post(&mut self, node: &Node, input: Input, bytes: usize) {
+        let arrival = node.runtime().now();
         let cost = u32::try_from(bytes + Self::INPUT_BYTES).expect("a valid frame is short");
         let room = Arc::clone(&self.room).acquire_many_owned(cost).await;
         let room = Arc::new(room.expect("the semaphore is never closed"));
@@ -90,7 +91,7 @@ impl Inbox {
             _ => (false, None),
         };
         let barrier = Arc::downgrade(&room);
-        let mail = Mail::Transport(input, room);
+        let mail = Mail::Transport { input, arrival, room };
         if !is_urgent {
             node.engine().post(mail);
         } else if node.engine().post_urgent(mail) {
@@ -240,7 +241,7 @@ mod tests {
                 inbox.post(&node, input.clone(), 0).await;
             }
             for place in order {
-                let Mail::Transport(input, _) = node.engine().next().await else { panic!() };
+                let Mail::Transport { input, .. } = node.engine().next().await else { panic!() };
                 assert_eq!(input, inputs[*place], "input {place}");
             }
         }

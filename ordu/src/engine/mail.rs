@@ -14,8 +14,12 @@ pub(crate) type Launch = Box<dyn FnOnce(ProcessId) + Send>;
 
 pub(crate) enum Mail {
     Input(Input),
-    /// An input from the transport, with the room that it takes in the queue.
-    Transport(Input, Arc<OwnedSemaphorePermit>),
+    Transport {
+        input: Input,
+        arrival: Time,
+        /// The room that the input takes in the queue.
+        room: Arc<OwnedSemaphorePermit>,
+    },
     Request {
         command: Command,
         deadline: Time,
@@ -26,4 +30,11 @@ pub(crate) enum Mail {
     Inspect(InspectFn),
     /// Stop the node at once, as in a crash.
     Abort,
+}
+
+impl Mail {
+    /// Returns when the mail came from the transport, if it did.
+    pub(crate) fn arrival(&self) -> Option<Time> {
+        if let Self::Transport { arrival, .. } = self { Some(*arrival) } else { None }
+    }
 }

@@ -258,6 +258,14 @@ impl<M> Engine<M> {
         Some(mail)
     }
 
+    /// Returns the time of the oldest mail in the queue that has one.
+    pub(crate) fn oldest(&self, time_of: fn(&M) -> Option<Time>) -> Option<Time> {
+        let queue = lock(&self.queue);
+        let Queue { mails, urgent } = queue.as_ref()?;
+        let parts = [mails.range(..*urgent), mails.range(*urgent..)];
+        parts.into_iter().filter_map(|mut part| part.find_map(time_of)).min()
+    }
+
     fn is_queue_empty(&self) -> bool {
         lock(&self.queue).as_ref().is_none_or(|queue| queue.mails.is_empty())
     }

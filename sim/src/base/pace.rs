@@ -20,6 +20,8 @@ pub struct Pace {
     pub(crate) per_output: Duration,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_control_first: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reports_lag: bool,
 }
 
 impl Pace {
@@ -35,7 +37,12 @@ impl Pace {
 
     /// Returns the pace of a machine that takes `duration` for each input.
     pub const fn per_input(duration: Duration) -> Self {
-        Self { per_input: duration, per_output: Duration::ZERO, is_control_first: false }
+        Self {
+            per_input: duration,
+            per_output: Duration::ZERO,
+            is_control_first: false,
+            reports_lag: false,
+        }
     }
 
     /// Returns this pace for a machine that also stays busy for `duration` after each output of its
@@ -48,6 +55,12 @@ impl Pace {
     /// other inputs in the queue. The node of the crate `ordu` works so.
     pub const fn control_first(self) -> Self {
         Self { is_control_first: true, ..self }
+    }
+
+    /// Returns this pace for a machine that tells its node how long the frames wait, with
+    /// [`Input::Lag`](ordu_core::Input::Lag). The node of the crate `ordu` works so.
+    pub const fn reporting_lag(self) -> Self {
+        Self { reports_lag: true, ..self }
     }
 
     /// Returns whether the machine handles all input at once.

@@ -125,7 +125,11 @@ impl FuzzCluster {
                 self.members[index].wall_offset_ms = u64::from(bytes.byte()).pow(3);
                 self.feed_wall(index);
             }
-            13 => self.feed(bytes.below(NODES), Input::Flush),
+            13 => {
+                let index = bytes.below(NODES);
+                self.feed(index, Input::Lag(Duration::from_secs(u64::from(step / 64).pow(4))));
+                self.feed(index, Input::Flush);
+            }
             14 if step < 128 => self.deliver_all(),
             14 => self.discover(bytes.below(NODES), bytes.byte()),
             _ => self.restart(bytes.below(NODES)),

@@ -180,6 +180,7 @@ impl Episodes {
                 let times = u32::try_from(log_uniform((5, 100), random)).expect("value in range");
                 let length = self.length((1_000, 30_000), random);
                 let slow = Pace::slowed(times);
+                let slow = if times.is_multiple_of(2) { slow.reporting_lag() } else { slow };
                 let full = Pace::full();
                 self.pair(at_ms, length, Fault::SetPace(host, slow), Fault::SetPace(host, full));
             }

@@ -61,6 +61,8 @@ pub(crate) struct RunningNode {
     /// The time of the last timeout, and the number of timeouts at that time.
     timeout_count: (Time, u32),
     wall_read: Time,
+    /// The last [`Input::Lag`].
+    lag: Duration,
     unflushed: bool,
     exit: Option<ExitReason>,
     recording: Recording,
@@ -158,6 +160,7 @@ impl HostState {
             wake: None,
             timeout_count: (Time::ZERO, 0),
             wall_read: now,
+            lag: Duration::ZERO,
             unflushed: true,
             exit: None,
             recording: Recording::new(self.config.clone(), seed, local),
@@ -294,6 +297,15 @@ impl HostState {
         let running = self.node.as_mut().filter(|of| of.wall_read + WALL_AGE_MAX <= now)?;
         running.wall_read = now;
         Some(self.clock.wall(now))
+    }
+
+    /// Returns how long the oldest frame has waited, if the node must learn that.
+    pub(crate) fn renew_lag(&mut self, now: Time) -> Option<Duration> {
+        let frames =
+            self.waiting.iter().filter(|(_, due)| matches!(due.event, Event::Frame { .. }));
+        let waits = frames.map(|(arrival, _)| now.since(*arrival));
+        let lag = if self.pace.reports_lag { waits.max() } else { None }.unwrap_or_default();
+        (std::mem::replace(&mut self.node.as_mut()?.lag, lag) != lag).then_some(lag)
     }
 
     /// Counts a timeout. Returns whether the router is due, and whether the node is.

@@ -363,11 +363,13 @@ impl World {
         self.deliver_input(host, Input::Process { number, event });
     }
 
-    /// Passes an input to a node, after a new reading of the wall clock if the last one is old.
+    /// Passes an input to a node, after new readings of its lag and wall clock if they are old.
     fn deliver_input(&mut self, host: Host, input: Input) {
         let now = self.now();
         let wall = self.state.host_mut(host).renew_wall_time(now);
-        for input in wall.map(Input::WallTime).into_iter().chain([input]) {
+        let lag = wall.and_then(|_| self.state.host_mut(host).renew_lag(now));
+        let readings = lag.map(Input::Lag).into_iter().chain(wall.map(Input::WallTime));
+        for input in readings.chain([input]) {
             if !self.host(host).has_node() {
                 return;
             }

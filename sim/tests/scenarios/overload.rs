@@ -83,6 +83,32 @@ fn slow_nodes_stay_one_cluster_after_a_split() {
     }
 }
 
+/// The heartbeats wait behind all other frames, as in a full queue of a real node.
+#[test]
+fn nodes_that_fall_behind_accuse_no_peer_if_they_know_their_lag() {
+    let accusers_at = |seed, pace| {
+        let (mut world, children) = world_with(seed, 1_500);
+        world.partition(&[N1], &[N2, N3]);
+        world.run_for(LONG);
+
+        HOSTS.into_iter().for_each(|host| world.set_pace(host, pace));
+        let healed = world.now();
+        world.heal();
+        world.run_for(secs(60));
+        let accusers = accusers(&world, healed);
+
+        HOSTS.into_iter().for_each(|host| world.set_pace(host, Pace::full()));
+        world.run_until_converged(RECOVERY_MAX);
+        assert_eq!(count_processes(&world), children.len());
+        accusers
+    };
+    let pace = Pace::per_input(millis(20));
+    for seed in seeds(1) {
+        assert_eq!(accusers_at(seed, pace.reporting_lag()), []);
+        assert_ne!(accusers_at(seed, pace), [], "the overload is too mild to show anything");
+    }
+}
+
 /// The children of a member that has certainly stopped wait for no pace.
 #[test]
 fn mass_failover_is_paced_and_stops_when_the_member_returns() {

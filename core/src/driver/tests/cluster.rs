@@ -310,6 +310,16 @@ impl Cluster {
         MemberEntry { presence, role: Role::Client, ..worker }.encode()
     }
 
+    /// Passes `input` to node `a`. No flush and no timer follow.
+    pub(super) fn input(&mut self, input: Input) {
+        let now = self.network.now;
+        self.network[0].planes.handle(now, input);
+    }
+
+    pub(super) fn set_lag(&mut self, node: &str, lag: Duration) {
+        self.network.with(number(node), |host, now| host.planes.handle(now, Input::Lag(lag)));
+    }
+
     /// Passes a request to a node, and returns its id. No frame arrives meanwhile.
     pub(super) fn submit(&mut self, node: &str, command: Command) -> u64 {
         self.serial += 1;

@@ -10,6 +10,7 @@ mod decoding;
 mod journals;
 mod members;
 mod messages;
+mod overload;
 mod resources;
 mod shell;
 mod supervisors;

@@ -616,3 +616,15 @@ proptest! {
         pair.assert_converges();
     }
 }
+
+#[test]
+fn node_that_is_behind_waits_longer_for_a_silent_member() {
+    let mut pair = Pair::with_cart();
+    (0..2).for_each(|node| pair.handle(node, Input::Lag(Duration::from_secs(10))));
+    pair.ignores = |output| matches!(output, Output::Send { .. });
+    let is_down = |output: &Output<()>| matches!(output, Output::Event(Event::MemberDown { .. }));
+    pair.run(12);
+    assert!(!pair.log.iter().any(is_down));
+    pair.run(2);
+    assert!(pair.log.iter().any(is_down));
+}

@@ -285,7 +285,7 @@ impl Placer {
         let spec = creation.settings();
         let is_new =
             !child.is_in_quarantine(key.1, context.candidate_set) && self.stranded.insert(key);
-        let first = context.candidate_set.candidate(&child.placement_key(key.1), 0);
+        let first = context.candidate_set.ring.owner(&child.placement_key(key.1));
         if is_new && first == Some(context.me.node()) {
             let obstacle = context.candidate_set.obstacle(spec);
             let event = Event::ChildStranded { child: key.1, kind: spec.kind.clone(), obstacle };

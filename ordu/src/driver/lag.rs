@@ -1,0 +1,114 @@
+//! Measures how long the inputs from the transport wait for the state machine.
+
+use std::mem;
+use std::time::Duration;
+
+use ordu_core::Time;
+
+use crate::engine::Engine;
+use crate::engine::mail::Mail;
+
+/// The source of [`Input::Lag`](ordu_core::Input::Lag).
+#[derive(Default)]
+pub(super) struct LagMeter {
+    reported: Duration,
+    next_measurement: Time,
+}
+
+impl LagMeter {
+    /// The time between two measurements. A shorter lag counts as none, so a node that keeps up
+    /// gets no inputs from here.
+    const RESOLUTION: Duration = Duration::from_millis(50);
+
+    /// Returns the lag if it has changed. `taken` counts as a part of the queue.
+    pub(super) fn measure(
+        &mut self,
+        now: Time,
+        engine: &Engine<Mail>,
+        taken: Option<&Mail>,
+    ) -> Option<Duration> {
+        if now < self.next_measurement {
+            return None;
+        }
+        self.next_measurement = now + Self::RESOLUTION;
+        let arrivals = [engine.oldest(Mail::arrival), taken.and_then(Mail::arrival)];
+        let wait = arrivals.into_iter().flatten().min().map(|arrival| now.since(arrival));
+        let lag = wait.filter(|wait| Self::RESOLUTION <= *wait).unwrap_or_default();
+        (mem::replace(&mut self.reported, lag) != lag).then_some(lag)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use ordu_core::Input;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::builder::test;
+    use crate::node::testing::{at, test_node};
+    use crate::telemetry::observer::{Activity, Fact, Observer, Reading};
+    use crate::util::locks::lock;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn arrived_at(arrival: Time) -> Mail {
+        let room = Arc::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap());
+        Mail::Transport { input: Input::Tick, arrival, room }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lag_is_the_wait_of_the_oldest_arrival_wherever_it_stands() {
+        let (node, _) = test_node();
+        let engine = node.engine();
+        let mut meter = LagMeter::default();
+        engine.post(Mail::Input(Input::Tick));
+        assert_eq!(meter.measure(at(0), engine, None), None);
+
+        engine.post_urgent(arrived_at(at(1)));
+        engine.post(arrived_at(at(2)));
+        engine.post_urgent(arrived_at(at(3)));
+        for (now, lag) in [(10, 9), (20, 18), (30, 28), (40, 38)] {
+            assert_eq!(meter.measure(at(now), engine, None), Some(lag * SECOND));
+            engine.next().await;
+        }
+        assert_eq!(meter.measure(at(50), engine, None), Some(Duration::ZERO));
+    }
+
+    #[derive(Default)]
+    struct Lags(Mutex<Vec<Duration>>);
+
+    impl Observer for Lags {
+        fn begin(&self, _: Activity) -> usize {
+            0
+        }
+
+        fn enter(&self, _: Option<usize>) -> Option<usize> {
+            None
+        }
+
+        fn note(&self, _: Option<usize>, _: Fact) {}
+
+        fn read_clock(&self, reading: Reading) -> Reading {
+            reading
+        }
+
+        fn handle_input(&self, _: Time, input: &Input, _: &ordu_core::Node) {
+            if let Input::Lag(lag) = input {
+                lock(&self.0).push(*lag);
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn state_machine_learns_of_a_lag_and_of_its_end() {
+        let lags = Arc::new(Lags::default());
+        let node = test::node().observer(Some(lags.clone())).start().await.unwrap();
+        node.wait_ready().await.unwrap();
+        node.engine().post(arrived_at(node.runtime().now()));
+        tokio::time::advance(2 * SECOND).await;
+        tokio::time::sleep(5 * SECOND).await;
+        assert_eq!(*lock(&lags.0), [2 * SECOND, Duration::ZERO]);
+    }
+}
