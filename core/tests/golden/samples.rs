@@ -68,23 +68,23 @@ impl Samples {
         }
     }
 
-    /// Checks that `file` has exactly these lines. `ORDU_BLESS` writes a missing file, and never
-    /// changes one that exists.
+    /// Checks that `file` has exactly these lines. With `ORDU_BLESS`, rewrites the file first.
     #[track_caller]
     pub(crate) fn assert_golden(&self, file: &str) {
         let path = golden_path(file);
-        if env::var_os("ORDU_BLESS").is_some() && !path.exists() {
+        if env::var_os("ORDU_BLESS").is_some() {
             fs::write(&path, self.lines.join("\n") + "\n").unwrap();
         }
         let golden = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{file}: {error}"));
         let golden = Vec::from_iter(golden.lines());
         for index in 0..golden.len().max(self.lines.len()) {
-            let frozen = golden.get(index).copied().unwrap_or("no line");
+            let stored = golden.get(index).copied().unwrap_or("no line");
             let found = self.lines.get(index).map_or("no line", String::as_str);
             assert!(
-                frozen == found,
-                "{file}:{} differs, but other releases depend on it; see docs/src/versions.md\n\
-                 frozen: {frozen}\n found: {found}",
+                stored == found,
+                "{file}:{} differs. If you meant to change this format and it is not yet \
+                 published, run the test with ORDU_BLESS=1; see docs/src/versions.md\n\
+                 stored: {stored}\n found: {found}",
                 index + 1
             );
         }

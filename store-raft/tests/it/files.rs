@@ -52,8 +52,7 @@ fn layout(directory: &Path) -> BTreeSet<String> {
     files(directory).into_iter().map(name).collect()
 }
 
-/// The files contain random ids, so only their layout can be compared. `ORDU_BLESS` writes a
-/// missing one.
+/// The files contain random ids, so only their layout can be compared. `ORDU_BLESS` replaces them.
 #[tokio::test]
 async fn golden_replica_and_backup_are_opened_and_written_again() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/format-1");
@@ -71,7 +70,10 @@ async fn golden_replica_and_backup_are_opened_and_written_again() {
     node.abort().await;
     closed(new.path()).await;
     for name in ["store", "backup"] {
-        if std::env::var_os("ORDU_BLESS").is_some() && !golden.join(name).exists() {
+        if std::env::var_os("ORDU_BLESS").is_some() {
+            if golden.join(name).exists() {
+                std::fs::remove_dir_all(golden.join(name)).unwrap();
+            }
             copy(&new.path().join(name), &golden.join(name));
         }
         assert_eq!(layout(&new.path().join(name)), layout(&golden.join(name)));

@@ -165,13 +165,12 @@ fn entries() -> Vec<(Key, Blob)> {
 /// Each line of a golden file contains a key and its entry.
 #[test]
 fn entry_encoding_is_stable() {
-    let line = |(key, entry): (Key, Blob)| format!("{} {}\n", hex(&key.encode()), hex(&entry));
-    let lines: String = entries().into_iter().map(line).collect();
+    let mut samples = Samples::default();
+    for (key, entry) in entries() {
+        samples.add(&hex(&entry), &key.encode());
+    }
     for protocol in PROTOCOL_MIN..=PROTOCOL_MAX {
-        let package = env!("CARGO_MANIFEST_DIR");
-        let path = format!("{package}/tests/golden/protocol-{protocol}/entries.txt");
-        let golden = std::fs::read_to_string(&path).unwrap();
-        assert!(golden.lines().eq(lines.lines()), "the entries differ from {path}:\n{lines}");
+        samples.assert_golden(&format!("protocol-{protocol}/entries.txt"));
     }
 }
 
