@@ -92,6 +92,17 @@ impl DedupTable {
         self.forget(now);
     }
 
+    /// Returns whether remembering the call `id` would raise a low watermark above `running`.
+    pub(super) fn would_pass(&self, now: WallTime, id: CallId, running: CallId) -> bool {
+        if self.recall(id) != Recall::New {
+            return false;
+        }
+        // A trial on a copy covers every reason to forget, and costs less than the write would.
+        let mut trial = self.clone();
+        trial.insert(now, id, Generation::default(), None);
+        trial.recall(running) != Recall::New
+    }
+
     fn forget(&mut self, now: WallTime) {
         while self.origins.first().is_some_and(|origin| origin.expiry <= now)
             || ORIGINS_MAX < self.origins.len()

@@ -31,7 +31,8 @@
 //!    the record is the same proof, if it began after the request, and no write has followed.
 //! 4. **A call commits with its id.** A repetition finds the id in the dedup table, and gets the
 //!    same reply. To forget an id raises the low watermark, below which the entity refuses calls.
-//!    An idempotency key commits in the same way, as a row.
+//!    An idempotency key commits in the same way, as a row. No watermark passes a call whose turn
+//!    is running, even if its caller has given up.
 //! 5. **A discarded turn stages nothing.** Its value goes, and the record gives the next one.
 //!
 //! By rules 1 and 2, the committed turns of all epochs form one history. By rule 3, each answer

@@ -116,6 +116,15 @@ impl CallId {
     /// The id of each call for a [feed](super::Reply::Feed). No entity remembers it, so such a call
     /// can wait for long, and holds back no low watermark.
     pub const FOLLOWER: Self = Self { origin: 0, number: u64::MAX, oldest: 0 };
+
+    /// Returns this id as if the caller of `running` still waited for it. A caller that times out
+    /// or is dropped closes its call, although the turn goes on and must commit with that id.
+    pub(super) fn keeping_open(self, running: Self) -> Self {
+        if self.origin != running.origin {
+            return self;
+        }
+        Self { oldest: self.oldest.min(running.number), ..self }
+    }
 }
 
 /// The answer to a [`Request`]. [`Retries`](super::Retries) tells what follows from it.

@@ -248,7 +248,7 @@ impl<S: Shell> ShardEpoch<S> {
     fn next_step(&self, cx: &mut Context<'_, S>, key: &Key) -> Step {
         let Some(entity) = self.activations.get(key) else { return Step::Wait };
         let errand = self.mailboxes.first_errand(key).filter(|_| !entity.is_loading());
-        if let Some(errand) = errand.filter(|errand| !self.runs_same_key(key, errand)) {
+        if let Some(errand) = errand.filter(|errand| !self.must_wait_for_turn(cx, key, errand)) {
             match (self.admits(cx, None, true), step_of(errand)) {
                 (false, _) if entity.is_running() => return Step::Block,
                 (false, _) | (true, Step::Wait) => (),
@@ -278,19 +278,31 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Returns whether the running turn of an entity has the idempotency key of `mail`.
-    fn runs_same_key(&self, key: &Key, mail: &Mail<S>) -> bool {
-        let Some(row) = mail.content.idempotency_row() else { return false };
-        self.running.values().any(|turn| match &turn.purpose {
-            Purpose::Call(RunningCall { idempotency_key: Some(own), .. }) => {
-                own.row() == row && turn.key == *key
-            }
-            Purpose::Call(_)
-            | Purpose::Start { .. }
-            | Purpose::Timer
-            | Purpose::Message
-            | Purpose::Stop => false,
-        })
+    /// Returns whether `errand` is a send that must not overtake the running call (rule 4): either
+    /// both have the same idempotency key, or the dedup table could only make room for the send by
+    /// raising a watermark above that call.
+    fn must_wait_for_turn(&self, cx: &Context<'_, S>, key: &Key, errand: &Mail<S>) -> bool {
+        let Content::Request(queued) = &errand.content else { return false };
+        let request = &queued.arrival.request;
+        let Action::Send { .. } = request.action else { return false };
+        let Some(running) = self.running_call(key) else { return false };
+        let running_key = running.idempotency_key.as_ref().map(IdempotencyKey::row);
+        if running_key.is_some() && running_key == errand.content.idempotency_row() {
+            return true;
+        }
+        let calls = self.activations[key].record().calls();
+        calls.would_pass(cx.wall, request.id.keeping_open(running.id), running.id)
+    }
+
+    /// Returns the call for which the entity `key` is running a turn.
+    fn running_call(&self, key: &Key) -> Option<&RunningCall<S>> {
+        if !self.activations[key].is_running() {
+            return None;
+        }
+        match &self.running.values().find(|turn| turn.key == *key)?.purpose {
+            Purpose::Call(call) => Some(call),
+            Purpose::Start { .. } | Purpose::Timer | Purpose::Message | Purpose::Stop => None,
+        }
     }
 
     /// Returns whether an entity may handle mail now that runs `method`.
@@ -394,6 +406,7 @@ impl<S: Shell> ShardEpoch<S> {
             Action::Send { call, .. } => {
                 // The outcome of a job follows what the job has sent, so both have one sender.
                 let sender = request.attempt.map(|_| self.name_of(key));
+                let id = self.running_call(key).map_or(id, |running| id.keeping_open(running.id));
                 let request = RunningCall { waiter, routine, id, idempotency_key };
                 return self.store_message(cx, key, request, sender, call);
             }

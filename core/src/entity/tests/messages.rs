@@ -384,3 +384,38 @@ fn message_from_outside_waits_for_a_running_call_with_its_key() {
     world.settle();
     assert_eq!(world.tokens(0), [1]);
 }
+
+#[test]
+fn send_overtakes_a_call_whose_caller_has_given_up() {
+    let mut world = World::simple();
+    let slow = world.begin(0, &push(1).taking(500));
+    world.pass(100);
+    world.call_ids.close(&world.entity(0).key, world.calls[slow].request.id);
+
+    let send = world.sending(&push(2), None);
+    assert_eq!(world.ask(0, send), Response::Reply(Blob::default()));
+    assert_eq!(world.millis(), 100);
+
+    world.settle();
+    assert_eq!(world.tokens(0), [1, 2]);
+}
+
+/// The table fills up either with the calls of one node, or with calling nodes.
+#[test]
+fn send_waits_for_the_running_call_once_the_dedup_table_is_full() {
+    for (room, has_many_origins) in [(1_024, false), (32, true)] {
+        let mut world = World::simple();
+        let slow = world.begin(0, &push(1).taking(500));
+        world.pass(100);
+        for index in 0..=room {
+            let send = world.sending(&read(), None);
+            let send = world.prepare(0, send, 0);
+            if has_many_origins {
+                world.calls[send].request.id.origin = 2 + index;
+            }
+            assert_eq!(world.repeat(send), Response::Reply(Blob::default()));
+            assert_eq!(world.millis(), if index < room { 100 } else { 500 });
+        }
+        assert_eq!(world.wait(slow), reply(&[1]));
+    }
+}
