@@ -98,7 +98,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let place = node.entity::<Order>(number.to_string()).place(450 * number, currency.into());
         place.timeout(Duration::from_secs(60)).await?;
     }
-    let console = Console::new(node.clone()).allow_entity_reads().allow_entity_changes();
+    let console =
+        Console::new(node.clone()).allow_actions().allow_entity_reads().allow_entity_changes();
     let server = console.allow_private_timers().serve("127.0.0.1:0").await?;
     eprintln!("the console is at {} and the node at {}", server.url(), node.local_addr());
     Ok(node.leave_on_signal()?.await?)

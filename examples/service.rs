@@ -74,7 +74,7 @@ async fn run() -> Result<()> {
     let leave = node.leave_on_signal()?;
 
     // The probes must answer while the node joins, so nothing waits until it is ready.
-    let mut console = Console::new(node.clone());
+    let mut console = Console::new(node.clone()).allow_actions();
     if let Some(token) = variable("SHOP_TOKEN") {
         console = console.token(token);
     }

@@ -9,8 +9,9 @@ use ordu::Node;
 use tokio::net::{TcpListener, ToSocketAddrs};
 
 use crate::access::Access;
-use crate::entities::{Desk, Rights};
+use crate::entities::Desk;
 use crate::live::Live;
+use crate::rights::Rights;
 use crate::routes;
 use crate::server::Server;
 use crate::source::Source;
@@ -21,9 +22,11 @@ const TOKEN_BYTES_MIN: usize = 16;
 /// The probes, the metrics, the JSON API and the web page of one node.
 ///
 /// The probes and the files of the page are open to all clients. All other routes need the
-/// [token](Self::token), if there is one. A client with access can read the states of processes
-/// that allow inspection, restart children and drain members. The data of entities needs
-/// [two](Self::allow_entity_reads) [rights](Self::allow_entity_changes), which are off by default.
+/// [token](Self::token), if there is one. By default, a client can only view the cluster, which
+/// includes the states of children that allow inspection. Grant further rights to let it
+/// [operate the cluster](Self::allow_actions), [read entities](Self::allow_entity_reads) or
+/// [change them](Self::allow_entity_changes).
+///
 /// Clones can have other tokens and other rights.
 #[derive(Clone)]
 #[must_use = "a console serves nothing before `serve` or `router`"]
@@ -82,10 +85,18 @@ impl Console {
         self
     }
 
+    /// Lets clients operate the cluster with any [`Action`](crate::model::Action), for example
+    /// restart a child, drain a member, or accept that the store has lost writes. For a replay, it
+    /// lets them [control](crate::model::Control) the time.
+    pub fn allow_actions(mut self) -> Self {
+        self.rights.actions = true;
+        self
+    }
+
     /// Lets clients list the keys of entities, and read their states, entries, timers, messages and
     /// jobs. These often hold personal data.
     pub fn allow_entity_reads(mut self) -> Self {
-        self.rights = self.rights.with_reads();
+        self.rights.entity_reads = true;
         self
     }
 
@@ -95,7 +106,7 @@ impl Console {
     ///
     /// Each change is a warning with the target `ordu::audit` in the log, without its values.
     pub fn allow_entity_changes(mut self) -> Self {
-        self.rights = self.rights.with_changes();
+        self.rights.entity_changes = true;
         self
     }
 
@@ -103,7 +114,7 @@ impl Console {
     /// **A client can then run any method on a new entity.** It also needs
     /// [the right to change](Self::allow_entity_changes).
     pub fn allow_private_timers(mut self) -> Self {
-        self.rights = self.rights.with_private_timers();
+        self.rights.private_timers = true;
         self
     }
 

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::model::{ApiError, ErrorCode, Snapshot, Update};
+use crate::rights::Rights;
 use crate::source::Source;
 
 const STREAMS_MAX: usize = 32;
@@ -39,13 +40,24 @@ struct Frame {
 /// slow reader has no queue.
 pub(crate) struct Feed {
     source: Arc<dyn Source>,
+    rights: Rights,
     /// The channel, which the task owns.
     channel: Mutex<Weak<watch::Sender<Latest>>>,
 }
 
 impl Feed {
-    pub(crate) fn new(source: Arc<dyn Source>) -> Self {
-        Self { source, channel: Mutex::default() }
+    pub(crate) fn new(source: Arc<dyn Source>, rights: Rights) -> Self {
+        Self { source, rights, channel: Mutex::default() }
+    }
+
+    /// Returns a snapshot that offers only what the client may do, so that the page shows no button
+    /// that would be refused.
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, ApiError> {
+        let mut snapshot = self.source.snapshot().await?;
+        if !self.rights.actions {
+            snapshot.can.clear();
+        }
+        Ok(snapshot)
     }
 
     /// Opens a stream of server-sent events, which starts with a snapshot.
@@ -96,7 +108,7 @@ impl Feed {
             let began = Instant::now();
             if version != current {
                 version = current;
-                let snapshot = match self.source.snapshot().await {
+                let snapshot = match self.snapshot().await {
                     Ok(snapshot) => snapshot,
                     Err(error) => return drop(sender.send_replace(Some(Err(error)))),
                 };

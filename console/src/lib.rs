@@ -30,6 +30,7 @@ mod live;
 pub mod model;
 mod page;
 mod prometheus;
+mod rights;
 mod routes;
 mod server;
 mod source;

@@ -19,6 +19,7 @@ use crate::hex::from_hex;
 use crate::http::{Answer, bad_request, body, json, limit_of, parameters};
 use crate::model::{ApiError, ErrorCode, NameQuery};
 use crate::page::{FILES, HTML, INDEX};
+use crate::rights::Right;
 use crate::source::Source;
 
 /// The default and the maximum number of names on a page.
@@ -41,19 +42,23 @@ type Shared = State<Arc<dyn Source>>;
 
 /// Returns all routes. There is no fallback, because it would conflict with that of a host program.
 pub(crate) fn router(source: Arc<dyn Source>, access: Access, desk: Desk) -> Router {
-    let feed = Arc::new(Feed::new(Arc::clone(&source)));
-    let guarded = Router::new()
-        .route("/metrics", get(metrics))
-        .route("/api/snapshot", get(snapshot))
-        .route("/api/overview", get(overview))
-        .route("/api/stream", get(stream).with_state(feed))
-        .route("/api/health", get(health))
-        .route("/api/child", get(child))
+    let rights = desk.rights();
+    let feed = Arc::new(Feed::new(Arc::clone(&source), rights));
+    let routes = [
+        ("/metrics", Right::View, get(metrics)),
+        ("/api/snapshot", Right::View, get(snapshot).with_state(Arc::clone(&feed))),
+        ("/api/overview", Right::View, get(overview).with_state(Arc::clone(&feed))),
+        ("/api/stream", Right::View, get(stream).with_state(feed)),
+        ("/api/health", Right::View, get(health)),
+        ("/api/child", Right::View, get(child)),
+        ("/api/names", Right::View, get(names)),
+        ("/api/plan", Right::View, get(plan)),
+        ("/api/action", Right::Actions, post(action)),
+        ("/api/control", Right::Actions, post(control)),
+    ];
+    let guarded = rights
+        .router(routes)
         .merge(entities::router(desk))
-        .route("/api/names", get(names))
-        .route("/api/plan", get(plan))
-        .route("/api/action", post(action))
-        .route("/api/control", post(control))
         .route("/api", any(unknown_route))
         .route("/api/", any(unknown_route))
         .route("/api/{*unknown}", any(unknown_route))
@@ -104,12 +109,12 @@ async fn metrics(State(source): Shared) -> Answer {
     Ok(([(CONTENT_TYPE, content_type)], source.metrics().await?).into_response())
 }
 
-async fn snapshot(State(source): Shared) -> Answer {
-    Ok(json(&source.snapshot().await?))
+async fn snapshot(State(feed): State<Arc<Feed>>) -> Answer {
+    Ok(json(&feed.snapshot().await?))
 }
 
-async fn overview(State(source): Shared) -> Answer {
-    let mut snapshot = source.snapshot().await?;
+async fn overview(State(feed): State<Arc<Feed>>) -> Answer {
+    let mut snapshot = feed.snapshot().await?;
     snapshot.children = Arc::default();
     Ok(json(&snapshot))
 }

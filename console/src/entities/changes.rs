@@ -41,7 +41,7 @@ pub(super) async fn call(State(desk): SharedDesk, request: Request) -> Answer {
         Ok((format!("called {} of", call.method), reply))
     };
     let (text, reply) = change.run(&format!("call {}", call.method), Some(key), run).await?;
-    Ok(json(&if desk.may_read() {
+    Ok(json(&if desk.rights().entity_reads {
         Reply { text, reply: Json::from_stored(&reply) }
     } else {
         Reply { text: format!("{text}; this console may not read the reply"), ..Reply::default() }

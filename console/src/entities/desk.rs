@@ -1,4 +1,4 @@
-//! The only way from a request to the entities. It checks the rights, and logs each change.
+//! The only way from a request to the entities. It limits concurrency, and logs each change.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use crate::convert::text::{key_text, parse_key};
 use crate::http::bad_request;
 use crate::live::{Live, kind_names};
 use crate::model::{ApiError, ErrorCode, Kind};
+use crate::rights::Rights;
 
 /// How many exports and followed logs run at once.
 const STREAMS_MAX: usize = 16;
@@ -20,27 +21,6 @@ const CHANGES_MAX: usize = 8;
 
 pub(super) type SharedDesk = State<Arc<Desk>>;
 
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Rights {
-    reads: bool,
-    changes: bool,
-    private_timers: bool,
-}
-
-impl Rights {
-    pub(crate) fn with_reads(self) -> Self {
-        Self { reads: true, ..self }
-    }
-
-    pub(crate) fn with_private_timers(self) -> Self {
-        Self { private_timers: true, ..self }
-    }
-
-    pub(crate) fn with_changes(self) -> Self {
-        Self { changes: true, ..self }
-    }
-}
-
 pub(crate) struct Desk {
     live: Option<Arc<Live>>,
     rights: Rights,
@@ -48,7 +28,7 @@ pub(crate) struct Desk {
     changes: Arc<Semaphore>,
 }
 
-/// The right to make one change to a kind.
+/// The permit to make one change to a kind.
 pub(super) struct Change {
     live: Arc<Live>,
     admin: EntityAdmin,
@@ -65,26 +45,20 @@ impl Desk {
         }
     }
 
-    pub(super) fn may_read(&self) -> bool {
-        self.rights.reads
-    }
-
-    pub(super) fn may_change(&self) -> bool {
-        self.rights.changes
-    }
-
-    pub(super) fn may_import_private_timers(&self) -> bool {
-        self.rights.private_timers
+    pub(crate) fn rights(&self) -> Rights {
+        self.rights
     }
 
     pub(super) async fn kinds(&self) -> Result<Vec<Kind>, ApiError> {
         let kinds = self.live()?.kinds().await.into_iter();
-        Ok(kinds.map(|kind| if self.rights.reads { kind } else { kind.without_keys() }).collect())
+        Ok(kinds
+            .map(|kind| if self.rights.entity_reads { kind } else { kind.without_keys() })
+            .collect())
     }
 
     /// Also serves a kind that no member has, if the store has an entity of it.
     pub(super) async fn reader(&self, kind: Option<String>) -> Result<EntityAdmin, ApiError> {
-        let admin = self.readable()?.node().admin().entities(&required(kind, "kind")?);
+        let admin = self.live()?.node().admin().entities(&required(kind, "kind")?);
         if admin.is_in_use() || !admin.keys(None, 1).await?.is_empty() {
             return Ok(admin);
         }
@@ -93,15 +67,12 @@ impl Desk {
 
     /// Returns a reader for each kind that a member has.
     pub(super) fn readers(&self) -> Result<Vec<EntityAdmin>, ApiError> {
-        let node = self.readable()?.node();
+        let node = self.live()?.node();
         Ok(kind_names(node).iter().map(|kind| node.admin().entities(kind)).collect())
     }
 
     pub(super) fn change(&self, kind: Option<String>) -> Result<Change, ApiError> {
         let live = Arc::clone(self.live()?);
-        if !self.rights.changes {
-            return Err(forbidden("change", "allow_entity_changes"));
-        }
         let admin = live.node().admin().entities(&required(kind, "kind")?);
         let _place = Arc::clone(&self.changes).try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorCode::Unavailable, format!("{CHANGES_MAX} changes run; try again"))
@@ -113,11 +84,6 @@ impl Desk {
         let message = format!("{STREAMS_MAX} exports or logs are open; end one of them");
         let permit = Arc::clone(&self.streams).try_acquire_owned();
         permit.map_err(|_| ApiError::new(ErrorCode::TooManyStreams, message))
-    }
-
-    fn readable(&self) -> Result<&Arc<Live>, ApiError> {
-        let live = self.live()?;
-        if self.rights.reads { Ok(live) } else { Err(forbidden("read", "allow_entity_reads")) }
     }
 
     fn live(&self) -> Result<&Arc<Live>, ApiError> {
@@ -221,11 +187,6 @@ pub(super) fn not_found(message: String) -> ApiError {
 
 fn unknown_kind(admin: &EntityAdmin) -> ApiError {
     not_found(format!("no member runs entities of kind {:?}", admin.kind()))
-}
-
-fn forbidden(verb: &str, method: &str) -> ApiError {
-    let message = format!("this console may not {verb} entities; see `Console::{method}`");
-    ApiError::new(ErrorCode::Forbidden, message)
 }
 
 impl From<EntityAdminError> for ApiError {

@@ -46,7 +46,7 @@ pub(super) async fn import(State(desk): SharedDesk, request: Request) -> Answer 
         chunk: Bytes::new(),
         number: first_line.saturating_sub(1).into(),
     };
-    let run = |admin| run(admin, lines, desk.may_import_private_timers());
+    let run = |admin| run(admin, lines, desk.rights().private_timers);
     let (_, imported) = change.run("import", None, run).await?;
     let status =
         if imported.failed == 0 { StatusCode::OK } else { StatusCode::UNPROCESSABLE_ENTITY };

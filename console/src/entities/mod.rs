@@ -1,7 +1,7 @@
 //! The routes that show and change entities. Only a running node has them.
 //!
-//! `model/json.rs` turns MessagePack into JSON and back, without the types. `desk.rs` checks the
-//! rights, and logs each change.
+//! `model/json.rs` turns MessagePack into JSON and back, without the types. `desk.rs` limits the
+//! concurrent requests, and logs each change.
 
 mod changes;
 mod desk;
@@ -16,25 +16,28 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::{get, post};
 
-pub(crate) use crate::entities::desk::{Desk, Rights};
+pub(crate) use crate::entities::desk::Desk;
+use crate::rights::Right;
 
 /// The largest JSON of one state. Its encoding has up to 2 MiB, and indentation adds much.
 const VALUE_BYTES_MAX: usize = 32 << 20;
 
 pub(crate) fn router<S>(desk: Desk) -> Router<S> {
-    Router::new()
-        .route("/api/kinds", get(reads::kinds))
-        .route("/api/keys", get(reads::keys))
-        .route("/api/backlog", get(reads::backlog))
-        .route("/api/find", get(reads::find))
-        .route("/api/entity", get(reads::entity))
-        .route("/api/rows", get(reads::rows))
-        .route("/api/follow", get(reads::follow))
-        .route("/api/state", get(reads::state).post(changes::replace))
-        .route("/api/call", post(changes::call))
-        .route("/api/repair", post(changes::repair))
-        .route("/api/delete-kind", post(changes::delete_kind))
-        .route("/api/export", get(export::export))
-        .route("/api/import", post(import::import))
-        .with_state(Arc::new(desk))
+    let routes = [
+        ("/api/kinds", Right::View, get(reads::kinds)),
+        ("/api/keys", Right::EntityReads, get(reads::keys)),
+        ("/api/backlog", Right::EntityReads, get(reads::backlog)),
+        ("/api/find", Right::EntityReads, get(reads::find)),
+        ("/api/entity", Right::EntityReads, get(reads::entity)),
+        ("/api/rows", Right::EntityReads, get(reads::rows)),
+        ("/api/follow", Right::EntityReads, get(reads::follow)),
+        ("/api/state", Right::EntityReads, get(reads::state)),
+        ("/api/export", Right::EntityReads, get(export::export)),
+        ("/api/state", Right::EntityChanges, post(changes::replace)),
+        ("/api/call", Right::EntityChanges, post(changes::call)),
+        ("/api/repair", Right::EntityChanges, post(changes::repair)),
+        ("/api/delete-kind", Right::EntityChanges, post(changes::delete_kind)),
+        ("/api/import", Right::EntityChanges, post(import::import)),
+    ];
+    desk.rights().router(routes).with_state(Arc::new(desk))
 }

@@ -89,7 +89,7 @@ pub(super) async fn entity(State(desk): SharedDesk, uri: Uri) -> Answer {
     let collections = state.map(StoredState::collections).unwrap_or_default();
     Ok(json(&Entity {
         time_ms: now_ms(),
-        may_change: desk.may_change(),
+        may_change: desk.rights().entity_changes,
         place,
         state: state.map(|state| Json::from_stored(state.value())).unwrap_or_default(),
         tag: state.map(tag_of),

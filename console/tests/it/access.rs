@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::routing::get;
+use ordu_console::model::Snapshot;
 use ordu_console::{Console, ConsoleError};
 use tokio::net::TcpListener;
 
@@ -9,21 +10,76 @@ use crate::cluster::{builder, serve, started};
 use crate::http::{Http, JSON};
 
 const TOKEN: &str = "correct-horse-battery";
-const GUARDED: [&str; 12] = [
-    "metrics",
-    "api/snapshot",
-    "api/overview",
-    "api/stream",
-    "api/health",
-    "api/child",
-    "api/entity",
-    "api/names",
-    "api/plan",
-    "api/action",
-    "api/control",
-    "api/other",
+const ROUTES: [(&str, &str, Right); 24] = [
+    ("GET", "metrics", Right::View),
+    ("GET", "api/snapshot", Right::View),
+    ("GET", "api/overview", Right::View),
+    ("GET", "api/stream", Right::View),
+    ("GET", "api/health", Right::View),
+    ("GET", "api/child", Right::View),
+    ("GET", "api/names", Right::View),
+    ("GET", "api/plan", Right::View),
+    ("POST", "api/action", Right::Actions),
+    ("POST", "api/control", Right::Actions),
+    ("GET", "api/kinds", Right::View),
+    ("GET", "api/keys", Right::EntityReads),
+    ("GET", "api/backlog", Right::EntityReads),
+    ("GET", "api/find", Right::EntityReads),
+    ("GET", "api/entity", Right::EntityReads),
+    ("GET", "api/rows", Right::EntityReads),
+    ("GET", "api/follow", Right::EntityReads),
+    ("GET", "api/state", Right::EntityReads),
+    ("GET", "api/export", Right::EntityReads),
+    ("POST", "api/state", Right::EntityChanges),
+    ("POST", "api/call", Right::EntityChanges),
+    ("POST", "api/repair", Right::EntityChanges),
+    ("POST", "api/delete-kind", Right::EntityChanges),
+    ("POST", "api/import", Right::EntityChanges),
 ];
 const CORDON: &str = r#"{"action": "cordon", "node": "a"}"#;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Right {
+    View,
+    Actions,
+    EntityReads,
+    EntityChanges,
+}
+
+/// A router cannot list its routes, so this test finds them in the source.
+#[test]
+fn tests_cover_every_route() {
+    let source = [include_str!("../../src/routes.rs"), include_str!("../../src/entities/mod.rs")];
+    let literals = source.iter().flat_map(|text| text.split('"'));
+    let mut served = Vec::from_iter(literals.filter_map(|literal| literal.strip_prefix('/')));
+    let without_data = ["", "healthz", "readyz", "api", "api/", "api/{*unknown}"];
+    served.retain(|path| !without_data.contains(path) && !path.starts_with("/!"));
+    assert_eq!(served, ROUTES.map(|(_, path, _)| path));
+}
+
+#[tokio::test]
+async fn each_right_opens_only_its_own_routes() {
+    let node = started(builder("a")).await;
+    let console = Console::new(node.clone());
+    for (granted, console) in [
+        (Right::View, console.clone()),
+        (Right::View, console.clone().allow_private_timers()),
+        (Right::EntityReads, console.clone().allow_entity_reads()),
+        (Right::EntityChanges, console.clone().allow_entity_changes()),
+        (Right::Actions, console.allow_actions()),
+    ] {
+        let http = serve(console).await;
+        for (method, path, needed) in ROUTES {
+            let (response, _) = http.open(method, path, &[JSON], CORDON).await;
+            let is_forbidden = needed != Right::View && needed != granted;
+            assert_eq!(response.status == 403, is_forbidden, "{method} {path} with {granted:?}");
+        }
+        let may_act = granted == Right::Actions;
+        assert_eq!(node.admin().cordons().await.unwrap().len(), usize::from(may_act));
+        let snapshot: Snapshot = http.get("api/snapshot").await.json();
+        assert_eq!(snapshot.can.is_empty(), !may_act);
+    }
+}
 
 #[tokio::test]
 async fn console_is_never_open_by_accident() {
@@ -47,7 +103,7 @@ async fn console_is_never_open_by_accident() {
 #[tokio::test]
 async fn token_guards_all_routes_with_data() {
     let node = started(builder("a")).await;
-    let http = serve(Console::new(node.clone()).token(TOKEN)).await;
+    let http = serve(Console::new(node.clone()).allow_actions().token(TOKEN)).await;
     for path in ["", "index.html", "healthz", "readyz"] {
         assert_eq!(http.get(path).await.status, 200, "{path}");
     }
@@ -59,8 +115,7 @@ async fn token_guards_all_routes_with_data() {
         format!("Authorization: Bearer {}", TOKEN.to_uppercase()),
         format!("Authorization: Basic {TOKEN}"),
     ];
-    for path in GUARDED {
-        let method = if ["api/action", "api/control"].contains(&path) { "POST" } else { "GET" };
+    for (method, path, _) in ROUTES.into_iter().chain([("GET", "api/other", Right::View)]) {
         for header in &wrong {
             let response = http.send(method, path, &[header, JSON], CORDON).await;
             assert_eq!(response.error(), "401 unauthorized", "{path} {header}");
@@ -78,7 +133,7 @@ async fn token_guards_all_routes_with_data() {
 #[tokio::test]
 async fn other_sites_cannot_use_a_console_without_token() {
     let node = started(builder("a")).await;
-    let http = serve(Console::new(node.clone()).allow_host("admin.example")).await;
+    let http = serve(Console::new(node.clone()).allow_actions().allow_host("admin.example")).await;
     for header in [
         "Host: evil.example",
         "Host: localhost.evil.example:80",

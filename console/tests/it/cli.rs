@@ -52,7 +52,10 @@ impl Cli {
 async fn commands_show_and_change_the_cluster() {
     let directory = env::temp_dir().join(format!("ordu-console-{}", std::process::id()));
     let (a, b, _) = pair(builder("a").flight_recorder(FlightRecorder::new(&directory))).await;
-    let cli = Cli { url: serve(Console::new(a.clone()).token(TOKEN)).await.url, token: TOKEN };
+    let cli = Cli {
+        url: serve(Console::new(a.clone()).allow_actions().token(TOKEN)).await.url,
+        token: TOKEN,
+    };
 
     assert_eq!(cli.text("health").await, "The node is ready, and no member has a problem.\n");
     let members = cli.text("members").await;
@@ -93,7 +96,7 @@ async fn commands_show_and_change_the_cluster() {
 #[tokio::test]
 async fn exit_status_tells_what_went_wrong() {
     let node = started(builder("a")).await;
-    let url = serve(Console::new(node.clone()).token(TOKEN)).await.url;
+    let url = serve(Console::new(node.clone()).allow_actions().token(TOKEN)).await.url;
     let cli = Cli { url: url.clone(), token: TOKEN };
     // A stranger causes only a warning.
     let mut stranger = TcpStream::connect(node.local_addr().as_str()).unwrap();
@@ -117,13 +120,17 @@ async fn exit_status_tells_what_went_wrong() {
         ("explain other", 4, "no child"),
         ("entity counter 7", 3, "allow_entity_reads"),
         ("kinds counter", 4, "no member has the kind"),
-        ("entity room ", 2, "the parameter `key`"),
         ("children --node z", 4, "not a member"),
         ("names --registry other", 4, "not declared"),
     ] {
         let (found, _, errors) = cli.run(words).await;
         assert!(found == status && errors.contains(reason), "{words}: {found} {errors}");
     }
+    // The console checks the right before it looks at the parameters.
+    let reader = serve(Console::new(node.clone()).allow_entity_reads()).await;
+    let (status, _, errors) = Cli { url: reader.url, token: "" }.run("entity room ").await;
+    assert!(status == 2 && errors.contains("the parameter `key`"), "{errors}");
+
     for (token, reason) in [("wrong", "does not accept the token"), ("", "set ORDU_TOKEN")] {
         let (status, _, errors) = Cli { url: url.clone(), token }.run("members").await;
         assert!(status == 3 && errors.contains(reason), "{errors}");
@@ -158,7 +165,8 @@ async fn drain_fails_if_a_state_is_lost() {
     child.fail().deliver_at_most_once().await.unwrap();
     let b = started(builder("b").kind::<Brittle>(()).seeds([a.local_addr()])).await;
     converge(&b).await;
-    let cli = Cli { url: serve(Console::new(b).token(TOKEN)).await.url, token: TOKEN };
+    let cli =
+        Cli { url: serve(Console::new(b).allow_actions().token(TOKEN)).await.url, token: TOKEN };
     let (status, _, errors) = cli.run("drain a").await;
     assert!(status == 1 && errors.contains("lost their state"), "{status} {errors}");
 }

@@ -66,7 +66,7 @@ pub(crate) async fn pair(a: NodeBuilder) -> (Node, Node, Http) {
     let a = started(a).await;
     let b = started(builder("b").seeds([a.local_addr()])).await;
     converge(&b).await;
-    let http = serve(Console::new(a.clone())).await;
+    let http = serve(Console::new(a.clone()).allow_actions()).await;
     // From the first snapshot on, new children count as started.
     http.get("api/overview").await;
     for number in 0..20 {

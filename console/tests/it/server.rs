@@ -57,7 +57,7 @@ async fn probes_fail_after_a_crash() {
 #[tokio::test]
 async fn idle_connections_give_way_until_the_server_stops() {
     let node = started(builder("a")).await;
-    let server = Console::new(node).serve("127.0.0.1:0").await.unwrap();
+    let server = Console::new(node).allow_actions().serve("127.0.0.1:0").await.unwrap();
     let http = Http { url: server.url() };
     let address = server.local_addr();
     let (_, mut stream) = http.open("GET", "api/stream", &[], "").await;

@@ -68,7 +68,8 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     eprintln!("try http://{address}/carts/7");
     // The console can operate the cluster. Beyond loopback or behind a proxy, give it a token.
     if address.ip().is_loopback() {
-        let console = Console::new(node.clone()).allow_entity_reads().allow_entity_changes();
+        let console =
+            Console::new(node.clone()).allow_actions().allow_entity_reads().allow_entity_changes();
         app = app.nest_service("/ordu", console.without_token().router()?);
     }
     let server = axum::serve(listener, app).with_graceful_shutdown(async move {

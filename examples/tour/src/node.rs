@@ -210,7 +210,8 @@ impl NodeService {
             Request::Heal => self.cut.heal(),
             Request::Leave => self.node.leave().timeout(LEAVE_TIMEOUT).await?,
             Request::ServeConsole => {
-                let server = Console::new(self.node.clone()).serve("127.0.0.1:0").await?;
+                let server =
+                    Console::new(self.node.clone()).allow_actions().serve("127.0.0.1:0").await?;
                 return Ok(server.url().into());
             }
             #[cfg(not(feature = "dumps"))]

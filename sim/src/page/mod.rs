@@ -91,7 +91,8 @@ impl Page {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| failed(&error))?.block_on(async {
             let playback = Arc::new(Playback::new(self.0));
-            let server = Console::with_source(playback.clone()).serve(address).await;
+            let server =
+                Console::with_source(playback.clone()).allow_actions().serve(address).await;
             let server = server.map_err(|error| failed(&error))?;
             announce(&server.url()).map_err(|error| failed(&error))?;
             Ok(playback.run().await)
