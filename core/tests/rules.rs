@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ordu_core::resolution::laws::check_rule;
-use ordu_core::resolution::strategies::{claims, precedences, ranks};
+use ordu_core::resolution::strategies::claims;
 use ordu_core::resolution::{ConflictRule, Contender, Precedence, Rank, Rule};
 use ordu_core::wire;
 use ordu_core::{Config, ConfigError, IdError};
@@ -52,15 +52,14 @@ fn rules() -> [Rule; 3] {
 
 /// Returns the failure message and the smallest ranks for which `rule` breaks a law. Returns `None`
 /// if the search finds no such ranks.
-fn counterexample(rule: &dyn ConflictRule) -> Option<(String, [Rank; 3])> {
-    let runs = Runs { failure_persistence: None, cases: 2_000, ..Runs::default() };
+fn counterexample(rule: &dyn ConflictRule) -> Option<(String, Vec<Rank>)> {
+    let runs = Runs { failure_persistence: None, ..Runs::default() };
     let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let runner = &mut TestRunner::new_with_rng(runs, random);
-    let found =
-        runner.run(&(ranks(), ranks(), ranks()), |(a, b, c)| Ok(check_rule(rule, &[a, b, c])?));
+    let found = runner.run(&claims(), |claims| Ok(check_rule(rule, &claims)?));
     match found {
         Ok(()) => None,
-        Err(TestError::Fail(reason, (a, b, c))) => Some((reason.message().to_owned(), [a, b, c])),
+        Err(TestError::Fail(reason, claims)) => Some((reason.message().to_owned(), claims)),
         Err(TestError::Abort(reason)) => panic!("{reason}"),
     }
 }
@@ -72,6 +71,10 @@ fn schedules(claims: Vec<Rank>) -> impl Strategy<Value = Vec<Rank>> {
         let repeated: Vec<Rank> = again.iter().map(|place| place.get(&claims).clone()).collect();
         Just([claims, repeated].concat()).prop_shuffle()
     })
+}
+
+fn pairs() -> impl Strategy<Value = [Rank; 2]> {
+    claims().prop_filter_map("a single claim", |claims| claims.first_chunk().cloned())
 }
 
 proptest! {
@@ -89,7 +92,7 @@ proptest! {
 
     /// The process with more moves wins under every custom rule, even under an unlawful one.
     #[test]
-    fn process_with_more_moves_wins(a in ranks(), moves in 1..5_u64, b in ranks()) {
+    fn process_with_more_moves_wins([a, b] in pairs(), moves in 1..5_u64) {
         let mut moved = a.clone();
         (moved.moves, moved.process, moved.stamp) = (a.moves + moves, b.process, b.stamp);
         for rule in rules().into_iter().chain([NOT_ANTISYMMETRIC, NOT_TRANSITIVE].map(Rule::from)) {
@@ -99,21 +102,20 @@ proptest! {
 
     /// Exactly one contender wins, even if the rule contradicts itself.
     #[test]
-    fn exactly_one_contender_wins_under_any_rule(a in ranks(), b in ranks()) {
-        prop_assume!(a.process != b.process);
+    fn exactly_one_contender_wins_under_any_rule([a, b] in pairs()) {
         for rule in rules().into_iter().chain([NOT_ANTISYMMETRIC, NOT_TRANSITIVE].map(Rule::from)) {
             prop_assert!(rule.beats(&a, &b) != rule.beats(&b, &a), "{rule:?}");
         }
     }
 
     #[test]
-    fn newest_rule_reverses_only_the_origin_order(a in ranks(), b in ranks()) {
+    fn newest_rule_reverses_only_the_origin_order([a, b] in pairs()) {
         let expected = b.origin.cmp(&a.origin).then(Rule::oldest().compare(&a, &b));
         prop_assert_eq!(Rule::newest().compare(&a, &b), expected);
     }
 
     #[test]
-    fn precedence_survives_serialization(precedence in precedences()) {
+    fn precedence_survives_serialization([Rank { precedence, .. }, _] in pairs()) {
         let bytes = wire::encode(&precedence);
         prop_assert_eq!(wire::decode::<Precedence>(&bytes), Ok(precedence));
     }
@@ -136,6 +138,7 @@ fn rule_without_antisymmetry_is_detected() {
 fn intransitive_rule_is_detected() {
     let (reason, smallest) = counterexample(&NOT_TRANSITIVE).unwrap();
     assert!(reason.contains("not transitive"), "{reason}");
+    let smallest = <[Rank; 3]>::try_from(smallest).unwrap();
     let mut hands =
         smallest.map(|rank| rank.precedence.as_bytes().first().copied().unwrap_or(0) % 3);
     hands.sort_unstable();

@@ -24,7 +24,7 @@ impl Cart {
 }
 
 /// The users that have seen a page. As a child, it runs on both sides of a split.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Viewers {
     users: BTreeSet<u64>,
 }

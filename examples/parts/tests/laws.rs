@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use ordu_core::crdt::strategies::{incarnations, transfers, writes};
 use ordu_core::quorum::strategies::{members, quorums, sides, voters};
-use ordu_core::resolution::strategies::claims;
+use ordu_core::resolution::strategies::{claims, claims_with};
 use ordu_core::resolution::{ConflictRule, Contender, Rule};
 use ordu_core::ring::strategies::{keys, rings};
 use ordu_core::{LawViolation, Stamp, crdt, quorum, resolution, ring};
@@ -92,7 +92,10 @@ fn laws_catch_a_rule_with_a_tolerance() {
     assert_eq!(law, "transitive");
 
     let rule = Rule::from(rule);
-    let law = broken_law(claims(), |claims| resolution::laws::check_winner(&rule, &claims));
+    let priorities = (0..10_u8).prop_map(|priority| [priority]);
+    let law = broken_law(claims_with(priorities), |claims| {
+        resolution::laws::check_winner(&rule, &claims)
+    });
     assert_eq!(law, "stable");
 }
 

@@ -28,7 +28,7 @@ use crate::builder::sandbox::NoNetwork;
 use crate::builder::test::clock::TokioClock;
 #[cfg(feature = "proptest")]
 pub use crate::builder::test::laws::{
-    BrokenLaw, check_conflict_rule, check_merge, check_merge_of_changes,
+    BrokenLaw, check_conflict_rule, check_conflict_rule_with, check_merge, check_merge_of_changes,
 };
 pub use crate::builder::test::network::Network;
 pub use crate::builder::test::samples::{SampleError, Samples};

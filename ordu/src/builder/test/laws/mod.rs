@@ -1,17 +1,19 @@
 //! Property tests of the two halves of conflict resolution: the rule, and the merge.
 
+mod similar;
+
 use std::fmt::{self, Debug};
 
 use ordu_core::NodeId;
-use ordu_core::resolution::ConflictRule;
 use ordu_core::resolution::laws::check_rule;
-use ordu_core::resolution::strategies::ranks;
+use ordu_core::resolution::strategies::{claims, claims_with};
+use ordu_core::resolution::{ConflictRule, Rank};
 use proptest::collection::vec;
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, TestCaseError, TestError, TestRunner};
 
 use crate::builder::sandbox::idle_node;
-use crate::encoding::parts::digest;
+use crate::builder::test::laws::similar::Similar;
 use crate::encoding::{Data, encode};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
@@ -32,8 +34,9 @@ impl Debug for BrokenLaw {
 /// Checks the merge hook of `P` on generated `states`. The merge must be idempotent, commutative
 /// and associative. It must also keep what a side has added to the default value.
 ///
-/// States are equal if their encodings are, apart from the order within collections. Proptest's
-/// variables apply, such as `PROPTEST_CASES` (default: 256) and `PROPTEST_RNG_SEED`.
+/// States are compared with `==`, so the order of a `Vec` matters and that of a `HashSet` does not.
+/// The check runs twice: on independent states, and on similar ones with ties and close values.
+/// Proptest's variables apply, such as `PROPTEST_CASES` (default: 256) and `PROPTEST_RNG_SEED`.
 ///
 /// # Errors
 ///
@@ -41,11 +44,13 @@ impl Debug for BrokenLaw {
 /// state cannot travel, or if the hook panics.
 pub fn check_merge<P>(states: impl Strategy<Value = P>) -> Result<(), BrokenLaw>
 where
-    P: Process + Data + Default + Debug,
+    P: Process + Data + Default + Debug + PartialEq,
 {
     let merger = Merger::<P>::new()?;
     let merge = |a: &P, b: &P| merger.merge(a, b);
-    search("merge", [&states, &states, &states], |[a, b, c]| {
+    let check = |(a, b, c): (P, P, P)| {
+        // Fields that serde skips, such as caches, are not part of the state.
+        let a = merger.copy(&a)?;
         let law = "not idempotent: a state that arrives twice counts twice";
         expect(law, &[("a", &a), ("merge(a, a)", &merge(&a, &a)?)], (0, 1))?;
         let law = "lossy: a merge with a new process loses what the other side has added";
@@ -61,8 +66,14 @@ where
         let left = merge(&ab, &c)?;
         let right = merge(&a, &merge(&b, &c)?)?;
         let results = [("merge(merge(a, b), c)", &left), ("merge(a, merge(b, c))", &right)];
-        expect(law, &[("a", &a), ("b", &b), ("c", &c), results[0], results[1]], (3, 4))
-    })
+        expect(law, &[("a", &a), ("b", &b), ("c", &c), results[0], results[1]], (3, 4))?;
+        // A merged state can be larger than all generated ones, and reach a size limit.
+        let law = "not idempotent: a state that arrives again changes the result";
+        let results = [("merge(a, b)", &ab), ("merge(merge(a, b), b)", &merge(&ab, &b)?)];
+        expect(law, &[("a", &a), ("b", &b), results[0], results[1]], (2, 3))
+    };
+    search("merge", (&states, &states, &states), check)?;
+    search("merge", Similar(&states), check)
 }
 
 /// Checks that the merge hook of `P` keeps the changes of both sides, and each of them once.
@@ -74,7 +85,7 @@ where
 /// # Errors
 ///
 /// Fails like [`check_merge`].
-pub fn check_merge_of_changes<P: Process + Data + Debug, C: Debug>(
+pub fn check_merge_of_changes<P: Process + Data + Debug + PartialEq, C: Debug>(
     states: impl Strategy<Value = P>,
     changes: impl Strategy<Value = C>,
     apply: impl Fn(&mut P, &C),
@@ -83,14 +94,14 @@ pub fn check_merge_of_changes<P: Process + Data + Debug, C: Debug>(
     let changed = |state: &P, changes: &[C]| {
         let mut state = merger.copy(state)?;
         changes.iter().for_each(|change| apply(&mut state, change));
-        Ok::<P, String>(state)
+        merger.copy(&state)
     };
     search("merge", (states, vec(&changes, 0..4), vec(&changes, 0..4)), |(base, ours, theirs)| {
         let a = changed(&base, &ours)?;
         let b = changed(&base, &theirs)?;
         let merged = merger.merge(&a, &b)?;
         let all = changed(&a, &theirs)?;
-        if is_same(&merged, &changed(&b, &ours)?) {
+        if merged == changed(&b, &ours)? {
             return Ok(());
         }
         let law = format!(
@@ -104,11 +115,35 @@ pub fn check_merge_of_changes<P: Process + Data + Debug, C: Debug>(
 
 /// Checks on generated contenders that `rule` is a total order, in which ties are allowed.
 ///
+/// The contenders have equal, close and distant values at every scale. Their precedences have many
+/// formats. If your rule expects one format, use [`check_conflict_rule_with`].
+///
 /// # Errors
 ///
 /// Returns the broken law with a shrunk counterexample.
 pub fn check_conflict_rule(rule: &dyn ConflictRule) -> Result<(), BrokenLaw> {
-    search("rule", [ranks(), ranks(), ranks()], |ranks| {
+    search_claims(rule, claims())
+}
+
+/// Like [`check_conflict_rule`], but all precedences come from your strategy, for example
+/// `any::<u32>().prop_map(u32::to_be_bytes)`.
+///
+/// # Errors
+///
+/// Returns the broken law with a shrunk counterexample. Also fails if a precedence is longer than
+/// 64 bytes.
+pub fn check_conflict_rule_with(
+    rule: &dyn ConflictRule,
+    precedences: impl Strategy<Value: AsRef<[u8]>>,
+) -> Result<(), BrokenLaw> {
+    search_claims(rule, claims_with(precedences))
+}
+
+fn search_claims(
+    rule: &dyn ConflictRule,
+    claims: impl Strategy<Value = Vec<Rank>>,
+) -> Result<(), BrokenLaw> {
+    search("rule", claims, |ranks| {
         check_rule(rule, &ranks).map_err(|violation| violation.to_string())
     })
 }
@@ -132,21 +167,17 @@ fn search<S: Strategy>(
 }
 
 /// Fails with `law` and all `values`, unless those at the two indices are equal.
-fn expect<P: Data + Debug>(
+fn expect<P: Debug + PartialEq>(
     law: &str,
     values: &[(&str, &P)],
     (left, right): (usize, usize),
 ) -> Result<(), String> {
-    if is_same(values[left].1, values[right].1) {
+    if values[left].1 == values[right].1 {
         return Ok(());
     }
     Err(values
         .iter()
         .fold(law.to_owned(), |text, (name, value)| format!("{text}\n{name} = {value:?}")))
-}
-
-fn is_same<P: Data>(a: &P, b: &P) -> bool {
-    matches!((encode(a), encode(b)), (Ok(a), Ok(b)) if digest(&a) == digest(&b))
 }
 
 struct Merger<P> {
@@ -170,7 +201,7 @@ impl<P: Process + Data> Merger<P> {
     fn merge(&self, winner: &P, loser: &P) -> Result<P, String> {
         let mut winner = self.copy(winner)?;
         (self.hook)(&mut winner, self.copy(loser)?);
-        Ok(winner)
+        self.copy(&winner)
     }
 }
 
@@ -185,7 +216,7 @@ mod tests {
 
     macro_rules! number {
         ($name:ident, |$a:ident, $b:ident| $merged:expr) => {
-            #[derive(Debug, Default, Serialize, Deserialize)]
+            #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
             struct $name(u32);
 
             #[ordu::process(kind = "number")]
