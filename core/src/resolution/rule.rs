@@ -65,7 +65,7 @@ impl<'de> Deserialize<'de> for Precedence {
 }
 
 /// What a [`ConflictRule`] knows about a process. No field changes while the process runs.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Contender<'a> {
     /// The creation time and the id of the child that the process runs.
@@ -74,6 +74,19 @@ pub struct Contender<'a> {
     pub takeovers: u32,
     /// The [`Precedence`] of the process.
     pub precedence: &'a [u8],
+}
+
+impl fmt::Debug for Contender<'_> {
+    /// Shows the stamp as milliseconds and a counter, so that a counterexample is easy to read.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Origin { stamp, id } = self.origin;
+        f.debug_struct("Contender")
+            .field("stamp", &format_args!("{stamp}"))
+            .field("id", &format_args!("{:x}", u128::from_be_bytes(id.to_bytes())))
+            .field("takeovers", &self.takeovers)
+            .field("precedence", &self.precedence)
+            .finish()
+    }
 }
 
 impl<'a> Contender<'a> {

@@ -49,3 +49,4 @@ mod subscriptions;
 mod threads;
 mod upgrades;
 mod voters;
+mod wrong_merges;

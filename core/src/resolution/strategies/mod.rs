@@ -41,6 +41,9 @@ pub fn claims() -> impl Strategy<Value = Vec<Rank>> {
 /// Every precedence is a value of your strategy, also during shrinking, so the rule may rely on
 /// the format. The test aborts if the strategy generates more than 64 bytes.
 ///
+/// Close values come from shrinking your strategy. Proptest shrinks a float in a single jump, so
+/// derive floats from a range of integers.
+///
 /// ```
 /// use ordu_core::resolution::strategies::claims_with;
 /// use proptest::strategy::Strategy;
@@ -74,11 +77,13 @@ impl<S: Strategy<Value: AsRef<[u8]>>> Strategy for Claims<S> {
         let close = neighbors(strategy.new_tree(runner)?, || generator.one_in(2))?;
         let mut precedences = Vec::new();
         let source = generator.index(4);
-        for _ in 0..count {
+        // Consecutive steps of a search are the closest, so take a run of them.
+        let search = if source == 1 { &close } else { &valid };
+        let start = generator.index(search.len());
+        for step in search.iter().cycle().skip(start).take(count) {
             precedences.push(match source {
                 0 if !generator.one_in(4) => close[0].clone(),
-                1 => generator.pick(&close),
-                2 => generator.pick(&valid),
+                1 | 2 => step.clone(),
                 _ => precedence(strategy.new_tree(runner)?.current())?,
             });
         }

@@ -153,6 +153,9 @@ impl Shrinker {
             map(&|number| number.saturating_sub(numbers[0])),
             map(&|number| number >> 8),
             map(&|number| number >> 1),
+            // A mistake with a cast or an overflow depends only on the low bits.
+            map(&|number| number & u128::from(u16::MAX)),
+            map(&|number| number & u128::from(u32::MAX)),
         ]);
         let steps: [fn(u128) -> u128; 4] =
             [|_| 0, |n| n >> 8, |n| n >> 1, |n| n.saturating_sub(n >> 3)];

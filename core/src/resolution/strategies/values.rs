@@ -57,11 +57,26 @@ impl Generator {
         boundary.wrapping_add_signed(self.pick(&[-1, 0, 0, 1]))
     }
 
+    /// Returns 0, 1, 2, 4, 8 and so on, in random order. A ladder exposes any tolerance in its
+    /// range, because some `x` is close to both 0 and `2x` while those two are far apart.
+    fn ladder(&mut self, count: usize) -> Vec<u64> {
+        let mut rungs = Vec::new();
+        for rung in 0..count {
+            rungs.insert(self.index(rung + 1), (1 << rung) / 2);
+        }
+        rungs
+    }
+
     /// Returns `count` numbers of 8 to 64 `bits`, which are equal, clustered or independent.
     pub(super) fn numbers(&mut self, count: usize, bits: usize) -> Vec<u64> {
         let center = if self.one_in(4) { 0 } else { self.number(bits) };
         let scale = self.scale(bits);
-        let shape = self.index(6);
+        let shape = self.index(7);
+        if shape == 6 {
+            let rungs = self.ladder(count).into_iter();
+            let numbers = rungs.map(|rung| center.wrapping_add(rung << (scale - 1)));
+            return numbers.map(|number| number & (u64::MAX >> (64 - bits))).collect();
+        }
         let mut numbers = Vec::new();
         for _ in 0..count {
             let number = match shape {
@@ -99,22 +114,20 @@ impl Generator {
     }
 
     fn of_one_format(&mut self, count: usize) -> Vec<Vec<u8>> {
-        match self.index(12) {
-            0..4 => self.integers(count),
-            4 | 5 => self.floats(count),
-            6 => {
-                let records = self.integers(count).into_iter().zip(self.integers(count));
-                records.map(|(first, second)| [first, second].concat()).collect()
-            }
-            7 => {
+        match self.index(20) {
+            0..5 => self.integers(count),
+            5..11 => self.floats(count),
+            11..14 => self.records(count),
+            14 => (0..count).map(|_| self.version()).collect(),
+            15 => {
                 let numbers = self.numbers(count, 32).into_iter();
                 numbers.map(|number| format!("{number}").into_bytes()).collect()
             }
-            8 | 9 => {
+            16 | 17 => {
                 let alphabet = self.pick(&["aAbB", "0129.", "129a", "01aZ -/:"]);
                 self.strings(count, alphabet.as_bytes())
             }
-            10 => self.strings(count, &[0, 1, 2, 127, 128, 255]),
+            18 => self.strings(count, &[0, 1, 2, 127, 128, 255]),
             _ => self.strings(count, &Vec::from_iter(0..=u8::MAX)),
         }
     }
@@ -126,20 +139,45 @@ impl Generator {
     }
 
     fn floats(&mut self, count: usize) -> Vec<Vec<u8>> {
-        let width = self.pick(&[4, 8]);
-        let unit = self.pick(&[1.0, 1e-3, 1e-9, 1e-18]);
-        let mut numbers = self.numbers(count, 32);
-        for number in &mut numbers {
-            let ordinary = f64::from(*number as i32) * unit;
-            let float = if self.one_in(6) { self.pick(&SPECIAL_FLOATS) } else { ordinary };
-            *number = if width == 4 { (float as f32).to_bits().into() } else { float.to_bits() };
+        let mut floats = Vec::new();
+        if self.one_in(3) {
+            let unit = self.pick(&[1.0, 1e-3, 1e-9]);
+            for number in self.numbers(count, 32) {
+                let ordinary = f64::from(number as i32) * unit;
+                floats.push(if self.one_in(4) { self.pick(&SPECIAL_FLOATS) } else { ordinary });
+            }
+        } else {
+            // A full ladder spans four powers of ten, so these units leave no gaps.
+            let unit = self.pick(&[5e-17, 5e-13, 5e-9, 5e-9, 5e-5, 0.5]);
+            floats.extend(self.ladder(count).into_iter().map(|rung| rung as f64 * unit));
         }
-        self.encode(&numbers, width)
+        let width = self.pick(&[4, 8, 8]);
+        let bits =
+            |float: f64| if width == 4 { (float as f32).to_bits().into() } else { float.to_bits() };
+        self.encode(&Vec::from_iter(floats.into_iter().map(bits)), width)
+    }
+
+    /// Returns records of two fields: a number or one of three UUIDs, and then another number.
+    fn records(&mut self, count: usize) -> Vec<Vec<u8>> {
+        let keys = if self.one_in(2) {
+            self.integers(count)
+        } else {
+            (0..count).map(|_| Vec::from([self.pick(&[0, 1, u8::MAX]); 16])).collect()
+        };
+        let fields = keys.into_iter().zip(self.integers(count));
+        fields.map(|(key, number)| [key, number].concat()).collect()
+    }
+
+    /// Returns a version such as `1.10.2-rc1`, whose order as text differs from its numeric order.
+    fn version(&mut self) -> Vec<u8> {
+        let [major, minor] = [(); 2].map(|()| self.pick(&[0, 1, 1, 2, 9, 10]));
+        let rest = self.pick(&["", ".0", ".2", ".10", ".2-rc1"]);
+        format!("{major}.{minor}{rest}").into_bytes()
     }
 
     /// Encodes each number in `width` bytes, all in the same byte order.
     fn encode(&mut self, numbers: &[u64], width: usize) -> Vec<Vec<u8>> {
-        if self.one_in(3) {
+        if self.one_in(2) {
             numbers.iter().map(|number| number.to_le_bytes()[..width].to_vec()).collect()
         } else {
             numbers.iter().map(|number| number.to_be_bytes()[8 - width..].to_vec()).collect()

@@ -13,7 +13,7 @@ use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, TestCaseError, TestError, TestRunner};
 
 use crate::builder::sandbox::idle_node;
-use crate::builder::test::laws::similar::Similar;
+use crate::builder::test::laws::similar::{Related, Small};
 use crate::encoding::{Data, encode};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
@@ -35,7 +35,8 @@ impl Debug for BrokenLaw {
 /// and associative. It must also keep what a side has added to the default value.
 ///
 /// States are compared with `==`, so the order of a `Vec` matters and that of a `HashSet` does not.
-/// The check runs twice: on independent states, and on similar ones with ties and close values.
+/// Besides independent states, the check tries similar ones, which have ties and close values. It
+/// also tries the results of earlier merges, which can be large enough to reach a size limit.
 /// Proptest's variables apply, such as `PROPTEST_CASES` (default: 256) and `PROPTEST_RNG_SEED`.
 ///
 /// # Errors
@@ -66,14 +67,16 @@ where
         let left = merge(&ab, &c)?;
         let right = merge(&a, &merge(&b, &c)?)?;
         let results = [("merge(merge(a, b), c)", &left), ("merge(a, merge(b, c))", &right)];
-        expect(law, &[("a", &a), ("b", &b), ("c", &c), results[0], results[1]], (3, 4))?;
-        // A merged state can be larger than all generated ones, and reach a size limit.
-        let law = "not idempotent: a state that arrives again changes the result";
-        let results = [("merge(a, b)", &ab), ("merge(merge(a, b), b)", &merge(&ab, &b)?)];
-        expect(law, &[("a", &a), ("b", &b), results[0], results[1]], (2, 3))
+        expect(law, &[("a", &a), ("b", &b), ("c", &c), results[0], results[1]], (3, 4))
     };
     search("merge", (&states, &states, &states), check)?;
-    search("merge", Similar(&states), check)
+    search("merge", (Small(&states), Small(&states), Small(&states)), check)?;
+    search("merge", Related(&states), check)?;
+    let merge_all =
+        |parts: Vec<P>| parts.iter().try_fold(P::default(), |all, part| merge(&all, part));
+    search("merge", (vec(&states, 0..16), vec(&states, 0..4), &states), |(a, b, c)| {
+        check((merge_all(a)?, merge_all(b)?, c))
+    })
 }
 
 /// Checks that the merge hook of `P` keeps the changes of both sides, and each of them once.

@@ -5,6 +5,8 @@
 //! nothing about the user's type, but its strategy can shrink it. Shrinking lowers one field after
 //! another by binary search, so partly shrunk values are close or equal in some of their fields.
 
+use std::fmt::Debug;
+
 use ordu_core::Random;
 use proptest::prelude::{Strategy, any};
 use proptest::strategy::{NewTree, ValueTree};
@@ -12,35 +14,63 @@ use proptest::test_runner::TestRunner;
 use proptest::tuple::TupleValueTree;
 
 /// Limits the cost of generating one state.
-const STEPS_MAX: u64 = 1_024;
+const STEPS_MAX: u64 = 256;
 
-/// Generates three partly shrunk values of a strategy.
+/// Generates values whose numbers and strings are at or near their minimum, but whose collections
+/// still have elements. The same id then occurs in different states and in different fields, for
+/// example as an item on one side and as a tombstone on the other.
 #[derive(Debug)]
-pub(super) struct Similar<S>(pub(super) S);
+pub(super) struct Small<S>(pub(super) S);
 
-impl<S: Strategy> Strategy for Similar<S> {
+impl<S: Strategy> Strategy for Small<S> {
+    type Tree = S::Tree;
+    type Value = S::Value;
+
+    fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
+        let mut random = Random::new(any::<u64>().new_tree(runner)?.current());
+        let mut tree = self.0.new_tree(runner)?;
+        let mut size = words(&tree.current());
+        shrink(&mut tree, random.below(STEPS_MAX), |_, tree| {
+            let new_size = words(&tree.current());
+            let is_kept = size <= new_size || random.below(3) != 0;
+            if is_kept {
+                size = new_size;
+            }
+            is_kept
+        });
+        Ok(tree)
+    }
+}
+
+/// Measures a value so that removing an element counts, and lowering a number does not.
+fn words(value: &impl Debug) -> usize {
+    let text = format!("{value:?}");
+    text.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty()).count()
+}
+
+/// Generates three values with a common ancestor, which differ only in their last shrinking steps.
+#[derive(Debug)]
+pub(super) struct Related<S>(pub(super) S);
+
+impl<S: Strategy> Strategy for Related<S> {
     type Tree = TupleValueTree<(S::Tree, S::Tree, S::Tree)>;
     type Value = (S::Value, S::Value, S::Value);
 
     fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
         let mut random = Random::new(any::<u64>().new_tree(runner)?.current());
-        let ancestor = TestRunner::new_with_rng(runner.config().clone(), runner.new_rng());
-        // The values take different paths from a common ancestor, or all head for the minimum.
-        let has_ancestor = random.below(2) == 0;
-        let path = Random::new(random.draw());
-        let is_failure = |path: &mut Random| !has_ancestor || path.below(2) == 0;
-        let mut probe = self.0.new_tree(&mut ancestor.clone())?;
-        let mut probe_path = path.clone();
-        let length = shrink(&mut probe, STEPS_MAX, |_| is_failure(&mut probe_path));
+        let source = TestRunner::new_with_rng(runner.config().clone(), runner.new_rng());
+        let ancestor = || self.0.new_tree(&mut source.clone());
+        let common_path = Random::new(random.draw());
+        let mut path = common_path.clone();
+        let length = shrink(&mut ancestor()?, STEPS_MAX, |_, _| path.below(2) == 0);
         let common_steps = random.below(length + 1);
         let mut relative = || -> NewTree<S> {
-            let source = if has_ancestor { &mut ancestor.clone() } else { &mut *runner };
-            let mut tree = self.0.new_tree(source)?;
-            let mut path = path.clone();
+            let mut tree = ancestor()?;
+            let mut path = common_path.clone();
             let own_steps_max = 2 << random.below(7);
-            let steps = common_steps + random.below(own_steps_max);
-            shrink(&mut tree, steps, |step| {
-                is_failure(if step < common_steps { &mut path } else { &mut random })
+            shrink(&mut tree, common_steps + random.below(own_steps_max), |step, _| {
+                let coin = if step < common_steps { &mut path } else { &mut random };
+                coin.below(2) == 0
             });
             Ok(tree)
         };
@@ -48,11 +78,12 @@ impl<S: Strategy> Strategy for Similar<S> {
     }
 }
 
-/// Shrinks `tree` by up to `steps`, with `is_failure` in place of a test. Returns the steps taken.
-fn shrink(tree: &mut impl ValueTree, steps: u64, mut is_failure: impl FnMut(u64) -> bool) -> u64 {
+/// Shrinks `tree` by up to `steps`, and returns the number of steps taken. `keeps` takes the place
+/// of a test: it decides whether to go on from the current value, or to back off.
+fn shrink<T: ValueTree>(tree: &mut T, steps: u64, mut keeps: impl FnMut(u64, &T) -> bool) -> u64 {
     for step in 0..steps {
-        let has_gone_back = 0 < step && !is_failure(step) && tree.complicate();
-        if !has_gone_back && !tree.simplify() {
+        let has_backed_off = 0 < step && !keeps(step, tree) && tree.complicate();
+        if !has_backed_off && !tree.simplify() {
             return step;
         }
     }
