@@ -44,6 +44,8 @@ pub(crate) struct Voter {
 struct IncarnationClaims {
     until: Time,
     open: Set<ChildKey>,
+    /// The highest id among the incarnation's lease requests that this voter has answered.
+    last_attempt: u64,
     /// Whether the incarnation has stopped, or this node no longer tracks it. If so, this voter
     /// promises no new leases to the incarnation. Earlier promises stay valid until they expire.
     has_stopped: bool,
@@ -95,9 +97,8 @@ impl Voter {
         let before = key_state.claims.insert(session.clone(), claim);
         let ballot = |claim: Option<ClaimSummary>| claim.map(|claim| claim.ballot);
         let is_same = before.is_some_and(|before| ballot(before) == ballot(claim));
-        if is_same && key_state.holder.as_ref() == Some(session) {
-            own.open.remove(&key);
-        } else {
+        // Only `promise` may close an open key, because it checks and records the ballot.
+        if !is_same {
             own.open.insert(key);
         }
     }
@@ -174,10 +175,17 @@ impl Voter {
             return Vec::from([nothing]);
         }
         own.until = now + self.promise;
+        let is_repeated = request.attempt <= own.last_attempt;
+        own.last_attempt = own.last_attempt.max(request.attempt);
         let open = own.open.clone().into_iter();
         let refused: Vec<UngrantedClaim> =
             open.filter_map(|key| self.promise(now, session, key)).collect();
         let parts = refused.len().div_ceil(REFUSALS_MAX).max(1);
+        if is_repeated && 1 < parts {
+            // The holder could combine parts of two replies to a duplicated request. A refusal that
+            // has moved from one part to another would then be missing, and count as a grant.
+            return Vec::new();
+        }
         let Some(parts) = u32::try_from(parts).ok().filter(|parts| *parts <= u64::BITS) else {
             // Grant nothing: a reply has at most 64 messages, and the refused claims do not fit
             // into them.
