@@ -80,3 +80,6 @@ pub use crate::crdt::delta::{
 pub use crate::crdt::journal::Journal;
 pub use crate::crdt::shared_entry::{Dot, HeldWrite, SharedEntry, Write};
 pub(crate) use crate::crdt::token::CausalToken;
+
+#[cfg(test)]
+mod tests;

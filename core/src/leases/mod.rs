@@ -54,3 +54,6 @@ pub(crate) struct ClaimSummary {
     /// Whether the claim's process already runs the child. If so, the lease has been granted.
     pub(crate) has_run: bool,
 }
+
+#[cfg(test)]
+mod tests;

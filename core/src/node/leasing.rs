@@ -393,43 +393,4 @@ impl Leasing {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::leases::LeaseOutput;
-    use crate::node::tests::{founder, member, scope};
-    use crate::types::ChildId;
-
-    /// Every incarnation numbers its lease requests from 1. A reply to an earlier incarnation can
-    /// therefore match a request of the current incarnation. Such a reply must not grant a lease.
-    #[test]
-    fn replies_to_previous_incarnation_grant_nothing() {
-        let node = founder();
-        let earlier = member(0, 1);
-        let present = member(0, 2);
-        let cluster = Cluster { me: Some(&present), ..node.cluster() };
-        let voters = [0, 1, 2].map(|node| member(node, 1));
-        let mut config = node.config.clone();
-        config.voters = Some(Voters::new(voters.iter().map(|voter| voter.node().clone())));
-        let mut leasing = Leasing::new(&config, None, 1, Time::ZERO);
-        leasing.holder.handle_claimed(Time::ZERO, (scope(), ChildId::from_bytes([3; 16])), 1, 1, 7);
-        leasing.holder.handle_flush(Time::ZERO, 1);
-        while leasing.holder.poll_output().is_some() {}
-        let mut answer = |session: &MemberId| {
-            let reply = LeaseReply {
-                session: session.key(),
-                epoch: 1,
-                attempt: 1,
-                part: 0,
-                parts: 1,
-                have: 1,
-                refused: Vec::new(),
-                abstains_ms: 0,
-            };
-            voters.iter().for_each(|voter| leasing.handle_reply(&cluster, voter, reply.clone()));
-            leasing.holder.poll_output()
-        };
-        assert_eq!(answer(&earlier), None);
-        let granted = answer(&present);
-        assert!(matches!(granted, Some(LeaseOutput::Granted { number: 1, .. })), "{granted:?}");
-    }
-}
+mod tests;

@@ -14,6 +14,7 @@ use crate::testing::network::{Action, Machine, Network, Signal, id as node};
 use crate::types::{Blob, Incarnation, MemberId, NodeId, Random, TableSecret, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message, Need};
 
+mod evidence;
 mod limits;
 mod network;
 mod scenarios;

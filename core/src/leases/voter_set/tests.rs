@@ -13,6 +13,8 @@ use crate::types::limits::LINEAGE_MAX;
 use crate::types::{Incarnation, MemberId, MemberKey, Random, Time};
 use crate::wire::message::{Proposal, Vote, VoteAnswer};
 
+mod paxos;
+
 const MEMBERS: usize = 6;
 const PROMISE: Duration = Duration::from_secs(5);
 

@@ -8,6 +8,8 @@ use super::*;
 use crate::testing::network::member;
 use crate::types::{Name, Random};
 
+mod cleanup;
+
 const SITES: usize = 4;
 const KEYS: u64 = 2;
 

@@ -1,0 +1,129 @@
+//! Each condition under which node 0 may drop or must adopt a write.
+
+use super::*;
+
+/// The version of every write in its journal. All journals end at `HEAD`.
+const VERSION: Version = 5;
+const HEAD: Version = 9;
+
+fn dot(writer: usize) -> Dot {
+    Dot { stamp: Stamp::from_u64(10), writer: member(writer, 1).key() }
+}
+
+/// Puts the write of `writer` into the journal of `holder`. It supersedes the writes of `seen`.
+fn hold(
+    entries: &mut SharedEntries,
+    holder: usize,
+    writer: usize,
+    value: Option<&str>,
+    seen: &[usize],
+) -> Vec<Effect> {
+    let seen = seen.iter().map(|other| (dot(*other).writer, dot(*other).stamp)).collect();
+    let write = Write { value: value.map(Blob::from), seen };
+    entries.handle_write(&member(holder, 1), &entry(0), dot(writer), Some(write));
+    let before_report = entries.value(&entry(0)).cloned();
+    let mut effects = VecDeque::new();
+    while entries.poll_change(Some(&member(0, 1)), &mut effects).is_some() {}
+    assert_eq!(before_report.as_ref(), entries.value(&entry(0)), "reads are never stale");
+    effects.into()
+}
+
+/// Runs a cleanup, when all members have the journals of the nodes 0 and 1 up to `copied`.
+fn heartbeat(entries: &mut SharedEntries, old: Version, copied: [Version; 2]) -> Vec<Effect> {
+    let me = member(0, 1);
+    let journals = JournalView {
+        version: &|_, _| Some(VERSION),
+        heads: &|| vec![(member(0, 1), HEAD), (member(1, 1), HEAD)],
+        is_everywhere: &|owner, version| version <= copied[usize::from(*owner != me)],
+    };
+    let mut effects = VecDeque::new();
+    entries.handle_heartbeat(&me, old, &journals, &mut effects);
+    effects.into()
+}
+
+#[test]
+fn delete_is_dropped_in_two_steps_once_it_is_old_and_everywhere() {
+    for (old, copied) in [(VERSION - 1, [HEAD; 2]), (VERSION, [VERSION - 1, HEAD])] {
+        let mut entries = SharedEntries::default();
+        hold(&mut entries, 0, 0, None, &[1]);
+        assert_eq!(heartbeat(&mut entries, old, copied), []);
+        for copied in [[HEAD; 2], [HEAD, HEAD - 1], [HEAD - 1, HEAD]] {
+            assert_eq!(heartbeat(&mut entries, VERSION, copied), []);
+        }
+        assert_eq!(heartbeat(&mut entries, VERSION, [HEAD; 2]), [delete(&entry(0), dot(0))]);
+    }
+}
+
+#[test]
+fn superseded_write_that_turns_up_between_the_steps_cancels_the_cleanup() {
+    for value in [None, Some("new")] {
+        let mut entries = SharedEntries::default();
+        hold(&mut entries, 0, 0, value, &[2]);
+        assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), []);
+        hold(&mut entries, 1, 2, Some("old"), &[]);
+        for _ in 0..3 {
+            assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), []);
+        }
+    }
+}
+
+#[test]
+fn later_delete_does_not_join_a_cleanup_in_progress() {
+    let mut entries = SharedEntries::default();
+    hold(&mut entries, 0, 0, None, &[]);
+    heartbeat(&mut entries, HEAD, [HEAD; 2]);
+    hold(&mut entries, 0, 2, None, &[]);
+    assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), [delete(&entry(0), dot(0))]);
+}
+
+#[test]
+fn superseded_write_waits_for_its_successor_unless_it_is_a_plain_deleted_value() {
+    let dropped = [delete(&entry(0), dot(0))];
+    for (value, seen, successor, is_dropped_at_once) in [
+        (Some("old"), &[][..], None, true),
+        (Some("old"), &[], Some("new"), false),
+        (Some("old"), &[2], None, false),
+        (None, &[], None, false),
+    ] {
+        let mut entries = SharedEntries::default();
+        hold(&mut entries, 0, 0, value, seen);
+        assert_eq!(hold(&mut entries, 1, 1, successor, &[0]) == dropped, is_dropped_at_once);
+        assert_eq!(heartbeat(&mut entries, 0, [HEAD, VERSION - 1]) == dropped, is_dropped_at_once);
+        assert_eq!(heartbeat(&mut entries, 0, [0, VERSION]), dropped);
+    }
+}
+
+#[test]
+fn orphans_are_the_current_writes_without_a_living_holder() {
+    let mut entries = SharedEntries::default();
+    hold(&mut entries, 1, 1, Some("superseded"), &[]);
+    hold(&mut entries, 2, 2, None, &[1]);
+    hold(&mut entries, 3, 3, Some("concurrent"), &[]);
+    hold(&mut entries, 4, 4, Some("adopted"), &[]);
+    hold(&mut entries, 0, 4, Some("adopted"), &[]);
+    let orphans = entries.orphans(&entry(0), |holder| *holder == member(0, 1));
+    assert_eq!(orphans, Set::from_iter([dot(2), dot(3)]));
+}
+
+#[test]
+fn adopted_write_outlives_the_original() {
+    let mut entries = SharedEntries::default();
+    hold(&mut entries, 1, 1, Some("kept"), &[]);
+    assert_eq!(hold(&mut entries, 0, 1, Some("kept"), &[]), []);
+    entries.handle_write(&member(1, 1), &entry(0), dot(1), None);
+    assert_eq!(entries.value(&entry(0)), Some(&"kept".into()));
+}
+
+#[test]
+fn newer_write_of_the_same_writer_does_not_hide_a_superseded_one_from_cleanup() {
+    let mut entries = SharedEntries::default();
+    let newer = Dot { stamp: Stamp::from_u64(11), ..dot(2) };
+    let write = Write { value: None, seen: vec![] };
+    entries.handle_write(&member(2, 1), &entry(0), newer, Some(write));
+    hold(&mut entries, 1, 2, Some("old"), &[]);
+    assert_eq!(entries.value(&entry(0)), None, "a write supersedes its writer's earlier ones");
+    hold(&mut entries, 0, 0, None, &[2]);
+    for _ in 0..2 {
+        assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), []);
+    }
+}
