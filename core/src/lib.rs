@@ -90,9 +90,9 @@ pub use crate::spec::{
 #[doc(hidden)]
 pub use crate::testing::{hosts, network};
 pub use crate::types::{
-    Address, Blob, ChildId, Generation, IdError, Incarnation, LabelError, Labels, LawViolation,
-    MemberId, MemberKey, Name, NameError, NodeId, ProcessId, Role, Scope, Stamp, Time, WallTime,
-    limits,
+    Address, Backoff, Blob, ChildId, Generation, IdError, Incarnation, LabelError, Labels,
+    LawViolation, MemberId, MemberKey, Name, NameError, NodeId, ProcessId, Role, Scope, Stamp,
+    Time, WallTime, limits,
 };
 #[doc(hidden)]
 pub use crate::types::{HybridClock, Map, Random, Set, Sort, hash64, hash64_seeded, hash128};

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use ordu::NodeId;
 use ordu::config::Runtime;
-use ordu::store::{Peers, StoreError};
+use ordu::store::{Backoff, Peers, Random, StoreError};
 
 use crate::host::{Host, PROBE_TIMEOUT};
 use crate::locks::lock;
@@ -15,7 +15,7 @@ use crate::protocol::{
     Answer, DiskState, Identity, Names, Operation, ReplicaState, Request, Status, list,
     wrong_answer,
 };
-use crate::runtime::sleep;
+use crate::runtime::{random, sleep};
 use crate::wire::Wire;
 
 /// How long an operation waits for a leader. The node repeats it, and shows the error meanwhile.
@@ -25,8 +25,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, an attempt also looks whether another node leads.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
 
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_millis(100) };
 
 /// How often a node asks for the status, before and after it is ready.
 const JOINING_PERIOD: Duration = Duration::from_millis(50);
@@ -72,7 +71,7 @@ impl Client {
 
     pub(crate) async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
         let deadline = self.runtime.now() + LEADER_TIMEOUT;
-        let mut pause = PAUSE_MIN;
+        let mut failures = 0;
         loop {
             let known = lock(&self.view).leader.clone();
             let leader = if known.is_some() { known } else { self.find_leader().await };
@@ -88,8 +87,9 @@ impl Client {
             if deadline <= self.runtime.now() {
                 return Err(StoreError::new(self.explain_silence()));
             }
-            sleep(&*self.runtime, pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
+            failures += 1;
+            let mut jitter = Random::new(random(&*self.runtime));
+            sleep(&*self.runtime, BACKOFF.pause(failures, &mut jitter)).await;
         }
     }
 

@@ -7,15 +7,13 @@ use async_trait::async_trait;
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::{Lane, Runtime, SendError, Transport, TransportEvent};
 use ordu_core::wire::Greeting;
-use ordu_core::{Address, Blob, NodeId, Random};
+use ordu_core::{Address, Backoff, Blob, NodeId, Random};
 use tokio::sync::Notify;
 
 use crate::hub::Hub;
 
-/// Pause after the first failed attempt to dial. Each further failure doubles the pause.
-const REDIAL_MIN: Duration = Duration::from_millis(50);
-/// Longest pause between attempts to dial.
-const REDIAL_MAX: Duration = Duration::from_secs(2);
+/// The pauses between failed attempts to dial.
+const REDIAL: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 /// The identity of a node and its address in a [`Hub`].
 #[derive(Clone, Debug)]
@@ -85,11 +83,11 @@ impl Transport for Mem {
             let mut seed = [0; 8];
             runtime.fill_random(&mut seed);
             let mut random = Random::new(u64::from_le_bytes(seed));
-            let mut pause = REDIAL_MIN;
+            let mut failures = 0_u32;
             while hub.network().attempt(id, dial, &address) {
-                let at = runtime.now() + random.jittered(pause);
+                failures = failures.saturating_add(1);
+                let at = runtime.now() + REDIAL.pause(failures, &mut random);
                 runtime.sleep_until(at).await;
-                pause = (2 * pause).min(REDIAL_MAX);
             }
         }));
     }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use ordu_core::Address;
 use ordu_core::transport::TransportEvent;
 
-use crate::backoff::Backoff;
 use crate::first;
 use crate::greet::{self, GreetError};
 use crate::handshake::{Handshake, HandshakeError, Peer};
 use crate::net::{Net, within};
+use crate::redial::Redial;
 use crate::session::Session;
 use crate::shared::{Delivery, Shared};
 use crate::signal::Signal;
@@ -34,7 +34,7 @@ impl<N: Net> Dial<N> {
 
     async fn dial_until_connected(&self) {
         let Self { shared, address, .. } = self;
-        let mut backoff = Backoff::new(shared.random());
+        let mut redial = Redial::new(shared.random());
         loop {
             let Err(error) = self.attempt().await else { return };
             let address = address.clone();
@@ -69,7 +69,7 @@ impl<N: Net> Dial<N> {
             {
                 return;
             }
-            backoff.wait(&*shared.net).await;
+            redial.wait(&*shared.net).await;
         }
     }
 

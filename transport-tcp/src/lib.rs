@@ -20,7 +20,6 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod accept;
-mod backoff;
 mod channel;
 mod config;
 mod connection;
@@ -38,6 +37,7 @@ mod noise;
 mod outbox;
 mod places;
 mod records;
+mod redial;
 mod runtime;
 mod second;
 mod secret;

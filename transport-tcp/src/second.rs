@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use ordu_core::Address;
 
-use crate::backoff::Backoff;
 use crate::connection;
 use crate::greet::{self, GreetError};
 use crate::handshake::{Handshake, Statement};
 use crate::net::{Net, within};
 use crate::records::Notice;
+use crate::redial::Redial;
 use crate::session::Session;
 use crate::shared::Shared;
 
@@ -59,7 +59,7 @@ pub(crate) async fn open<N: Net>(
 }
 
 async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses: &[Address]) {
-    let mut backoff = Backoff::new(shared.random());
+    let mut redial = Redial::new(shared.random());
     loop {
         for address in addresses {
             let attempt = attempt(shared, session, address);
@@ -68,7 +68,7 @@ async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses
             tracing::debug!(%address, %error, "cannot open a second connection");
             session.second.set_failure(format!("{address}: {error}"));
         }
-        backoff.wait(&*shared.net).await;
+        redial.wait(&*shared.net).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::types::{Address, Map, NodeId, Random, Time};
+use crate::types::{Address, Backoff, Map, NodeId, Random, Time};
 
 /// The pause after the first attempt. Each further attempt doubles it.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -12,7 +12,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(super) struct Dials {
     dials: Map<Address, Dial>,
-    pause_max: Duration,
+    backoff: Backoff,
     random: Random,
 }
 
@@ -20,18 +20,18 @@ pub(super) struct Dials {
 struct Dial {
     /// The time of the next attempt; `None` during an attempt and its handshake.
     next: Option<Time>,
-    pause: Duration,
+    failures: u32,
     /// The node that has last answered at this address.
     peer: Option<NodeId>,
 }
 
 impl Dials {
     pub(super) const fn new(pause_max: Duration, random: Random) -> Self {
-        Self { dials: Map::new(), pause_max, random }
+        Self { dials: Map::new(), backoff: Backoff { min: PAUSE_MIN, max: pause_max }, random }
     }
 
     pub(super) fn begin(&mut self, now: Time, address: Address) {
-        let dial = || Dial { next: Some(now), pause: PAUSE_MIN, peer: None };
+        let dial = || Dial { next: Some(now), failures: 0, peer: None };
         self.dials.get_or_insert_with(address, dial);
     }
 
@@ -53,8 +53,8 @@ impl Dials {
     /// Schedules the next attempt, because the last one has led to no session.
     pub(super) fn retry(&mut self, now: Time, address: &Address) {
         if let Some(dial) = self.dials.get_mut(address).filter(|dial| dial.next.is_none()) {
-            dial.next = Some(now + self.random.jittered(dial.pause));
-            dial.pause = dial.pause.saturating_mul(2).min(self.pause_max);
+            dial.failures = dial.failures.saturating_add(1);
+            dial.next = Some(now + self.backoff.pause(dial.failures, &mut self.random));
         }
     }
 

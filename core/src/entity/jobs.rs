@@ -24,12 +24,11 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::DiscardCause;
-use crate::entity::backoff::Backoff;
 use crate::entity::due_index::Band;
 use crate::entity::job_outcome::{CRASHES_MAX, JobEnd, JobId, UnfinishedJob};
 use crate::entity::message::{Argument, StoredCall};
 use crate::entity::rows::{ATTEMPTS, WAITING_JOBS};
-use crate::types::{Blob, Random, Set, Sort as _, WallTime};
+use crate::types::{Backoff, Blob, Random, Set, Sort as _, WallTime};
 
 /// The first crashes are rarely the fault of the job, so it starts again at once. The random pauses
 /// after later ones part the job that kills its node from the jobs that have died with it.

@@ -9,13 +9,12 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::entity::backoff::Backoff;
 use crate::entity::due_index::Band;
 use crate::entity::job_outcome::UnfinishedJob;
 use crate::entity::rows::{MESSAGES, decode_row, encode_row};
 use crate::entity::store::{Key, Row, RowId, RowRange};
 use crate::messages::TraceContext;
-use crate::types::{Blob, Random, WallTime, hash64};
+use crate::types::{Backoff, Blob, Random, WallTime, hash64};
 
 /// The pauses of a message that fails.
 const BACKOFF: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(60) };

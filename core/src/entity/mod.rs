@@ -77,7 +77,6 @@
 
 mod activation;
 mod attempts;
-mod backoff;
 mod caller;
 mod cleanup;
 mod cluster_clock;
@@ -122,7 +121,6 @@ mod timer_queue;
 mod timers;
 
 pub use crate::driver::Now;
-pub use crate::entity::backoff::Backoff;
 pub use crate::entity::caller::{CallIds, Correction, Next, Retries};
 pub use crate::entity::cluster_clock::{ClockReading, ClusterClock};
 pub use crate::entity::due_index::Pending;

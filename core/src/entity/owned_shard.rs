@@ -13,12 +13,12 @@ use crate::entity::interface::{Arrival, Shell};
 use crate::entity::protocol::Response;
 use crate::entity::store::{Key, Shard};
 use crate::entity::store_client::EpochId;
-use crate::types::Time;
+use crate::types::{Backoff, Time};
 
 /// About how long a fenced owner leaves the shard to the other one. The time doubles while the two
 /// take turns, so that each side gets enough time to commit.
-const BACKOFF_MIN: Duration = Duration::from_millis(45);
-const BACKOFF_MAX: Duration = Duration::from_millis(720);
+const BACKOFF: Backoff =
+    Backoff { min: Duration::from_millis(56), max: Duration::from_millis(900) };
 
 /// An owner that has kept its shard for this long had no rival.
 const UNDISPUTED: Duration = Duration::from_secs(10);
@@ -29,7 +29,8 @@ pub(super) struct OwnedShard<S: Shell> {
     kind: usize,
     store_id: u64,
     epoch_began: Time,
-    backoff: Duration,
+    /// How many epochs in a row have ended in a dispute.
+    disputes: u32,
     /// Whether it waits for a place of its kind.
     has_due_timer: bool,
     has_due_job: bool,
@@ -43,7 +44,7 @@ impl<S: Shell> OwnedShard<S> {
             kind,
             store_id,
             epoch_began: now,
-            backoff: Duration::ZERO,
+            disputes: 0,
             has_due_timer: false,
             has_due_job: false,
         }
@@ -104,10 +105,10 @@ impl<S: Shell> OwnedShard<S> {
     /// [Ends](ShardEpoch::end) the epoch. The next one opens after a pause, if the shard stays.
     pub(super) fn end_epoch(&mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
         if UNDISPUTED <= cx.now.since(self.epoch_began) {
-            self.backoff = Duration::ZERO;
+            self.disputes = 0;
         }
-        self.backoff = self.backoff.saturating_mul(2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        self.epoch_began = cx.now + cx.random.jittered(self.backoff);
+        self.disputes = self.disputes.saturating_add(1);
+        self.epoch_began = cx.now + BACKOFF.pause(self.disputes, cx.random);
         let id = EpochId { shard: self.epoch.id().shard, ticket: cx.tickets.next() };
         let evidence = self.epoch.take_evidence();
         let next = ShardEpoch::new(id, self.epoch.shard().clone(), self.epoch_began, evidence);

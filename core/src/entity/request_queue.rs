@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::entity::store::Failure;
-use crate::types::{Map, Time};
+use crate::types::{Backoff, Map, Random, Time};
 
 /// How many first attempts are on their way, and how many repetitions.
 const ATTEMPTS_MAX: usize = 2;
@@ -27,8 +27,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 const TIMEOUT_MAX: Duration = Duration::from_secs(24);
 
 /// The pause after a failure. It doubles with each failure in a row.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_millis(500) };
 
 /// An attempt that takes so long counts as trouble.
 const SLOW: Duration = Duration::from_secs(1);
@@ -76,21 +75,21 @@ pub(super) struct Outgoing<'a, T> {
 }
 
 /// Limits attempts in number, and slows them down after failures.
-#[derive(Default)]
 struct Pace {
     on_their_way: usize,
     failures_in_a_row: u32,
     paused_until: Time,
+    random: Random,
 }
 
 impl<T: Batched> RequestQueue<T> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(random: &mut Random) -> Self {
         Self {
             new: VecDeque::new(),
             failed: VecDeque::new(),
             sent: Map::new(),
-            first_attempts: Pace::default(),
-            repetitions: Pace::default(),
+            first_attempts: Pace::new(random.draw()),
+            repetitions: Pace::new(random.draw()),
             timeout: TIMEOUT_MIN,
         }
     }
@@ -212,6 +211,11 @@ impl<T: Batched> RequestQueue<T> {
 }
 
 impl Pace {
+    fn new(seed: u64) -> Self {
+        let random = Random::new(seed);
+        Self { on_their_way: 0, failures_in_a_row: 0, paused_until: Time::ZERO, random }
+    }
+
     fn ready_at(&self) -> Option<Time> {
         (self.on_their_way < ATTEMPTS_MAX).then_some(self.paused_until)
     }
@@ -224,8 +228,7 @@ impl Pace {
 
     fn handle_failure(&mut self, now: Time) {
         self.on_their_way -= 1;
-        let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(self.failures_in_a_row));
-        self.paused_until = now + pause.min(PAUSE_MAX);
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        self.paused_until = now + BACKOFF.pause(self.failures_in_a_row, &mut self.random);
     }
 }

@@ -98,13 +98,14 @@ struct Pending<R> {
 
 impl StoreClient {
     pub(super) fn new(seed: u64) -> Self {
+        let mut random = Random::new(seed);
         Self {
-            opens: RequestQueue::new(),
-            reads: RequestQueue::new(),
-            commits: RequestQueue::new(),
-            due: RequestQueue::new(),
+            opens: RequestQueue::new(&mut random),
+            reads: RequestQueue::new(&mut random),
+            commits: RequestQueue::new(&mut random),
+            due: RequestQueue::new(&mut random),
             announced: VecDeque::new(),
-            random: Random::new(seed),
+            random,
         }
     }
 

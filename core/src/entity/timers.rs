@@ -9,11 +9,10 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::types::time::millis;
-use crate::types::{Blob, Map, WallTime};
+use crate::types::{Backoff, Blob, Map, Random, WallTime};
 
 /// The pause before a failed timer fires again. It doubles with each failure.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(300) };
 
 /// What a timer counts towards the size of its entity, beside its name and its message.
 const TIMER_BYTES: usize = 32;
@@ -46,7 +45,7 @@ enum Repeat {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 struct Retry {
     at: WallTime,
-    pause: Duration,
+    failures: u32,
 }
 
 /// A timer that has fallen due.
@@ -185,11 +184,11 @@ impl Timers {
     }
 
     /// Lets the first timer fire again after a pause, and returns its name.
-    pub(super) fn postpone_first(&mut self, now: WallTime) -> String {
+    pub(super) fn postpone_first(&mut self, now: WallTime, random: &mut Random) -> String {
         let timer = self.first_mut().expect("a timer has failed");
-        let pause = timer.retry.map_or(PAUSE_MIN, |last| last.pause.saturating_mul(2));
-        let pause = pause.min(PAUSE_MAX);
-        timer.retry = Some(Retry { at: now.saturating_add(pause), pause });
+        let failures = timer.retry.map_or(1, |last| last.failures.saturating_add(1));
+        let at = now.saturating_add(BACKOFF.pause(failures, random));
+        timer.retry = Some(Retry { at, failures });
         timer.name.clone()
     }
 

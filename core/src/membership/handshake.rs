@@ -56,7 +56,7 @@ impl Membership {
         if self.peers.session_mut(peer).is_some_and(|session| session.is_relayed()) {
             self.hasten_heartbeat();
         }
-        self.peers.handle_disconnected(self.now, peer, &self.settings);
+        self.peers.handle_disconnected(self.now, peer, &self.settings, &mut self.random);
     }
 
     pub(crate) fn reroute(&mut self, peer: &NodeId, is_relayed: bool) {

@@ -284,7 +284,7 @@ impl Membership {
         if matches!(self.phase, JoinPhase::Stopped) {
             return;
         }
-        if let Some(rival) = self.rivals.take_stopped(now, &self.settings) {
+        if let Some(rival) = self.rivals.take_stopped(now, &self.settings, &mut self.random) {
             self.take_new_incarnation(rival.counter);
         }
         // The lateness comes first, because it scales the timeouts of failure detection.

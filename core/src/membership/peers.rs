@@ -8,9 +8,9 @@ use crate::api::Output;
 use crate::membership::{MembershipOutput, MembershipSettings, Outputs};
 use crate::replication::token_bucket::TokenBucket;
 use crate::types::limits::MEMBERS_MAX;
-use crate::types::{Address, Map, NodeId, Set, Time};
+use crate::types::{Address, Backoff, Map, NodeId, Random, Set, Time};
 
-/// Minimum delay before a peer is dialled again after its session ended.
+/// The first delay before a peer is dialled again after its session ended.
 const REDIAL_MIN: Duration = Duration::from_millis(10);
 
 /// The maximum size of a burst of events that report the faults of a single peer. After a burst,
@@ -35,8 +35,8 @@ pub(super) struct NodeRecord {
     address: Option<Address>,
     session: Option<PeerSession>,
     redial_at: Option<Time>,
-    /// The delay between the end of a session and the next attempt to dial the peer.
-    pause: Duration,
+    /// How many redials there were since the last session that lasted.
+    redials: u32,
     round_trip: Option<Duration>,
     /// The time at which the last frame from the node arrived on a direct session.
     heard: Option<Time>,
@@ -111,6 +111,7 @@ impl Peers {
         now: Time,
         peer: &NodeId,
         settings: &MembershipSettings,
+        random: &mut Random,
     ) {
         let Some(known) = self.nodes.get_mut(peer) else { return };
         let Some(session) = known.session.take() else { return };
@@ -118,9 +119,13 @@ impl Peers {
         // The redial delay doubles after each session that was shorter than a heartbeat interval.
         let interval = settings.heartbeat_interval;
         let is_short = now.since(session.since) < interval;
-        let longer = if is_short { known.pause.saturating_mul(2) } else { Duration::ZERO };
-        known.pause = longer.min(interval).max(REDIAL_MIN);
-        let pause = if session.rejected { settings.failure_timeout } else { known.pause };
+        known.redials = if is_short { known.redials.saturating_add(1) } else { 1 };
+        let backoff = Backoff { min: REDIAL_MIN, max: interval.max(REDIAL_MIN) };
+        let pause = if session.rejected {
+            settings.failure_timeout
+        } else {
+            backoff.pause(known.redials, random)
+        };
         let at = now + pause;
         known.redial_at = Some(at);
         self.next_redial = Some(self.next_redial.map_or(at, |next| next.min(at)));

@@ -7,7 +7,7 @@
 use core::time::Duration;
 
 use crate::membership::MembershipSettings;
-use crate::types::{Incarnation, MemberId, MemberKey, Time, quotient};
+use crate::types::{Backoff, Incarnation, MemberId, MemberKey, Random, Time, quotient};
 use crate::wire::message::HeartbeatRow;
 
 /// A higher incarnation of this node (a rival) can count as alive only after its heartbeat counter
@@ -21,9 +21,11 @@ pub(super) struct Rivals {
     rival: Option<Rival>,
     /// The minimum time for which this node keeps its incarnation, even if a peer reports a higher
     /// incarnation of this node (a `Rival`). The time starts at zero. When a rival makes this node
-    /// take a new incarnation, the time becomes the failure timeout. It doubles with each repeat,
-    /// up to `forget_after`.
+    /// take a new incarnation, the time becomes one to two failure timeouts. It doubles with each
+    /// repeat, up to `forget_after`.
     rival_pause: Duration,
+    /// How often a rival has made this node take a new incarnation.
+    replacements: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -55,10 +57,13 @@ impl Rivals {
         &mut self,
         now: Time,
         settings: &MembershipSettings,
+        random: &mut Random,
     ) -> Option<Incarnation> {
         let rival = self.rival.take_if(|rival| rival.until <= now)?;
-        let pause = self.rival_pause.saturating_mul(2).max(settings.failure_timeout);
-        self.rival_pause = pause.min(settings.forget_after);
+        self.replacements = self.replacements.saturating_add(1);
+        let min = settings.failure_timeout.saturating_mul(2);
+        let backoff = Backoff { min, max: settings.forget_after };
+        self.rival_pause = backoff.pause(self.replacements, random);
         Some(rival.member_id.incarnation())
     }
 

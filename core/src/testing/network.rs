@@ -10,7 +10,9 @@ use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 use core::time::Duration;
 
-use crate::types::{Address, Incarnation, MemberId, NodeId, Random, Time};
+use crate::types::{Address, Backoff, Incarnation, MemberId, NodeId, Random, Time};
+
+const REDIAL: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(2) };
 
 /// Returns the usual id of the machine `number`.
 pub fn id(number: usize) -> NodeId {
@@ -393,7 +395,7 @@ impl<M: Machine> Network<M> {
             return self.connect(from, to);
         }
         let tries = self.dials[&dial].1;
-        let pause = self.random.jittered(Duration::from_millis(100 << tries.min(4)));
+        let pause = REDIAL.pause(tries + 1, &mut self.random);
         self.dials.insert(dial, (self.now + pause, tries + 1));
         if !is_silent {
             self.signal(from, Signal::Refused(address));

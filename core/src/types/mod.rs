@@ -1,3 +1,4 @@
+mod backoff;
 pub(crate) mod blob;
 pub(crate) mod clock;
 pub(crate) mod hash;
@@ -16,6 +17,7 @@ pub(crate) mod table;
 mod thin_list;
 pub(crate) mod time;
 
+pub use crate::types::backoff::Backoff;
 pub use crate::types::law::LawViolation;
 pub use crate::types::{blob::*, clock::*, hash::*, id::*, name::*, random::*, role::*, time::*};
 pub(crate) use crate::types::{lag::Lag, short_list::ShortList, table::*, thin_list::ThinList};

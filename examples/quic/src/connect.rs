@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, NodeId, Random, hash64};
+use ordu_core::{Address, Backoff, NodeId, Random, hash64};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -22,9 +22,8 @@ use crate::tls::SERVER_NAME;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of incoming connections that have no session yet.
 const HANDSHAKES_MAX: usize = 64;
-/// The pause after the first failed attempt to dial. Each further failure doubles it.
-const REDIAL_MIN: Duration = Duration::from_millis(50);
-const REDIAL_MAX: Duration = Duration::from_secs(2);
+/// The pauses between failed attempts to dial.
+const REDIAL: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn accept(shared: Arc<Shared>) {
@@ -76,8 +75,7 @@ pub(crate) fn start_dial(shared: &Arc<Shared>, address: &Address) {
 
 async fn dial(shared: Arc<Shared>, address: Address, stop: CancellationToken) {
     let mut random = Random::new(shared.instance ^ hash64(address.as_str().as_bytes()));
-    let mut pause = REDIAL_MIN;
-    loop {
+    for failures in 1.. {
         let result = timeout(HANDSHAKE_TIMEOUT, attempt(&shared, &address)).await;
         let result = result.unwrap_or_else(|elapsed| Err(Failure::Io(elapsed.into())));
         let is_done = {
@@ -98,8 +96,7 @@ async fn dial(shared: Arc<Shared>, address: Address, stop: CancellationToken) {
         if is_done {
             return;
         }
-        sleep(random.jittered(pause)).await;
-        pause = REDIAL_MAX.min(2 * pause);
+        sleep(REDIAL.pause(failures, &mut random)).await;
     }
 }
 

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use ordu_core::entity::Response;
-use ordu_core::{Name, Set};
+use ordu_core::{Backoff, Name, Random, Set};
 
 use crate::call::options::CallOptions;
 use crate::call::shard::{self, ShardRequest};
@@ -19,9 +19,8 @@ use crate::node::Node;
 use crate::node::awaited_reads::Target;
 use crate::store::Key;
 
-/// The pause before the first search, and the longest one between two searches.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pauses before the searches.
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 
 /// The most entities that one search visits.
 pub(crate) const VISITS_MAX: usize = 256;
@@ -29,16 +28,17 @@ pub(crate) const VISITS_MAX: usize = 256;
 /// Completes when the turn of `reader` must give up its read of `target`.
 pub(super) async fn found(node: &Node, reader: PathEntry, target: (&str, &Name)) {
     let runtime = node.runtime();
-    let mut pause = PAUSE_MIN;
-    runtime.sleep_until(runtime.now() + pause).await;
+    runtime.sleep_until(runtime.now() + BACKOFF.min).await;
     let target = (target.0.to_owned(), target.1.clone());
     let _entry = node.entity_store().awaited_reads().insert(reader, target.clone());
-    loop {
-        runtime.sleep_until(runtime.now() + pause).await;
+    let mut seed = [0; 8];
+    runtime.fill_random(&mut seed);
+    let mut random = Random::new(u64::from_le_bytes(seed));
+    for search in 1.. {
+        runtime.sleep_until(runtime.now() + BACKOFF.pause(search, &mut random)).await;
         if leads_back(node, reader, target.clone()).await {
             return;
         }
-        pause = PAUSE_MAX.min(2 * pause);
     }
 }
 
@@ -61,7 +61,7 @@ async fn leads_back(node: &Node, reader: PathEntry, first: Target) -> bool {
 /// Returns nothing if the shard does not answer. The next search asks again.
 async fn awaited_by(node: &Node, kind: &str, key: Name) -> Vec<Target> {
     let shard = shard::of(node, kind, &Key::new(key.as_bytes()));
-    let options = CallOptions::new(node.runtime().now(), PAUSE_MAX);
+    let options = CallOptions::new(node.runtime().now(), BACKOFF.max);
     match shard::attempt(node, &shard, ShardRequest::AwaitedReads(key), &options).await {
         Ok(Response::Reply(reply)) => decode_own(&reply).unwrap_or_default(),
         Ok(_) | Err(_) => Vec::new(),

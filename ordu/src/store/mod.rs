@@ -20,6 +20,8 @@ pub use ordu_core::entity::store::{
     Read, Row, RowId, RowRange, Selection, Shard,
 };
 pub use ordu_core::messages::Payload;
+#[doc(hidden)]
+pub use ordu_core::{Backoff, Random};
 use serde::{Deserialize, Serialize};
 
 pub use crate::store::embedded::{Embedded, PEER_BYTES_MAX, Peers};

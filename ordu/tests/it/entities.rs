@@ -359,10 +359,11 @@ async fn failing_timer_is_retried_ever_later_and_blocks_no_other() {
     tally.arm("once".into(), 1).await.unwrap();
     tally.arm("robust".into(), 99).await.unwrap();
     pass(100).await;
-    assert_eq!(world.outside().alarms, 7);
+    // With jitter, the seventh attempt comes after 32 to 63 s, and the eighth after 64 to 127 s.
+    assert!((7..=8).contains(&world.outside().alarms));
     assert_eq!((tally.sum().await, codes(&node).await), (Ok(101), vec!["timers-overdue"]));
     world.outside().is_broken = false;
-    pass(31).await;
+    pass(132).await;
     assert_eq!((tally.sum().await, codes(&node).await), (Ok(102), vec![]));
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::Lane;
 use ordu_core::wire::message::{Envelope, Message};
-use ordu_core::{Address, NodeId, Time, wire};
+use ordu_core::{Address, Backoff, NodeId, Time, wire};
 
 use crate::base::host::Host;
 use crate::base::network::tampering::{MESSAGE_DELAY, Tamper, Tampering};
@@ -19,10 +19,8 @@ use crate::state::timeline::Timeline;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node waits for the end of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The wait after the first attempt. It doubles with each further attempt.
-const RETRY_MIN: Duration = Duration::from_millis(100);
-/// The longest wait between two attempts.
-const RETRY_MAX: Duration = Duration::from_secs(2);
+/// The pauses between failed attempts to dial.
+const REDIAL: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(2) };
 
 /// The newest session of each pair of machines.
 #[derive(Debug, Default)]
@@ -172,9 +170,7 @@ impl Transport<'_> {
         let dials = &mut self.sessions.end(host).dials;
         let attempts = dials.get_mut(&address)?;
         *attempts += 1;
-        let doublings = (*attempts - 1).min(10);
-        let backoff =
-            self.timeline.random().jittered((RETRY_MIN * (1 << doublings)).min(RETRY_MAX));
+        let backoff = REDIAL.pause(*attempts, self.timeline.random());
         if let Some(target) = known
             && (target == host || self.is_connected(host, target))
         {
@@ -221,7 +217,7 @@ impl Transport<'_> {
         let there =
             self.timeline.incarnation(target) == incarnation && self.hosts[&target].has_node();
         if self.is_connected(host, target) || !self.is_reachable(host, target) || !there {
-            return self.attempt_after(RETRY_MIN, host, address);
+            return self.attempt_after(REDIAL.min, host, address);
         }
         self.sessions.hang_up(host, &address);
         self.open(host, target);

@@ -144,6 +144,8 @@ const LEASES: &[Row] = &[
     ("Q-8", "a grant from an earlier epoch", Bounded, |c| {
         *c = with_voter("x");
         assert!(!is_granted(c, |reply| reply.epoch = 1));
+        // The retries of the first child would decide when the second one asks for its lease.
+        *c = with_voter("x");
         assert!(is_granted(c, |_| ()), "the unchanged reply is valid");
     }),
     ("Q-9", "the release of a lease that another member holds", Bounded, |c| {

@@ -698,7 +698,8 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     fn postpone_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, cause: &DiscardCause) {
-        let name = self.activation(key).record_mut().timers_mut().postpone_first(cx.wall);
+        let name =
+            self.activation(key).record_mut().timers_mut().postpone_first(cx.wall, cx.random);
         self.write(cx, key, Changes::default());
         self.timers.record_failure(key, format!("timer {name:?}: {cause}"));
         self.finish_timer(cx, key);

@@ -12,8 +12,8 @@ use proptest::prelude::*;
 use crate::entity::store::Shard;
 use crate::entity::tests::model::{Do, JobCode, Transition, ask, carry, code, push, read, tell};
 use crate::entity::tests::world::{Fate, World, action, config, keyed, ms};
-use crate::entity::{Action, Backoff, Input, JobPolicy, Report, Response};
-use crate::types::{Random, WallTime};
+use crate::entity::{Action, Input, JobPolicy, Report, Response};
+use crate::types::{Backoff, Random, WallTime};
 
 const NODES: usize = 3;
 const SHARDS: u32 = 2;

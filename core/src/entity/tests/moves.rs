@@ -135,14 +135,15 @@ fn idle_owner_learns_that_it_is_fenced() {
 #[test]
 fn fenced_owner_waits_ever_longer_while_it_has_a_rival() {
     let mut world = World::simple();
-    for (peace, backoff) in [(0, 45), (0, 90), (0, 180), (0, 360), (0, 720), (0, 720), (10_000, 45)]
+    for (peace, backoff) in
+        [(0, 56), (0, 112), (0, 224), (0, 448), (0, 896), (0, 900), (10_000, 56)]
     {
         world.pass(peace);
         world.store.open(&world.shard());
         assert_eq!(world.call(0, &read()), Response::NotOwner);
         let fenced_at = world.millis();
         assert_eq!(world.call(1, &read()), reply(&[]));
-        assert!((world.millis() - fenced_at).abs_diff(backoff) <= backoff / 4 + 1, "{backoff}");
+        assert!((backoff / 2..=backoff).contains(&(world.millis() - fenced_at)), "{backoff}");
     }
 }
 
@@ -211,7 +212,7 @@ fn release_keeps_the_pause_of_a_failed_timer_and_takes_no_room_for_further_ones(
     world.pass(80);
     world.own(0, &world.shard());
     world.pass(1_000);
-    assert_eq!(runs_of(&world, Routine::Timer), [0, 100, 1_050]);
+    assert!(matches!(runs_of(&world, Routine::Timer)[..], [0, 100, 550..=1_050]));
 }
 
 #[test]

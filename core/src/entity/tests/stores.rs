@@ -11,7 +11,7 @@ use crate::entity::tests::model::{Do, code, push, read};
 use crate::entity::tests::turns::commits;
 use crate::entity::tests::world::{Fate, World, config, reply};
 use crate::entity::{EntityId, EventKind, Input, Response};
-use crate::types::{Blob, Time};
+use crate::types::{Blob, Random, Time};
 
 /// Returns the time and the number of requests of each operation.
 fn batches(world: &World) -> Vec<(u64, usize)> {
@@ -104,17 +104,21 @@ fn split_batches_join_again_after_an_outage() {
 
 #[test]
 fn pauses_and_timeouts_double_up_to_their_limits() {
-    for (fate, expected) in [
-        (Fate::Refuse(0), &[0, 5, 10, 20, 40, 80, 160, 320, 500, 500][..]),
-        (Fate::Answer(99_000, 0), &[3_000, 6_005, 12_010, 24_020, 24_040]),
+    let pauses = [0, 5, 10, 20, 40, 80, 160, 320, 500, 500];
+    for (fate, timeouts) in [
+        (Fate::Refuse(0), &[0; 10][..]),
+        (Fate::Answer(99_000, 0), &[3_000, 6_000, 12_000, 24_000, 24_000]),
     ] {
         let mut world = World::simple();
         world.operations.clear();
         world.set_fate(fate);
         world.own(0, &world.shard());
-        world.pass(expected.iter().sum());
+        world.pass(timeouts.iter().chain(&pauses).sum());
         let gaps = world.operations.windows(2).map(|pair| pair[1].0 - pair[0].0);
-        assert_eq!(Vec::from_iter(gaps), expected);
+        let gaps = Vec::from_iter(gaps);
+        for (index, (timeout, pause)) in timeouts.iter().zip(pauses).enumerate() {
+            assert!((timeout + pause / 2..=timeout + pause).contains(&gaps[index]), "{gaps:?}");
+        }
         world.input(0, Input::Stop);
     }
 }
@@ -227,7 +231,7 @@ impl Batched for char {
 
 #[test]
 fn answer_with_a_wrong_number_of_results_is_a_failure() {
-    let mut queue = RequestQueue::new();
+    let mut queue = RequestQueue::new(&mut Random::new(0));
     queue.push('a');
     assert!(queue.send(Time::ZERO, 1, || None).is_some());
     assert_eq!(queue.handle_answer(Time::ZERO, 1, vec![true, true]), []);
@@ -254,7 +258,7 @@ fn shards_divide_the_hashes_without_a_gap() {
 
 #[test]
 fn quick_batches_do_not_shorten_the_timeout_of_a_slow_one() {
-    let mut queue = RequestQueue::new();
+    let mut queue = RequestQueue::new(&mut Random::new(0));
     for (id, request) in [(1, 's'), (2, 'q')] {
         queue.push(request);
         assert!(queue.send(Time::ZERO, id, || None).is_some());

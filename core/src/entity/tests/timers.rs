@@ -42,8 +42,13 @@ fn failing_timer_fires_ever_later_on_any_owner_and_blocks_no_other() {
         assert!(world.report().overdue_reason.unwrap().contains("of kind \"k0\": timer \"1\": "));
         world.own(0, &world.shard());
         world.pass(1_200_000);
-        let seconds = Vec::from_iter(runs_of(&world, Routine::Timer).iter().map(|at| at / 1_000));
-        assert_eq!(seconds, [0, 1, 3, 5, 7, 15, 31, 63, 127, 255, 511, 811, 1_111]);
+        let mut runs = runs_of(&world, Routine::Timer);
+        runs.remove(runs.iter().position(|at| *at == 5_000).expect("the other timer is on time"));
+        assert!(12 <= runs.len(), "{runs:?}");
+        for (doublings, pair) in runs.windows(2).enumerate() {
+            let longest = (1_000 << doublings).min(300_000);
+            assert!((longest / 2..=longest).contains(&(pair[1] - pair[0])), "{runs:?}");
+        }
         assert_eq!(world.report().overdue_timers, 1);
         world.call(0, &arm(0, push(2)));
         assert_eq!(world.report().overdue_timers, 0);
@@ -62,7 +67,7 @@ fn start_hook_neither_postpones_nor_loses_the_timer_that_wakes_its_entity() {
     world.pass(5_000);
     world.start_hook = hook;
     world.pass(2_000);
-    assert_eq!(runs_of(&world, Routine::Timer), [7_000]);
+    assert!(matches!(runs_of(&world, Routine::Timer)[..], [6_500..=7_000]));
 }
 
 #[test]
@@ -128,7 +133,7 @@ fn periodic_timer_keeps_its_schedule_and_counts_missed_periods() {
     let mut timers = Timers::default();
     timers.set_periodic("beat", at(5), ms(100), "old".into());
     timers.set_periodic("beat", at(50), ms(100), "new".into());
-    timers.postpone_first(at(105));
+    timers.postpone_first(at(105), &mut Random::new(0));
     let firing = timers.fire_first(at(1_330));
     assert_eq!(firing.message, "new".into());
     assert_eq!(firing.missed_periods, 12);
@@ -143,9 +148,11 @@ fn schedule_keeps_its_time_and_its_pause_until_its_rule_changes() {
     let at = WallTime::from_millis;
     let mut timers = Timers::default();
     timers.set_scheduled("report", at(100), "daily".into(), "old".into());
-    timers.postpone_first(at(100));
+    timers.postpone_first(at(100), &mut Random::new(0));
+    let retry = timers.next_attempt().unwrap();
+    assert!((at(600)..=at(1_100)).contains(&retry));
     timers.set_scheduled("report", at(900), "daily".into(), "new".into());
-    assert_eq!(timers.next_attempt(), Some(at(1_100)));
+    assert_eq!(timers.next_attempt(), Some(retry));
     let mut fired = timers.clone();
     let firing = fired.fire_first(at(1_100));
     assert_eq!((firing.due, firing.message), (at(100), "new".into()));

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use crate::api::ChangeVotersError;
 use crate::spec::{Accepted, Ballot, EPOCHS_MAX, VoterChange, VoterSet};
-use crate::types::{Map, MemberKey, NodeId, Random, Time};
+use crate::types::{Backoff, Map, MemberKey, NodeId, Random, Time};
 use crate::wire::message::{Proposal, Vote, VoteAnswer};
 
 /// The interval at which a proposal is repeated to voters that have not answered.
@@ -15,8 +15,8 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// The time limit for one attempt to complete another node's unfinished change of the voter set.
 const COMPLETION_ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
-/// How many times the delay between attempts to change the voter set can double.
-const DOUBLINGS_MAX: u32 = 5;
+/// The pause after a rejected attempt, which gives a competing proposer time to finish.
+const BACKOFF: Backoff = Backoff { min: PERIOD, max: Duration::from_secs(16) };
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
@@ -224,9 +224,8 @@ impl Proposer {
             VoteAnswer::Rejected { ballot } => {
                 self.round = self.round.max(ballot.round.min(EPOCHS_MAX));
                 self.attempt = None;
-                let wait = PERIOD.saturating_mul(1 << self.rejections.min(DOUBLINGS_MAX));
                 self.rejections = self.rejections.saturating_add(1);
-                self.next = Some(now + self.random.jittered(wait));
+                self.next = Some(now + BACKOFF.pause(self.rejections, &mut self.random));
             }
             VoteAnswer::TooEarly { remaining_ms } => {
                 let at = now + Duration::from_millis(remaining_ms);

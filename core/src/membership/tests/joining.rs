@@ -254,5 +254,7 @@ fn redial_delay_grows_with_repeated_disconnects() {
         node.handle_connected(&id(2));
         node.now.since(lost).as_millis()
     });
-    assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 500, 500, 10]);
+    for (pause, longest) in pauses.iter().zip([10, 20, 40, 80, 160, 320, 500, 500, 10]) {
+        assert!((longest / 2..=longest).contains(pause), "{pauses:?}");
+    }
 }

@@ -28,7 +28,7 @@ use crate::spec::Voters;
 use crate::supervisor::Context;
 use crate::supervisor::child::Child;
 use crate::supervisor::instances::{Instances, RunPhase};
-use crate::types::{ChildId, ChildKey, Map, NodeId, Scope, Set, Time};
+use crate::types::{Backoff, ChildId, ChildKey, Map, NodeId, Scope, Set, Time};
 
 /// Members take turns to request the lease on a child, in their order on the hash ring. This is the
 /// delay between two turns.
@@ -163,8 +163,8 @@ impl Contention {
         let retry = self.retries.get_or_default(key);
         let voters = voters(context);
         let least = if is_outbid { BACK_OFF_MIN } else { voters.period() };
-        let wait = least.saturating_mul(1 << retry.refusals.min(10)).min(voters.promise());
-        let end = context.now + context.random.jittered(wait);
+        let backoff = Backoff { min: least, max: voters.promise() };
+        let end = context.now + backoff.pause(retry.refusals.saturating_add(1), context.random);
         retry.refusals = retry.refusals.saturating_add(1);
         retry.waits_since = None;
         retry.ballot = retry.ballot.max(ballot);

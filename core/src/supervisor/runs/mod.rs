@@ -22,7 +22,7 @@ use crate::supervisor::fetches::Fetches;
 use crate::supervisor::instances::{AfterStop, Instance, Instances, RunPhase};
 use crate::supervisor::kept_states::KeptStates;
 use crate::supervisor::leave_timer::LeaveTimer;
-use crate::types::{ChildKey, Map, ThinList, Time};
+use crate::types::{Backoff, ChildKey, Map, ThinList, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, Key, RankInputs};
 
 /// The children that this node has claimed, from the claim to the release of the last state.
@@ -291,11 +291,10 @@ impl Runs {
         if instance.has_recovered(context.now, config) {
             instance.failures = 0;
         }
-        let doublings = instance.failures.min(20);
-        let wait = config.min_backoff.saturating_mul(1 << doublings).min(config.max_backoff);
+        let pauses = Backoff { min: config.min_backoff, max: config.max_backoff };
         instance.failures = instance.failures.saturating_add(1);
         let child = instance.key.1;
-        let backoff = context.random.jittered(wait);
+        let backoff = pauses.pause(instance.failures, context.random);
 
         let reason = if let Outcome::StartFailed { reason } | Outcome::Failed { reason } = end {
             reason

@@ -6,7 +6,8 @@ use std::iter::successors;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use ordu_core::entity::{Backoff, JobEnd, JobId, JobPolicy, StoredCall, UnfinishedJob};
+use ordu_core::Backoff;
+use ordu_core::entity::{JobEnd, JobId, JobPolicy, StoredCall, UnfinishedJob};
 use ordu_core::{Blob, Name, NameError, WallTime};
 use serde::{Deserialize, Serialize};
 

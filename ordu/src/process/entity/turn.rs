@@ -254,7 +254,7 @@ impl<E: Entity> Turn<E> {
 
     /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
     /// called `name`. The timer commits with the turn, and wakes the entity. It fires late after an
-    /// outage. If its turn fails, it fires again after 1 s, 2 s, and so on up to 5 minutes.
+    /// outage. If its turn fails, it fires again within 1 s, 2 s, and so on up to 5 minutes.
     ///
     /// The timer keeps only the method and the arguments of the call. The turn is discarded if the
     /// call is for another key, or cannot be encoded.
