@@ -86,7 +86,7 @@ fn messages(protocol: u16) -> Vec<Message> {
             replaces: true,
         }),
         Message::Heartbeat(Heartbeat { rows: vec![heartbeat_row.clone()], is_table: true }),
-        Message::Digest(Digest { rows: vec![row], answer: true }),
+        Message::Digest(Digest { rows: vec![row], answer: true, survey: None }),
         Message::Need(Need { member_id: member_id(), from: 4 }),
         Message::Delta(Delta {
             member_id: member_id(),

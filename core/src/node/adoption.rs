@@ -6,6 +6,10 @@
 //! copies the entry. Once the copied entries have replicated to every member, the members delete
 //! the journal of the stopped writer.
 //!
+//! Timers only decide who copies an entry. Whether a journal can go is decided by acknowledgements:
+//! each of its entries is obsolete or in the journal of a member that is up, and all members, even
+//! those that are down, hold these journals up to that point.
+//!
 //! A node also adopts entries in newer formats that it cannot decode. The node cannot tell when
 //! such an entry is obsolete, and so never deletes its copy.
 
@@ -311,7 +315,148 @@ fn is_held(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::tests::{founder, member};
+    use crate::api::{Input, Output};
+    use crate::crdt::{DeltaLimits, Journal};
+    use crate::node::cluster::cluster;
+    use crate::node::tests::peers::{self, Entry, child_entries, value_and_deletion};
+    use crate::node::tests::{founder, member, outputs};
+    use crate::node::{Node, STEPS_MAX};
+    use crate::wire::message::{Ack, Heartbeat, Message, Need};
+
+    /// Returns a node with the peers 1 and 2. The first incarnation of peer 1 has stopped, and has
+    /// left `entries` behind.
+    fn after_restart(entries: &[Entry]) -> Node {
+        let mut node = founder();
+        peers::join(&mut node, &member(1, 1));
+        entries.iter().for_each(|entry| peers::put(&mut node, &member(1, 1), entry));
+        peers::join(&mut node, &member(1, 2));
+        peers::join(&mut node, &member(2, 1));
+        node
+    }
+
+    /// Runs the adoption, but discards the node's own copies so that only peers adopt.
+    fn deletes_journal(node: &mut Node) -> bool {
+        let mut effects = VecDeque::new();
+        node.adoption.adopt(&cluster!(node), false, &mut effects);
+        effects.contains(&Effect::DeleteJournal { member_id: member(1, 1) })
+    }
+
+    fn acknowledge_all(node: &mut Node) {
+        let others = Vec::from_iter(node.cluster().others().cloned());
+        others.iter().for_each(|peer| peers::acknowledge(node, peer));
+    }
+
+    #[test]
+    fn journal_stays_until_each_entry_has_a_copy_that_all_members_hold() {
+        let child = child_entries("cart");
+        for entry in [child.spec, child.end].into_iter().chain(value_and_deletion()) {
+            let mut node = after_restart(core::slice::from_ref(&entry));
+            acknowledge_all(&mut node);
+            assert!(!deletes_journal(&mut node), "{:?} has no copy", entry.0);
+            peers::put(&mut node, &member(2, 1), &entry);
+            assert!(!deletes_journal(&mut node), "a member lacks the copy");
+            acknowledge_all(&mut node);
+            assert!(deletes_journal(&mut node));
+        }
+    }
+
+    #[test]
+    fn journal_stays_while_a_member_is_down() {
+        let spec = child_entries("cart").spec;
+        let mut node = after_restart(core::slice::from_ref(&spec));
+        peers::put(&mut node, &member(2, 1), &spec);
+        acknowledge_all(&mut node);
+        node.replication.admit(node.now, &member(3, 1), Duration::from_secs(60));
+        node.complete_input();
+        assert!(!deletes_journal(&mut node));
+    }
+
+    #[test]
+    fn entry_that_arrives_late_needs_new_acknowledgements() {
+        let [early, late] = ["early", "late"].map(|label| child_entries(label).spec);
+        let mut node = after_restart(core::slice::from_ref(&early));
+        peers::put(&mut node, &member(2, 1), &early);
+        assert!(!deletes_journal(&mut node));
+        acknowledge_all(&mut node);
+        peers::put(&mut node, &member(1, 1), &late);
+        peers::put(&mut node, &member(2, 1), &late);
+        assert!(!deletes_journal(&mut node));
+    }
+
+    #[test]
+    fn journal_that_looks_empty_stays_while_a_member_has_more_of_it() {
+        let mut node = after_restart(&[]);
+        assert!(deletes_journal(&mut node));
+        let ack = Ack { heads: [(member(1, 1).key(), 1)].into() };
+        node.replication.handle_ack(node.now, &member(2, 1), &ack);
+        assert!(!deletes_journal(&mut node));
+    }
+
+    #[test]
+    fn journal_stays_if_its_entries_arrive_in_the_input_that_runs_the_chores() {
+        let mut node = after_restart(&[]);
+        let delta = peers::delta(&node, &member(1, 1), &child_entries("cart").spec);
+        node.handle_message(&member(2, 1), Message::Delta(delta));
+        assert!(!deletes_journal(&mut node));
+    }
+
+    #[test]
+    fn journal_stays_while_its_entries_wait_in_the_backlog() {
+        let mut node = after_restart(&[]);
+        let mut journal = Journal::new();
+        for number in 0..STEPS_MAX as u64 {
+            journal.put(Key::Merged(member(2, 1).key(), number).encode(), Blob::default());
+        }
+        let (key, spec) = child_entries("cart").spec;
+        journal.put(key.encode(), spec);
+        let delta = journal.delta(&member(1, 1), 0, DeltaLimits::default()).unwrap();
+        node.handle_message(&member(2, 1), Message::Delta(delta));
+        node.handle(node.next_upkeep, Input::Tick);
+        assert!(node.journal(&member(1, 1)).is_some());
+    }
+
+    #[test]
+    fn late_delta_does_not_restore_a_deleted_journal() {
+        let mut node = after_restart(&[]);
+        let delta = peers::delta(&node, &member(1, 1), &child_entries("cart").spec);
+        node.handle(node.next_upkeep, Input::Tick);
+        node.handle_message(&member(2, 1), Message::Delta(delta));
+        assert!(node.journal(&member(1, 1)).is_none());
+    }
+
+    /// A later incarnation would not know that the cluster has deleted the journal in the meantime.
+    #[test]
+    fn journal_is_sent_only_to_the_incarnation_that_asked_for_it() {
+        let mut node = after_restart(&[child_entries("cart").spec]);
+        outputs(&mut node);
+        let need = Need { member_id: member(1, 1), from: 0 };
+        node.handle_message(&member(2, 1), Message::Need(need));
+        node.complete_input();
+        let sent = outputs(&mut node);
+        let [Output::Send { envelope, .. }] = &sent[..] else { panic!("{sent:?}") };
+        assert_eq!(envelope.to, Some(member(2, 1).key()));
+    }
+
+    #[test]
+    fn last_journal_of_a_node_stays_until_all_members_know_that_it_has_stopped() {
+        let mut node = founder();
+        peers::join(&mut node, &member(1, 1));
+        peers::join(&mut node, &member(2, 1));
+        node.retire(&member(1, 1));
+        node.complete_input();
+        acknowledge_all(&mut node);
+        assert!(!deletes_journal(&mut node));
+        let table = Heartbeat { rows: Vec::new(), is_table: true };
+        node.handle_message(&member(2, 1), Message::Heartbeat(table));
+        assert!(deletes_journal(&mut node));
+    }
+
+    #[test]
+    fn journal_of_a_member_that_is_only_silent_stays() {
+        let mut node = founder();
+        node.adoption.handle_inactive(node.now, &member(1, 1), Vec::new());
+        assert!(!deletes_journal(&mut node));
+    }
 
     #[test]
     fn journal_of_a_stopped_member_stays_while_the_view_or_a_join_needs_it() {

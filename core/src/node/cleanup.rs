@@ -1,4 +1,50 @@
 //! Finds the entries of this node's journal that no member needs any more.
+//!
+//! The hard case is a *tombstone*: an entry that cancels entries in other journals. The end record
+//! of a child cancels its specification, and a write of a shared entry cancels the writes that it
+//! supersedes. If a cancelled entry outlived its tombstone, in some copy of a journal or in a delta
+//! that is still in flight, a terminated child would run again or a deleted value would return.
+//!
+//! # The protocol
+//!
+//! A node that has tombstones to delete runs two *surveys*, in which every member answers with a
+//! digest. A reply repeats the id of its survey, which proves that it was made after the survey
+//! began. When it arrives is irrelevant: timers only decide when to ask again.
+//!
+//! 1. The first survey tells how much of this node's journal each member has *seen*, and where the
+//!    member's own journal ends. This node waits until its copies have caught up with these ends.
+//! 2. It then takes a *snapshot*: the heads of all its journals, and the tombstones that every
+//!    member has seen and that cancel nothing in these journals.
+//! 3. In the second survey, every member must confirm the snapshot. It holds exactly the same
+//!    journals, those of members at the same or a later version, and those of stopped writers at
+//!    the same version. And it has not dropped any journal since its first reply.
+//!
+//! A member that is behind is asked again. Any other difference, or a change of the members, starts
+//! the protocol over. Members that are down block it until they return or are forgotten.
+//!
+//! # Why it is safe
+//!
+//! After its confirmation, no member holds or accepts a cancelled entry, in any kind of journal:
+//!
+//! * **The journal of a member.** A member that has seen the tombstone no longer adopts what it
+//!   cancels, and the snapshot includes all that the member wrote before. So the journal is clean
+//!   from the snapshot on. All copies have reached that version, and they ignore older deltas.
+//! * **The journal of a stopped writer, if it is in the snapshot.** All members hold the same clean
+//!   version, so none of them can have sent a later one.
+//! * **Any other journal.** No member held it at its second reply or dropped it after the first, so
+//!   a delta of it was sent before the first survey ended. Such a delta answers a request, and a
+//!   node creates its copy before it asks. The receiver therefore either lists that copy in the
+//!   second survey, or has deleted it and refuses the delta.
+//!
+//! A node that fetches entries from a member appears in that member's digests. So it either takes
+//! part in the surveys, or it came after the confirmation and got clean copies. A node that has
+//! left still passes on journals without being surveyed, so its peers hold back their replies until
+//! it has disconnected. What the argument cannot cover is a node that no member knows, such as one
+//! that returns after it was forgotten.
+//!
+//! One survey would not be enough, because a journal can pass from a member that has yet to reply
+//! to one that already has. Two surveys with unchanged counters rule this out, as in Mattern,
+//! "Algorithms for Distributed Termination Detection", Distributed Computing 2, 1987.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -9,191 +55,270 @@ use crate::node::cluster::Cluster;
 use crate::node::view::claim;
 use crate::processes::Registry;
 use crate::replication::retention::RetentionMark;
-use crate::supervisor::{Creation, End};
+use crate::supervisor::{Child, Creation, End};
 use crate::types::limits::ENDED_CHILDREN_MAX;
-use crate::types::{Blob, MemberId, MemberKey, NodeId, Time};
+use crate::types::{Backoff, Blob, ChildKey, Map, MemberId, MemberKey, NodeId, Random, Set, Time};
 use crate::wire::entry::{Entry as _, EvictionEntry, GivenUpEntry, Key, Presence, SharedKey};
+use crate::wire::message::{Digest, DigestRow, Survey};
 
-/// Tracks which versions of this node's journal are old enough for deletions.
+/// The pause before members are asked again. It keeps a blocked cleanup from causing much traffic.
+const RETRY: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(8) };
+
+/// The cleanup counts as stuck once down members have blocked it for this long.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+
+/// Decides when the tombstones in this node's journal can be deleted.
 #[derive(Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub(super) struct Cleanup {
-    mark: RetentionMark,
-    round: Round,
-    /// The time at which the watermark last advanced or was reset.
-    advanced_at: Time,
-    /// The last time at which this node lacked a journal that another member had.
-    unshared_until: Time,
+    retention: RetentionMark,
+    phase: Phase,
+    survey_id: u64,
+    /// The members that are still to be asked in the current attempt.
+    unasked: Vec<NodeId>,
+    /// How often the members were asked since the last deletion.
+    attempts: u32,
+    retry_at: Time,
+    /// When all members were last up, or one of them was forgotten to unblock the cleanup.
+    unblocked_at: Time,
 }
 
-/// A step toward the next *watermark*, a version of this node's journal. The node can delete the
-/// record of a child's end from its journal once the watermark has reached the record's version.
-///
-/// All members have this node's journal up to the watermark. They also have every entry that a
-/// member wrote before its own copy reached the watermark. So no outdated entry that could restart
-/// an ended child is still in transit.
-///
-/// The watermark advances in rounds. In each round, every member must acknowledge this node's
-/// journal, then send a heartbeat, and then acknowledge all journals. An unresponsive member blocks
-/// the watermark until this node forgets that member.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
-enum Round {
+enum Phase {
     #[default]
     Idle,
-    /// Waits until every member holds this node's journal up to the version in `own`.
-    AwaitingAcks { own: Version },
-    /// Waits until every member has sent a heartbeat after the time `since`. At that time, all
-    /// members held this node's journal up to version `own`.
-    AwaitingHeartbeats { own: Version, since: Time },
-    /// Waits until every member holds each journal up to the version that `heads` lists for it.
-    AwaitingOtherJournals { own: Version, heads: Vec<(MemberId, Version)> },
+    FirstSurvey(Map<MemberId, Report>),
+    SecondSurvey(Snapshot),
 }
 
-/// The watermark counts as stuck if it has not advanced for this long. It normally advances much
-/// more often.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// A member's reply to the first survey.
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
+struct Report {
+    /// The version of the member's copy of this node's journal.
+    seen: Version,
+    /// The version of the member's own journal.
+    written: Version,
+    dropped_journals: u64,
+}
+
+/// What this node held between the two surveys.
+#[derive(Debug)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
+struct Snapshot {
+    /// The versions of the tombstones in this node's journal that will be deleted.
+    tombstones: Set<Version>,
+    heads: Map<MemberId, Version>,
+    /// All members, including this node.
+    members: Set<MemberId>,
+    /// The members that have yet to confirm, each with its [`Report::dropped_journals`].
+    unconfirmed: Map<MemberId, u64>,
+}
 
 impl Cleanup {
-    pub(super) fn new(now: Time) -> Self {
-        Self { advanced_at: now, unshared_until: now, ..Self::default() }
+    /// Creates the cleanup of the empty journal of `me`.
+    pub(super) fn new(now: Time, me: &MemberId) -> Self {
+        // A late reply to an earlier incarnation of this node must not match any survey.
+        Self { survey_id: me.key().0, unblocked_at: now, ..Self::default() }
     }
 
-    /// Handles a new incarnation of this node, which starts with an empty journal.
-    pub(super) fn handle_new_journal(&mut self, now: Time) {
-        *self = Self { unshared_until: self.unshared_until, ..Self::new(now) };
+    /// Takes the next step of the protocol, and returns the tombstones that are safe to delete.
+    /// The view of `cluster` must be up to date with its journals.
+    pub(super) fn handle_heartbeat(&mut self, cluster: &Cluster<'_>) -> Vec<Key> {
+        let expired = self.retention.handle_heartbeat(cluster.now, cluster.replication.head());
+        let Some(me) = cluster.me.filter(|_| cluster.is_all_up()) else { return Vec::new() };
+        self.unblocked_at = cluster.now;
+        let mut unused = unused_tombstones(cluster, me, expired);
+        match &self.phase {
+            Phase::Idle => {
+                if unused.next().is_some() {
+                    self.enter(Phase::FirstSurvey(Map::new()));
+                }
+            }
+            Phase::FirstSurvey(reports) => {
+                if let Some(snapshot) = Snapshot::take(cluster, reports, unused) {
+                    self.begin_second_survey(cluster.now, snapshot);
+                }
+            }
+            Phase::SecondSurvey(snapshot) => {
+                if snapshot.members != members(cluster) {
+                    self.enter(Phase::Idle);
+                } else if snapshot.unconfirmed.is_empty() {
+                    let safe = unused.filter(|(version, _)| snapshot.tombstones.contains(version));
+                    let keys = safe.map(|(_, key)| key).collect();
+                    self.enter(Phase::Idle);
+                    self.attempts = 0;
+                    self.retry_at = cluster.now;
+                    return keys;
+                }
+            }
+        }
+        Vec::new()
     }
 
-    /// Returns the records of ended children that the node must delete, and the version up to which
-    /// it may remove the deletion markers of shared entries.
-    pub(super) fn handle_heartbeat(&mut self, cluster: &Cluster<'_>) -> (Vec<Key>, Version) {
-        // Another member may have a journal that this node lacks. That journal could bring back a
-        // deleted value or an ended child. While such a journal exists, keep the records of
-        // deletions and ended children.
-        let is_all_shared = self.is_all_shared(cluster);
-        let old = self.mark.handle_heartbeat(cluster.now, cluster.replication.head());
-        let old = if is_all_shared { old } else { 0 };
-        let seen = self.advance_watermark(cluster);
-        let ends = seen.filter(|_| is_all_shared).map(|seen| unused_ends(cluster, seen));
-        (ends.unwrap_or_default(), old)
+    /// Returns the members to ask now, each with the id of the survey. Digests grow with the
+    /// cluster, so in a large one a survey is spread over many heartbeats.
+    pub(super) fn poll_requests(
+        &mut self,
+        cluster: &Cluster<'_>,
+        random: &mut Random,
+    ) -> Vec<(NodeId, u64)> {
+        if self.unasked.is_empty() && self.retry_at <= cluster.now && cluster.is_all_up() {
+            let awaited = cluster.connected_peers().filter(|member| self.awaits(member));
+            self.unasked = awaited.map(|member| member.node().clone()).collect();
+        }
+        if self.unasked.is_empty() {
+            return Vec::new();
+        }
+        let rows = cluster.replication.writers().count();
+        let batch = cluster.config.tuning.heartbeat_rows.div_ceil(rows).max(1);
+        let asked = self.unasked.split_off(self.unasked.len().saturating_sub(batch));
+        if self.unasked.is_empty() {
+            self.attempts = self.attempts.saturating_add(1);
+            self.retry_at = cluster.now + RETRY.pause(self.attempts, random);
+        }
+        asked.into_iter().map(|node| (node, self.survey_id)).collect()
     }
 
-    /// Returns whether too many records of ended children have piled up. Deleting them needs an
-    /// acknowledgement from every member, and down members send none. So the node must then forget
-    /// the down member that has been silent for longest, and the watermark begins again.
+    /// Handles a digest of `from`, if it replies to the current survey.
+    pub(super) fn handle_digest(&mut self, me: &MemberId, from: &MemberId, digest: &Digest) {
+        let Some(Survey::Reply { id, dropped_journals }) = digest.survey else { return };
+        if id != self.survey_id {
+            return;
+        }
+        match &mut self.phase {
+            Phase::Idle => (),
+            Phase::FirstSurvey(reports) => {
+                let head = |writer: &MemberId| {
+                    let row = digest.rows.iter().find(|row| row.member_id == *writer);
+                    row.map_or(0, |row| row.head)
+                };
+                let report = Report { seen: head(me), written: head(from), dropped_journals };
+                // A member that keeps restarting must not pile up reports.
+                reports.retain(|member, _| member.node() != from.node());
+                reports.insert(from.clone(), report);
+            }
+            Phase::SecondSurvey(snapshot) => {
+                let Some(&dropped_before) = snapshot.unconfirmed.get(from) else { return };
+                if dropped_journals != dropped_before || !snapshot.covers(&digest.rows) {
+                    self.enter(Phase::Idle);
+                } else if digest.rows.iter().all(|row| snapshot.is_reached_by(row)) {
+                    snapshot.unconfirmed.remove(from);
+                }
+            }
+        }
+    }
+
+    /// Returns whether too many records of ended children have piled up. Deleting them needs a
+    /// reply from every member, and down members send none. So the node must then forget the down
+    /// member that has been silent for longest.
     pub(super) fn must_forget_member(&mut self, cluster: &Cluster<'_>) -> bool {
-        let is_stuck = self.advanced_at + STUCK_AFTER <= cluster.now;
+        let is_stuck = self.unblocked_at + STUCK_AFTER <= cluster.now;
         let has_too_many = ENDED_CHILDREN_MAX < cluster.children.ended().len();
-        // In a large cluster, a round can take that long although all members are up.
-        let must_forget =
-            is_stuck && !cluster.is_all_up() && (has_too_many || cluster.is_full_of_ends());
+        let must_forget = is_stuck && (has_too_many || cluster.is_full_of_ends());
         if must_forget {
-            self.round = Round::Idle;
-            self.advanced_at = cluster.now;
+            self.unblocked_at = cluster.now;
         }
         must_forget
     }
 
-    /// Returns a member of a large cluster if its next digest would help to delete the records of
-    /// ended children. To hear from all members by chance would take many minutes.
-    pub(super) fn missing_digest(&self, cluster: &Cluster<'_>) -> Option<NodeId> {
-        if cluster.children.ended().len() == 0 || !cluster.is_all_up() {
-            return None;
+    fn begin_second_survey(&mut self, now: Time, snapshot: Snapshot) {
+        if snapshot.tombstones.is_empty() {
+            return self.enter(Phase::Idle);
         }
-        let heard = |member| (cluster.replication.holds_all_listed_by(member), member.node());
-        let (at, node) = cluster.connected_peers().map(heard).min()?;
-        let is_old = at <= Some(self.in_transit_until(cluster));
-        (is_old && cluster.membership.table().omits_rows(node)).then(|| node.clone())
+        self.enter(Phase::SecondSurvey(snapshot));
+        self.retry_at = now;
     }
 
-    /// Returns whether this node has every journal that the other members have.
-    ///
-    /// If a member's digest lists a journal that this node lacks, the result is `false`. It stays
-    /// `false` until one failure timeout has passed and every other member has then sent a digest.
-    /// This delay lets journals in transit arrive, because digests do not list them. Such a journal
-    /// can reach a member after all others have deleted it.
-    fn is_all_shared(&mut self, cluster: &Cluster<'_>) -> bool {
-        let others = cluster.others();
-        let heard: Option<Vec<Time>> =
-            others.map(|member| cluster.replication.holds_all_listed_by(member)).collect();
-        let Some(heard) = heard else {
-            self.unshared_until = cluster.now;
-            return false;
-        };
-        let since = self.in_transit_until(cluster);
-        heard.into_iter().all(|at| since < at)
+    fn enter(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.survey_id = self.survey_id.wrapping_add(1);
+        self.unasked.clear();
     }
 
-    fn in_transit_until(&self, cluster: &Cluster<'_>) -> Time {
-        self.unshared_until + cluster.config.failure_timeout + cluster.membership.lag().round_trip()
-    }
-
-    /// Takes the next step in computing a new watermark. After the last step, returns the journal
-    /// version up to which this node can delete its records of ended children. Runs at every
-    /// heartbeat.
-    fn advance_watermark(&mut self, cluster: &Cluster<'_>) -> Option<Version> {
-        let me = cluster.me?;
-        let is_heard = |member: &MemberId, since: Time| {
-            let silence = cluster.membership.table().silence(member, cluster.now);
-            silence.is_some_and(|silence| since + silence < cluster.now)
-        };
-        let next = match &self.round {
-            Round::Idle => Round::AwaitingAcks { own: cluster.replication.head() },
-            &Round::AwaitingAcks { own } if cluster.is_everywhere(me, own) => {
-                Round::AwaitingHeartbeats { own, since: cluster.now }
-            }
-            &Round::AwaitingHeartbeats { own, since }
-                if cluster.others().all(|member| is_heard(member, since)) =>
-            {
-                let replication = cluster.replication;
-                let head = |writer: &MemberId| {
-                    replication.closed_head(writer).max(replication.acked(writer, writer))
-                };
-                let heads = replication.writers().map(|writer| (writer.clone(), head(writer)));
-                Round::AwaitingOtherJournals { own, heads: heads.collect() }
-            }
-            Round::AwaitingOtherJournals { own, heads }
-                if heads.iter().all(|(journal, head)| cluster.is_everywhere(journal, *head)) =>
-            {
-                let mark = *own;
-                self.round = Round::Idle;
-                self.advanced_at = cluster.now;
-                return Some(mark);
-            }
-            Round::AwaitingAcks { .. }
-            | Round::AwaitingHeartbeats { .. }
-            | Round::AwaitingOtherJournals { .. } => return None,
-        };
-        self.round = next;
-        None
+    fn awaits(&self, member: &MemberId) -> bool {
+        match &self.phase {
+            Phase::Idle => false,
+            Phase::FirstSurvey(reports) => !reports.contains_key(member),
+            Phase::SecondSurvey(snapshot) => snapshot.unconfirmed.contains_key(member),
+        }
     }
 }
 
-/// Returns each `Ended` record in this node's journal for which no other entry mentions a
-/// generation that it covers. Records up to version `seen` are safe to delete (see `Round`). A
-/// newer record must stay. Without it, an outdated entry that is still in transit could start the
-/// child again.
-fn unused_ends(cluster: &Cluster<'_>, seen: Version) -> Vec<Key> {
-    let Some(me) = cluster.me else { return Vec::new() };
-    let children = cluster.children;
-    let mut unused = Vec::new();
-    for (key, child) in children.ended() {
-        let is_needed = |end: &End| {
-            let specified = child.generations.creations().iter().map(Creation::generation);
-            let mut generations =
-                specified.chain(child.claims.iter().map(|claim| claim.entry.generation()));
-            // A member that learns of a nested child late needs the end of the parent.
-            generations.any(|generation| end.covers(generation))
-                || children.nested_in(key, |generation| end.covers(generation)).next().is_some()
-        };
-        for end in child.generations.ends().iter().filter(|end| end.journals().contains(me)) {
-            let record = Key::Ended(key.0, key.1, end.generation());
-            if cluster.version_of(me, &record).is_some_and(|at| at <= seen) && !is_needed(end) {
-                unused.push(record);
-            }
+impl Snapshot {
+    /// Returns `None` until all members have reported, and this node has what they had written.
+    fn take(
+        cluster: &Cluster<'_>,
+        reports: &Map<MemberId, Report>,
+        unused: impl Iterator<Item = (Version, Key)>,
+    ) -> Option<Self> {
+        let replication = cluster.replication;
+        if replication.has_departed_peer() {
+            return None;
         }
+        let mut seen = replication.head();
+        let mut unconfirmed = Map::new();
+        for member in cluster.others() {
+            let report = reports.get(member)?;
+            if replication.closed_head(member) < report.written {
+                return None;
+            }
+            seen = seen.min(report.seen);
+            unconfirmed.insert(member.clone(), report.dropped_journals);
+        }
+        let versions = unused.map(|(version, _)| version);
+        let head = |writer: &MemberId| (writer.clone(), replication.closed_head(writer));
+        Some(Self {
+            tombstones: versions.filter(|version| *version <= seen).collect(),
+            heads: replication.writers().map(head).collect(),
+            members: members(cluster),
+            unconfirmed,
+        })
     }
-    unused
+
+    /// Returns whether `rows` list the same journals, and nothing more of any stopped writer.
+    fn covers(&self, rows: &[DigestRow]) -> bool {
+        let is_covered = |row: &DigestRow| {
+            let Some(&head) = self.heads.get(&row.member_id) else { return false };
+            self.members.contains(&row.member_id) || row.head <= head
+        };
+        self.heads.len() <= rows.len() && rows.iter().all(is_covered)
+    }
+
+    fn is_reached_by(&self, row: &DigestRow) -> bool {
+        self.heads.get(&row.member_id).is_none_or(|head| *head <= row.head)
+    }
+}
+
+fn members(cluster: &Cluster<'_>) -> Set<MemberId> {
+    cluster.membership.table().not_forgotten().cloned().collect()
+}
+
+/// Iterates over the tombstones in the journal of `me` that cancel nothing in any journal on this
+/// node, each with its version. Those of shared entries are retained above the version `expired`.
+fn unused_tombstones<'a>(
+    cluster: &'a Cluster<'a>,
+    me: &'a MemberId,
+    expired: Version,
+) -> impl Iterator<Item = (Version, Key)> {
+    let with_version = move |key| Some((cluster.version_of(me, &key)?, key));
+    let ends = cluster.children.ended().flat_map(move |(key, child)| {
+        let own = child.generations.ends().iter().filter(move |end| end.journals().contains(me));
+        let unused = own.filter(move |end| !is_end_needed(cluster, key, child, end));
+        unused.map(move |end| Key::Ended(key.0, key.1, end.generation()))
+    });
+    let writes = cluster.shared_entries.unused_tombstones(me).filter_map(with_version);
+    ends.filter_map(with_version).chain(writes.filter(move |(version, _)| *version <= expired))
+}
+
+/// Returns whether an entry still mentions a generation of `child` that `end` covers.
+fn is_end_needed(cluster: &Cluster<'_>, key: &ChildKey, child: &Child, end: &End) -> bool {
+    let is_covered = |generation| end.covers(generation);
+    child.generations.creations().iter().map(Creation::generation).any(is_covered)
+        || child.claims.iter().any(|claim| is_covered(claim.entry.generation()))
+        // A member that learns of a nested child late needs the end of the parent.
+        || cluster.children.nested_in(key, is_covered).next().is_some()
 }
 
 /// Returns whether the record that a local winner has merged the state of the process `number` of
@@ -254,18 +379,4 @@ pub(super) fn obsolete_decisions(cluster: &Cluster<'_>, me: &MemberId) -> Vec<Sh
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::tests::{founder, member};
-
-    #[test]
-    fn watermark_takes_four_heartbeats_and_waits_for_a_silent_member() {
-        let mut node = founder();
-        let mut cleanup = Cleanup::new(Time::ZERO);
-        let marks = [(); 4].map(|()| cleanup.advance_watermark(&node.cluster()));
-        assert_eq!(marks, [None, None, None, Some(node.replication.head())]);
-
-        assert!(node.membership.handle_known_incarnation(&member(1, 1), Duration::ZERO));
-        assert_eq!([(); 9].map(|()| cleanup.advance_watermark(&node.cluster())), [None; 9]);
-    }
-}
+mod tests;

@@ -38,6 +38,7 @@ use crate::leases::voter_set::ProposerOutput;
 use crate::membership::MembershipOutput;
 use crate::messages::shorten;
 use crate::node::answers::Answers;
+use crate::node::cleanup::Cleanup;
 use crate::node::cluster::cluster;
 use crate::node::leasing::Response;
 use crate::node::view::{child_claimant, decode, is_oversized_spec, name_claimant};
@@ -654,6 +655,9 @@ impl Node {
         self.children.change_generations(rule, me, key, |generations| {
             generations.set_end(generation, member_id, entry)
         });
+        if is_written && !is_own {
+            self.record_end_of_local_process(key);
+        }
         self.reconcile(key);
         let Some(child) = self.children.child(&key).filter(|_| is_written) else { return };
         for earlier in child.generations.covered_ends(member_id, generation).filter(|_| is_own) {
@@ -662,6 +666,20 @@ impl Node {
         }
         for nested in self.children.nested(&key).collect::<Vec<ChildKey>>() {
             self.reconcile(nested);
+        }
+    }
+
+    /// Copies the end of the child `key` into this node's journal if the child runs here. The copy
+    /// precedes the deletion of the claim. Without it, a member that hears from this node sooner
+    /// than from the one that ended the child would see an unclaimed child, and start it again.
+    fn record_end_of_local_process(&mut self, key: ChildKey) {
+        let instances = self.supervisor.runs().instances();
+        if let Some(instance) = instances.process_of(&key).and_then(|number| instances.get(number))
+            && let Some(child) = self.children.child(&key)
+            && let Some(end) = child.generations.end_of(instance.claim.generation())
+        {
+            let record = Key::Ended(key.0, key.1, end.generation());
+            self.effects.push_back(Effect::put(&record, end.entry()));
         }
     }
 
@@ -1023,7 +1041,7 @@ impl Node {
         self.me = Some(member_id.clone());
         // Reset the data that refers to the previous journal.
         self.adoption.handle_new_journal();
-        self.cleanup.handle_new_journal(self.now);
+        self.cleanup = Cleanup::new(self.now, &member_id);
         self.readiness.begin(&cluster!(self));
         let is_active = self.readiness.is_bootstrapped(&cluster!(self));
         self.write_member(if is_active { Presence::Active } else { Presence::Bootstrapping });

@@ -3,7 +3,6 @@
 use alloc::boxed::Box;
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
-use core::mem;
 use core::time::Duration;
 
 use crate::api::transport::RejectionKind;
@@ -166,16 +165,13 @@ impl Node {
         }
     }
 
-    /// Asks for the acknowledgements and digests that a small cluster sends often enough by itself.
+    /// Asks for the acknowledgements that a small cluster sends often enough by itself.
     fn ask_large_cluster(&mut self) {
         let own = self.me.iter().map(|me| (me, self.replication.head()));
         let awaited = own.chain(self.requests.awaited()).chain(self.adoption.awaited());
         let awaited = awaited.chain(self.joins.awaited(self.cluster()));
         for (peer, journals) in self.cluster().missing_acks(awaited) {
             self.membership.request_rows(&peer, &journals);
-        }
-        if let Some(peer) = self.cleanup.missing_digest(&self.cluster()) {
-            self.replication.send_digest(&peer, true);
         }
     }
 
@@ -185,25 +181,26 @@ impl Node {
         self.conflicts.collect(&mut self.effects, |loser, number, merged| {
             is_merge_needed(&cluster, registry, (loser, number), merged)
         });
-        let (ends, old) = self.cleanup.handle_heartbeat(&cluster!(self));
-        for end in ends {
-            self.replication.delete(&end.encode(), DeletionReason::Ended.byte());
+        let Some(me) = self.me.clone() else { return };
+        for tombstone in self.cleanup.handle_heartbeat(&cluster) {
+            if let Key::SharedEntry(key, dot) = tombstone {
+                self.shared_entries.clean_up(&me, &key, dot, &mut self.effects);
+            } else {
+                self.replication.delete(&tombstone.encode(), DeletionReason::Ended.byte());
+            }
+        }
+        for (peer, id) in self.cleanup.poll_requests(&cluster!(self), &mut self.random) {
+            self.replication.send_survey(&peer, id);
         }
         if self.cleanup.must_forget_member(&cluster!(self)) {
             self.membership.forget_down();
         }
-        let Some(me) = self.me.clone() else { return };
-        let mut shared_entries = mem::take(&mut self.shared_entries);
-        let mut effects = mem::take(&mut self.effects);
-        let head = |journal: &MemberId| (journal.clone(), self.replication.closed_head(journal));
+        let cluster = cluster!(self);
         let journals = JournalView {
-            version: &|holder, key| self.replication.journal(holder)?.version(key),
-            heads: &|| self.replication.writers().map(head).collect(),
-            is_everywhere: &|journal, version| self.cluster().is_everywhere(journal, version),
+            version: &|holder, key| cluster.replication.journal(holder)?.version(key),
+            is_everywhere: &|journal, version| cluster.is_everywhere(journal, version),
         };
-        shared_entries.handle_heartbeat(&me, old, &journals, &mut effects);
-        self.shared_entries = shared_entries;
-        self.effects = effects;
+        self.shared_entries.remove_superseded(&me, &journals, &mut self.effects);
         for key in obsolete_decisions(&self.cluster(), &me) {
             self.write_shared_entry(&key, None);
         }
@@ -372,7 +369,10 @@ impl Node {
         let silence = silence.unwrap_or(self.config.forget_after);
         let silence_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
         let row = DigestRow { member_id: highest, head: 0, fingerprint: 0, floor: 0, silence_ms };
-        self.send(node, Message::Digest(Digest { rows: Vec::from([row]), answer: false }));
+        self.send(
+            node,
+            Message::Digest(Digest { rows: Vec::from([row]), answer: false, survey: None }),
+        );
     }
 
     /// Learns from `digest` whether the sender knows a later incarnation of this node. Such a
@@ -407,7 +407,8 @@ impl Node {
                 self.check_replicated_requests(from);
             }
             Message::Digest(digest) => {
-                if self.me.is_some() {
+                if let Some(me) = &self.me {
+                    self.cleanup.handle_digest(me, from, &digest);
                     self.learn_own_incarnations(&digest);
                 }
                 self.replication.handle_digest(now, from, &digest);
@@ -494,6 +495,9 @@ impl Node {
             self.membership.handle_progress(&journal);
             self.readiness.update(|bootstrap| bootstrap.handle_progress(now, &journal));
         }
+        // The chores may run next. They must not find a journal that is ahead of the view without
+        // a backlog, or they could delete it before its new entries are adopted.
+        while self.carry_out_next() {}
     }
 
     /// Applies an operation that a peer has forwarded. Ignores duplicates, because a late duplicate

@@ -337,7 +337,7 @@ impl Node {
             replication: Replication::new(settings, fork(), secret),
             random: fork(),
             adoption: Adoption::default(),
-            cleanup: Cleanup::new(now),
+            cleanup: Cleanup::default(),
             placement_view: PlacementView::new(&config, now),
             quorums: Quorums::new(&config.modes, now),
             view: View::new(secret),

@@ -1,7 +1,7 @@
 //! What the other members have reported of their journal copies.
 
 use crate::crdt::Version;
-use crate::types::{Map, MemberId, MemberKey, Set, Time};
+use crate::types::{Map, MemberId, MemberKey, Set};
 
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
@@ -9,8 +9,8 @@ pub(super) struct Acks {
     /// The highest acknowledged version, keyed first by the acknowledging member and then by the
     /// owner of the journal.
     heads: Map<MemberKey, Map<MemberKey, Version>>,
-    /// For each member: when its last digest arrived, and which journals that digest listed.
-    listed: Map<MemberKey, (Time, Set<MemberKey>)>,
+    /// The journals that the last digest of each member listed.
+    listed: Map<MemberKey, Set<MemberKey>>,
 }
 
 impl Acks {
@@ -27,17 +27,13 @@ impl Acks {
     /// Returns the highest version of `journal` that a member holds. A member does not count if
     /// its last digest omits the journal.
     pub(super) fn highest(&self, journal: &MemberId) -> Version {
-        let names_it = |(_, listed): &(_, Set<_>)| listed.contains(&journal.key());
+        let names_it = |listed: &Set<_>| listed.contains(&journal.key());
         let holders = self.heads.iter().filter(|(by, _)| self.listed.get(*by).is_none_or(names_it));
         holders.filter_map(|(_, heads)| heads.get(&journal.key())).copied().max().unwrap_or(0)
     }
 
-    pub(super) fn set_listed(&mut self, now: Time, by: &MemberId, journals: Set<MemberKey>) {
-        self.listed.insert(by.key(), (now, journals));
-    }
-
-    pub(super) fn listed(&self, by: &MemberId) -> Option<&(Time, Set<MemberKey>)> {
-        self.listed.get(&by.key())
+    pub(super) fn set_listed(&mut self, by: &MemberId, journals: Set<MemberKey>) {
+        self.listed.insert(by.key(), journals);
     }
 
     /// Drops the acknowledgements of `by`, which has lost its copies in a restart.

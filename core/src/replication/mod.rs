@@ -107,6 +107,8 @@ pub struct Replication {
     me: Option<MemberId>,
     own: Journal,
     copies: Copies,
+    /// How many copies this node has removed so far.
+    dropped_journals: u64,
     keys: Map<MemberKey, MemberId>,
     peers: Map<NodeId, PeerState>,
     acks: Acks,
@@ -150,6 +152,7 @@ impl Replication {
             me: None,
             own: Journal::with_secret(secret),
             copies: Copies::default(),
+            dropped_journals: 0,
             keys: Map::new(),
             peers: Map::new(),
             acks: Acks::default(),
@@ -262,6 +265,7 @@ impl Replication {
     pub fn remove(&mut self, member_id: &MemberId) {
         self.acks.remove_member(member_id);
         let Some(held) = self.copies.remove(member_id) else { return };
+        self.dropped_journals = self.dropped_journals.wrapping_add(1);
         self.keys.remove(&member_id.key());
         self.acks.remove_journal(member_id);
         for closed in self.acks_due.values_mut() {
@@ -364,11 +368,9 @@ impl Replication {
         is_closed && self.acks.highest(member_id) <= copy.head()
     }
 
-    /// Returns the arrival time of the last digest from `member_id`. Returns `None` if none has
-    /// arrived, or if the digest listed a journal that this node lacks.
-    pub fn holds_all_listed_by(&self, member_id: &MemberId) -> Option<Time> {
-        let (at, journals) = self.acks.listed(member_id)?;
-        journals.iter().all(|key| self.keys.contains_key(key)).then_some(*at)
+    /// Returns whether a peer is no longer a member, but can still send copies of journals.
+    pub fn has_departed_peer(&self) -> bool {
+        self.peers.values().any(|peer| !self.members.contains(&peer.member_id))
     }
 
     /// Returns whether this node lacks the journal of `owner` and already has the maximum number of

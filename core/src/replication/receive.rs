@@ -83,14 +83,14 @@ impl Replication {
         let every = (self.settings.digest_interval / 2).min(RETRY_AFTER / 2);
         let answers = &mut self.peers.get_mut(&peer).expect("the session is up").answers;
         if digest.answer && answers.take(now, ANSWERS_MAX, every) {
-            self.send_digest(&peer, false);
+            self.answer_digest(&peer, digest);
         }
         let journals: Set<MemberKey> = digest.rows.iter().map(|row| row.member_id.key()).collect();
         // If the digest includes the sender's own journal, treat it as a full list of the sender's
         // journal copies.
         if journals.contains(&from.key()) {
             self.copies.cancel_requests(&peer, |writer| !journals.contains(&writer.key()));
-            self.acks.set_listed(now, from, journals);
+            self.acks.set_listed(from, journals);
         }
         // Handle the rows in reverse order, so that the latest incarnation of each node comes
         // first. This node can then recognize the earlier incarnations as replaced, and treat them

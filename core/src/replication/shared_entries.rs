@@ -2,7 +2,6 @@
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
-use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use crate::crdt::{Dot, HeldWrite, SharedEntry, Version, Write};
@@ -25,26 +24,11 @@ pub(crate) struct SharedEntries {
     /// `poll_change` examine a key only once, even if a delta contains thousands of writes of that
     /// key.
     changed: Set<SharedKey>,
-    pending_cleanup: Option<PendingCleanup>,
-}
-
-/// Writes in this node's journal that wait for cleanup. Cleanup runs when every member has copied
-/// all journals up to the versions in `heads`. If a write deletes its key, cleanup removes the
-/// whole write. If a write sets a value, cleanup removes only `Write::seen`, which lists the older
-/// writes that it supersedes. A write enters `writes` only after those older writes are gone from
-/// all journals.
-#[derive(Clone, Debug)]
-#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
-struct PendingCleanup {
-    heads: Vec<(MemberId, Version)>,
-    writes: Set<(SharedKey, Dot)>,
 }
 
 /// Functions that [`SharedEntries`] uses to read the journals.
 pub(crate) struct JournalView<'a> {
     pub(crate) version: &'a dyn Fn(&MemberId, &Blob) -> Option<Version>,
-    /// Returns the owner and the latest version of each journal on this node.
-    pub(crate) heads: &'a dyn Fn() -> Vec<(MemberId, Version)>,
     /// Returns `true` if every member has copied the given journal up to the given version, or if
     /// this node has removed the journal.
     pub(crate) is_everywhere: &'a dyn Fn(&MemberId, Version) -> bool,
@@ -181,62 +165,38 @@ impl SharedEntries {
         orphans
     }
 
-    /// Removes obsolete writes from this node's journal.
-    ///
-    /// A *delete* is a write that deletes a key. This node removes a delete in two steps. The first
-    /// step waits until every member has the delete, and the writes that it supersedes are gone
-    /// from all journals. This node then records the head (latest version) of each journal. The
-    /// second step waits until every member has copied all journals up to these heads. No copy of a
-    /// journal can then bring back a superseded write, so this node removes the delete.
-    ///
-    /// A write that sets a value also lists the writes that it supersedes. This node removes that
-    /// list in the same two steps. Deletes and lists stay if their journal version is above `old`.
-    pub(crate) fn handle_heartbeat(
-        &mut self,
+    /// Removes the writes from this node's journal whose successors have reached every member.
+    pub(crate) fn remove_superseded(
+        &self,
         me: &MemberId,
-        old: Version,
         journals: &JournalView<'_>,
         effects: &mut VecDeque<Effect>,
     ) {
-        let version = |key: &SharedKey, held: &HeldWrite| {
-            (journals.version)(&held.holder, &encode(key, held.dot))
-        };
-        let is_everywhere = |key: &SharedKey, held: &HeldWrite| {
-            version(key, held)
-                .is_some_and(|version| (journals.is_everywhere)(&held.holder, version))
-        };
-        let mut outlived = Set::new();
         for key in &self.cleanup_candidates {
-            let entry = &self.entries[key];
-            let outdated: Set<Dot> = entry.outdated(me, |by| is_everywhere(key, by)).collect();
-            for held in entry.outlived(me).filter(|held| !outdated.contains(&held.dot)) {
-                let needs_cleanup = held.write.needs_cleanup();
-                let is_old = || version(key, held).is_some_and(|version| version <= old);
-                if needs_cleanup && is_old() && is_everywhere(key, held) {
-                    outlived.insert((key.clone(), held.dot));
-                }
-            }
-            effects.extend(outdated.iter().map(|dot| delete(key, *dot)));
+            let is_everywhere = |held: &HeldWrite| {
+                let version = (journals.version)(&held.holder, &encode(key, held.dot));
+                version.is_some_and(|version| (journals.is_everywhere)(&held.holder, version))
+            };
+            let outdated = self.entries[key].outdated(me, is_everywhere);
+            effects.extend(outdated.map(|dot| delete(key, dot)));
         }
-        let is_ready = |pending: &mut PendingCleanup| {
-            let mut heads = pending.heads.iter();
-            heads.all(|(journal, head)| (journals.is_everywhere)(journal, *head))
-        };
-        if let Some(ready) = self.pending_cleanup.take_if(is_ready) {
-            for (key, dot) in ready.writes.iter().filter(|write| outlived.contains(write)) {
-                self.clean_up(me, key, *dot, effects);
-            }
-        } else if self.pending_cleanup.is_none() && !outlived.is_empty() {
-            let heads = (journals.heads)();
-            self.pending_cleanup = Some(PendingCleanup { heads, writes: outlived });
-        }
+    }
+
+    /// Iterates over the writes in this node's journal that have superseded other writes, all of
+    /// which are gone from the journals on this node. Once they are gone from the whole cluster,
+    /// the node calls [`clean_up`](Self::clean_up).
+    pub(crate) fn unused_tombstones<'a>(&'a self, me: &'a MemberId) -> impl Iterator<Item = Key> {
+        self.cleanup_candidates.iter().flat_map(move |key| {
+            let unused = self.entries[key].outlived(me).filter(|held| held.write.needs_cleanup());
+            unused.map(move |held| Key::SharedEntry(key.clone(), held.dot))
+        })
     }
 
     /// Cleans up the write with the id `dot` in this node's journal. Removes the write if it is a
     /// delete. Any other write keeps its value, but loses `seen`, the list of the writes that it
     /// replaced.
-    fn clean_up(
-        &mut self,
+    pub(crate) fn clean_up(
+        &self,
         me: &MemberId,
         key: &SharedKey,
         dot: Dot,

@@ -204,7 +204,7 @@ impl Instances {
         self.by_number.iter().map(|(number, instance)| (*number, &**instance))
     }
 
-    pub(super) fn process_of(&self, key: &ChildKey) -> Option<u64> {
+    pub(crate) fn process_of(&self, key: &ChildKey) -> Option<u64> {
         self.index.by_child.get(key).copied()
     }
 

@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::testing::network::{Action, Machine, Network, Signal};
 use crate::types::limits::FRAME_BYTES_MAX;
 use crate::types::{Blob, NodeId, Time, WallTime};
-use crate::wire::message::Envelope;
+use crate::wire::message::{Envelope, Lane};
 
 const BOOT: Input = Input::WallTime(WallTime::from_millis(1_000_000));
 
@@ -107,6 +107,10 @@ impl<P: Tap> Machine for Host<P> {
 
     fn poll_timeout(&self) -> Option<Time> {
         self.node.poll_timeout().map(|(at, _)| at)
+    }
+
+    fn is_bulk(envelope: &Envelope) -> bool {
+        envelope.message.lane() == Lane::Bulk
     }
 }
 

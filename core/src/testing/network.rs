@@ -46,6 +46,11 @@ pub trait Machine: Sized {
     fn poll_timeout(&self) -> Option<Time> {
         None
     }
+
+    /// Returns whether `frame` is subject to [`Network::delay_bulk`].
+    fn is_bulk(_frame: &Self::Frame) -> bool {
+        false
+    }
 }
 
 /// What a network tells a machine.
@@ -108,6 +113,8 @@ pub struct Network<M: Machine> {
     stations: BTreeMap<usize, Station<M>>,
     sessions: BTreeSet<[usize; 2]>,
     cut: BTreeSet<[usize; 2]>,
+    /// The extra delay of bulk frames, by sender and receiver.
+    bulk_delays: BTreeMap<(usize, usize), Duration>,
     /// The time of the next attempt of each dial, and the number of earlier attempts.
     dials: BTreeMap<(usize, Address), (Time, u32)>,
     /// The signals that arrive before the current call returns.
@@ -147,6 +154,7 @@ impl<M: Machine> Network<M> {
             stations: BTreeMap::new(),
             sessions: BTreeSet::new(),
             cut: BTreeSet::new(),
+            bulk_delays: BTreeMap::new(),
             dials: BTreeMap::new(),
             signals: VecDeque::new(),
         }
@@ -235,8 +243,14 @@ impl<M: Machine> Network<M> {
         self.numbers().into_iter().for_each(|other| self.cut_link(number, other));
     }
 
-    /// Repairs all cut links.
+    /// Queues further bulk frames from `from` to `to` for `delay`. Other frames overtake them.
+    pub fn delay_bulk(&mut self, from: usize, to: usize, delay: Duration) {
+        self.bulk_delays.insert((from, to), delay);
+    }
+
+    /// Repairs all cut and slow links. Frames that are already in flight keep their delay.
     pub fn heal(&mut self) {
+        self.bulk_delays.clear();
         self.cut.clear();
     }
 
@@ -375,10 +389,15 @@ impl<M: Machine> Network<M> {
         if is_lost || !self.has_session(from, to) || self.cut.contains(&pair(from, to)) {
             return;
         }
-        // A frame never overtakes an earlier one of its session.
-        let at = self.arrival();
+        let is_bulk = M::is_bulk(&frame);
+        let queued = self.bulk_delays.get(&(from, to)).copied().filter(|_| is_bulk);
+        let at = self.arrival() + queued.unwrap_or_default();
+        // A frame never overtakes an earlier one in its lane of the session.
         let mut later = self.in_flight.iter().rev().take_while(|other| at < other.0);
-        let at = later.find(|other| (other.1, other.2) == (from, to)).map_or(at, |other| other.0);
+        let ahead = later.find(|(_, sender, receiver, other)| {
+            (*sender, *receiver) == (from, to) && M::is_bulk(other) == is_bulk
+        });
+        let at = ahead.map_or(at, |other| other.0);
         let place = self.in_flight.partition_point(|other| other.0 <= at);
         self.in_flight.insert(place, (at, from, to, frame));
     }

@@ -125,7 +125,7 @@ fn digest_row(of: &MemberId, head: u64, silence_ms: u64) -> DigestRow {
 }
 
 fn digest(rows: Vec<DigestRow>) -> Message {
-    Message::Digest(Digest { rows, answer: true })
+    Message::Digest(Digest { rows, answer: true, survey: None })
 }
 
 /// Returns a heartbeat that reports one member as silent for `silent_ms`.

@@ -1,6 +1,8 @@
 //! What the tests of a node and of its parts share.
 
 mod bad_inputs;
+pub(super) mod peers;
+mod slow_links;
 mod versions;
 
 use alloc::vec::Vec;

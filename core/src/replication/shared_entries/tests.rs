@@ -3,6 +3,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
+use alloc::vec::Vec;
 
 use super::*;
 use crate::testing::network::member;
@@ -30,6 +31,8 @@ struct Site {
     acks: [[usize; SITES]; SITES],
     received: BTreeSet<WriteId>,
     outdated: BTreeSet<WriteId>,
+    /// The tombstones that the node cleans up once all nodes have reached these versions.
+    snapshot: Option<(Vec<Key>, [usize; SITES])>,
 }
 
 /// All nodes, and all writes that they have made.
@@ -63,6 +66,7 @@ impl Simulation {
             acks: [[0; SITES]; SITES],
             received: BTreeSet::new(),
             outdated: BTreeSet::new(),
+            snapshot: None,
         };
         let sites = (0..SITES).map(site).collect();
         Self { random: Random::new(seed), sites, clock: 0, written: BTreeMap::new() }
@@ -164,8 +168,28 @@ impl Simulation {
         self.sites[at].acks[of][of] = usize::MAX;
     }
 
+    /// Stands in for the surveys of a node's cleanup.
+    fn clean_up(&mut self, at: usize) {
+        let Site { me, entries, effects, history, copies, acks, snapshot, .. } =
+            &mut self.sites[at];
+        let version = |key: &Key| history.last().unwrap()[&key.encode()].0 as usize;
+        let is_seen = |key: &Key| acks.iter().all(|has| version(key) <= has[at]);
+        let unused = Vec::from_iter(entries.unused_tombstones(me).filter(is_seen));
+        let Some((tombstones, heads)) = snapshot else {
+            *snapshot = (!unused.is_empty()).then_some((unused, *copies));
+            return;
+        };
+        if acks.iter().all(|has| (0..SITES).all(|owner| heads[owner] <= has[owner])) {
+            for tombstone in unused.iter().filter(|key| tombstones.contains(key)) {
+                let (key, dot) = parts(&tombstone.encode());
+                entries.clean_up(me, &key, dot, effects);
+            }
+            *snapshot = None;
+        }
+    }
+
     fn heartbeat(&mut self, at: usize) {
-        let mut entries = core::mem::take(&mut self.sites[at].entries);
+        self.clean_up(at);
         let place =
             |holder: &MemberId| self.sites.iter().position(|site| site.me == *holder).unwrap();
         let acks = &self.sites[at].acks;
@@ -173,18 +197,13 @@ impl Simulation {
             version: &|holder, key| {
                 self.copy(at, place(holder)).get(key).map(|(version, _)| *version)
             },
-            heads: &|| {
-                let head = |owner: usize| self.sites[at].copies[owner] as Version;
-                (0..SITES).map(|owner| (self.sites[owner].me.clone(), head(owner))).collect()
-            },
             is_everywhere: &|holder, version| {
                 let of = place(holder);
                 acks.iter().all(|has| version <= has[of] as Version)
             },
         };
         let mut effects = VecDeque::new();
-        entries.handle_heartbeat(&self.sites[at].me, Version::MAX, &journals, &mut effects);
-        self.sites[at].entries = entries;
+        self.sites[at].entries.remove_superseded(&self.sites[at].me, &journals, &mut effects);
         self.sites[at].effects.extend(effects);
         self.carry_out(at);
     }

@@ -220,5 +220,5 @@ fn invented_members() -> Message {
         let member_id = member(&format!("invented-{number}"));
         DigestRow { member_id, head: 0, fingerprint: 0, floor: 0, silence_ms: 0 }
     };
-    Message::Digest(Digest { rows: (0..1_100).map(row).collect(), answer: false })
+    Message::Digest(Digest { rows: (0..1_100).map(row).collect(), answer: false, survey: None })
 }

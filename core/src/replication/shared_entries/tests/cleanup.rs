@@ -28,52 +28,27 @@ fn hold(
     effects.into()
 }
 
-/// Runs a cleanup, when all members have the journals of the nodes 0 and 1 up to `copied`.
-fn heartbeat(entries: &mut SharedEntries, old: Version, copied: [Version; 2]) -> Vec<Effect> {
+/// Removes superseded writes, when all members have the journals of nodes 0 and 1 up to `copied`.
+fn remove_superseded(entries: &SharedEntries, copied: [Version; 2]) -> Vec<Effect> {
     let me = member(0, 1);
     let journals = JournalView {
         version: &|_, _| Some(VERSION),
-        heads: &|| vec![(member(0, 1), HEAD), (member(1, 1), HEAD)],
         is_everywhere: &|owner, version| version <= copied[usize::from(*owner != me)],
     };
     let mut effects = VecDeque::new();
-    entries.handle_heartbeat(&me, old, &journals, &mut effects);
+    entries.remove_superseded(&me, &journals, &mut effects);
     effects.into()
 }
 
 #[test]
-fn delete_is_dropped_in_two_steps_once_it_is_old_and_everywhere() {
-    for (old, copied) in [(VERSION - 1, [HEAD; 2]), (VERSION, [VERSION - 1, HEAD])] {
-        let mut entries = SharedEntries::default();
-        hold(&mut entries, 0, 0, None, &[1]);
-        assert_eq!(heartbeat(&mut entries, old, copied), []);
-        for copied in [[HEAD; 2], [HEAD, HEAD - 1], [HEAD - 1, HEAD]] {
-            assert_eq!(heartbeat(&mut entries, VERSION, copied), []);
-        }
-        assert_eq!(heartbeat(&mut entries, VERSION, [HEAD; 2]), [delete(&entry(0), dot(0))]);
-    }
-}
-
-#[test]
-fn superseded_write_that_turns_up_between_the_steps_cancels_the_cleanup() {
+fn tombstone_is_in_use_again_when_a_superseded_write_turns_up() {
     for value in [None, Some("new")] {
         let mut entries = SharedEntries::default();
         hold(&mut entries, 0, 0, value, &[2]);
-        assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), []);
+        assert_eq!(entries.unused_tombstones(&member(0, 1)).count(), 1);
         hold(&mut entries, 1, 2, Some("old"), &[]);
-        for _ in 0..3 {
-            assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), []);
-        }
+        assert_eq!(entries.unused_tombstones(&member(0, 1)).count(), 0);
     }
-}
-
-#[test]
-fn later_delete_does_not_join_a_cleanup_in_progress() {
-    let mut entries = SharedEntries::default();
-    hold(&mut entries, 0, 0, None, &[]);
-    heartbeat(&mut entries, HEAD, [HEAD; 2]);
-    hold(&mut entries, 0, 2, None, &[]);
-    assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), [delete(&entry(0), dot(0))]);
 }
 
 #[test]
@@ -88,8 +63,8 @@ fn superseded_write_waits_for_its_successor_unless_it_is_a_plain_deleted_value()
         let mut entries = SharedEntries::default();
         hold(&mut entries, 0, 0, value, seen);
         assert_eq!(hold(&mut entries, 1, 1, successor, &[0]) == dropped, is_dropped_at_once);
-        assert_eq!(heartbeat(&mut entries, 0, [HEAD, VERSION - 1]) == dropped, is_dropped_at_once);
-        assert_eq!(heartbeat(&mut entries, 0, [0, VERSION]), dropped);
+        assert_eq!(remove_superseded(&entries, [HEAD, VERSION - 1]) == dropped, is_dropped_at_once);
+        assert_eq!(remove_superseded(&entries, [0, VERSION]), dropped);
     }
 }
 
@@ -123,7 +98,5 @@ fn newer_write_of_the_same_writer_does_not_hide_a_superseded_one_from_cleanup() 
     hold(&mut entries, 1, 2, Some("old"), &[]);
     assert_eq!(entries.value(&entry(0)), None, "a write supersedes its writer's earlier ones");
     hold(&mut entries, 0, 0, None, &[2]);
-    for _ in 0..2 {
-        assert_eq!(heartbeat(&mut entries, HEAD, [HEAD; 2]), []);
-    }
+    assert_eq!(entries.unused_tombstones(&member(0, 1)).count(), 0);
 }

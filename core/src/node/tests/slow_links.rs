@@ -1,0 +1,152 @@
+//! Whole nodes whose bulk frames lag far behind their heartbeats.
+
+use alloc::format;
+
+use super::*;
+use crate::api::Reply;
+use crate::testing::hosts::{Host, Tap};
+use crate::testing::network::Network;
+use crate::types::{ChildId, Name};
+use crate::wire::entry::Key;
+use crate::wire::message::Message;
+
+type Cluster = Network<Host<Observer>>;
+
+#[derive(Default)]
+struct Observer {
+    starts: Vec<ChildId>,
+    surveys: usize,
+}
+
+impl Tap for Observer {
+    fn handle(&mut self, node: &mut Node, now: Time, input: Input, outputs: &mut Vec<Output>) {
+        node.handle(now, input);
+        node.handle(now, Input::Flush);
+        while let Some(output) = node.poll_output() {
+            if let Output::Start(start) = &output {
+                self.starts.push(start.child);
+            } else if let Output::Send { envelope, .. } = &output
+                && let Message::Digest(digest) = &envelope.message
+            {
+                self.surveys += usize::from(digest.answer && digest.survey.is_some());
+            }
+            outputs.push(output);
+        }
+    }
+}
+
+fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+impl Cluster {
+    fn of(size: usize, seed: u64) -> Self {
+        let mut cluster = Self::new(seed);
+        cluster.delay = [ms(1), ms(20)];
+        (0..size).for_each(|number| cluster.boot_worker(number));
+        cluster.run_for(ms(5_000));
+        cluster
+    }
+
+    fn boot_worker(&mut self, number: usize) {
+        let mut config = Config::new(id(number), address(number));
+        config.kinds = ["cart".into()].into();
+        config.seeds.extend((number != 0).then(|| address(0)));
+        self.boot(number, config, Observer::default());
+    }
+
+    fn create(&mut self, creator: usize, label: u64) -> ChildId {
+        let name = Name::new(format!("{label}")).unwrap();
+        let spec = ChildSpec { name: Some(name), ..ChildSpec::new("cart", "") };
+        let reply = self.request(creator, Command::Start { scope: scope(), spec });
+        let Reply::Start(Ok(started)) = reply else { panic!("{reply:?}") };
+        started.child
+    }
+
+    fn terminate(&mut self, number: usize, child: ChildId) {
+        let reply = self.request(number, Command::Terminate { scope: scope(), child });
+        assert!(matches!(reply, Reply::Terminate(Ok(_))), "{reply:?}");
+    }
+
+    fn starts_of(&self, child: ChildId) -> usize {
+        let starts = self.machines().flat_map(|(_, host)| &host.tap.starts);
+        starts.filter(|started| **started == child).count()
+    }
+
+    fn has_end_records(&self) -> bool {
+        let journals = self.machines().flat_map(|(_, host)| host.node.journals());
+        journals.flat_map(|(_, journal)| journal.iter()).any(|(key, ..)| Key::is_end_key(key))
+    }
+}
+
+/// Node 3 joins and asks node 1 for the journal of the child's dead creator. All other nodes delete
+/// that journal while it is in flight. The digests that node 0 receives from node 3 in the meantime
+/// are too old to list it, so they must not convince node 0 that the end record is unnecessary.
+#[test]
+fn terminated_child_stays_ended_when_a_node_joins_over_slow_links() {
+    for seed in 0..3 {
+        let mut cluster = Cluster::of(3, seed);
+        let child = cluster.create(2, seed);
+        cluster.run_for(ms(1_000 + 130 * seed));
+        cluster.kill(2);
+        cluster.terminate(0, child);
+        let starts = cluster.starts_of(child);
+        cluster.run_for(ms(3_000));
+
+        for (from, delay) in [(0, 3_200), (1, 2_800), (2, 3_000)] {
+            cluster.delay_bulk(from, 3, ms(delay));
+        }
+        cluster.boot_worker(2);
+        cluster.run_for(ms(100));
+        cluster.boot_worker(3);
+        cluster.run_for(ms(400));
+        cluster.delay_bulk(3, 0, ms(10_000));
+        cluster.delay_bulk(3, 2, ms(7_900));
+        cluster.run_for(ms(2_300));
+        cluster.delay_bulk(1, 3, ms(8_200));
+        cluster.run_for(ms(24_000));
+
+        cluster.heal();
+        cluster.run_for(ms(30_000));
+        assert_eq!(cluster.starts_of(child), starts, "seed {seed}");
+        assert!(!cluster.has_end_records(), "seed {seed}");
+    }
+}
+
+/// The child's next owner hears at once that the process is gone, but only much later why.
+#[test]
+fn terminated_child_is_not_started_by_a_node_that_hears_late_from_the_terminator() {
+    let mut cluster = Cluster::of(2, 0);
+    let children = Vec::from_iter((0..30).map(|label| cluster.create(0, label)));
+    cluster.boot_worker(2);
+    cluster.run_for(ms(400));
+    cluster.delay_bulk(0, 2, ms(8_000));
+    children.iter().for_each(|child| cluster.terminate(0, *child));
+    cluster.run_for(ms(10_000));
+    assert_eq!(cluster[2].tap.starts, []);
+}
+
+#[test]
+fn surveys_are_sent_only_while_they_can_delete_something() {
+    let mut cluster = Cluster::of(3, 0);
+    let surveys_during = |cluster: &mut Cluster, millis| {
+        cluster.run_for(ms(millis));
+        core::mem::take(&mut cluster[0].tap.surveys)
+    };
+    let [first, second, third] = [1, 2, 3].map(|label| cluster.create(0, label));
+    cluster.terminate(0, first);
+    assert!((4..8).contains(&surveys_during(&mut cluster, 4_000)));
+    assert!(!cluster.has_end_records());
+    assert_eq!(surveys_during(&mut cluster, 10_000), 0);
+
+    cluster.terminate(0, second);
+    cluster.delay_bulk(2, 0, ms(60_000));
+    assert!(surveys_during(&mut cluster, 30_000) < 14, "a slow member is asked ever less often");
+
+    cluster.kill(2);
+    cluster.run_for(ms(5_000));
+    cluster.terminate(0, third);
+    cluster[0].tap.surveys = 0;
+    assert_eq!(surveys_during(&mut cluster, 10_000), 0);
+    assert!(cluster.has_end_records());
+}
