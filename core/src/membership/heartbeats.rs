@@ -14,7 +14,7 @@ use crate::membership::{
     JUMP_MAX, JoinPhase, Membership, MembershipOutput, SenderStatus, Standing,
 };
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{Incarnation, MemberId, MemberKey, NodeId, Set};
+use crate::types::{Incarnation, MemberId, MemberKey, NodeId, PeerTimeout, Set};
 use crate::wire::entry::{MemberEntry, Presence};
 use crate::wire::message::{Heartbeat, HeartbeatRow, Message, Welcome};
 
@@ -210,7 +210,7 @@ impl Membership {
     fn ask_for_missed(&mut self, mut peers: Vec<NodeId>) {
         // A heartbeat can be a little late. Even so, the answer arrives within three intervals.
         let timeout = self.settings.heartbeat_interval.saturating_mul(5) / 4;
-        let timeout = timeout.saturating_add(self.lag().one_way());
+        let timeout = self.peer_clock().length(PeerTimeout::Message(timeout));
         let is_heard = |node: &NodeId| {
             *node == self.settings.id
                 || self.peers.is_open(node) && self.peers.silence(self.now, node) < timeout

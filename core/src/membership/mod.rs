@@ -42,7 +42,8 @@ use crate::membership::policy::{Policy, exit_reason};
 use crate::membership::rivals::Rivals;
 use crate::membership::timeouts::Timeouts;
 use crate::types::{
-    Address, Incarnation, Lag, MemberId, MemberKey, NodeId, Random, Role, Stamp, Time,
+    Address, Incarnation, MemberId, MemberKey, NodeId, PeerClock, PeerTimeout, Random, Role, Stamp,
+    Time,
 };
 use crate::wire::entry::{EvictionEntry, MemberEntry};
 use crate::wire::message::Message;
@@ -378,8 +379,8 @@ impl Membership {
         self.timeouts.is_starved()
     }
 
-    pub(crate) fn lag(&self) -> Lag {
-        self.timeouts.lag()
+    pub(crate) fn peer_clock(&self) -> PeerClock {
+        self.timeouts.clock()
     }
 
     pub(crate) fn set_lag(&mut self, wait: Duration) {
@@ -437,7 +438,7 @@ impl Membership {
     ///   journal.
     /// * Only the address of the member is known.
     pub(crate) fn is_informed(&self, now: Time) -> bool {
-        let timeout = self.settings.failure_timeout.saturating_add(self.lag().round_trip());
+        let timeout = self.peer_clock().length(PeerTimeout::Answer(self.settings.failure_timeout));
         self.is_joined()
             && !self.peers.iter().any(|(node, known)| {
                 let awaits = self.members.awaits_journal(now, node, timeout, &self.timeouts);

@@ -3,17 +3,11 @@
 use core::time::Duration;
 
 use crate::api::Config;
-use crate::types::{Lag, Time, quotient};
+use crate::types::{PeerClock, PeerTimeout, Time, quotient};
 
 /// If no member can reach an incarnation, this node waits at least this long before it marks the
 /// incarnation as down.
 const UNREACHABLE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
-
-const LATENESS_MAX: u32 = 8;
-
-/// The `Timeouts::lateness` score at which this node doubles its timeouts for other members. The
-/// timeouts triple at `LATENESS_MAX`. The score rises when this node sends its own heartbeats late.
-const LATENESS_STEP: u32 = 4;
 
 /// The longest lag that counts, in failure timeouts. Even a node that stays behind must notice a
 /// dead member.
@@ -24,10 +18,7 @@ const LAG_TIMEOUTS_MAX: u32 = 10;
 pub(super) struct Timeouts {
     heartbeat_interval: Duration,
     failure_timeout: Duration,
-    /// A score for how late this node sent its recent heartbeats. With a higher value, this node
-    /// waits longer before it considers a silent member failed.
-    lateness: u32,
-    lag: Lag,
+    clock: PeerClock,
     lag_max: Duration,
     next_check: Time,
     /// This node marks no member as down before this time.
@@ -43,8 +34,7 @@ impl Timeouts {
         Self {
             heartbeat_interval: config.heartbeat_interval,
             failure_timeout: config.failure_timeout,
-            lateness: 0,
-            lag: Lag::default(),
+            clock: PeerClock::default(),
             lag_max: config.failure_timeout.saturating_mul(LAG_TIMEOUTS_MAX).min(room),
             next_check: now + config.failure_timeout,
             grace_until: now,
@@ -52,45 +42,38 @@ impl Timeouts {
         }
     }
 
-    /// Returns the timeout `duration`, extended if this node has recently sent its own heartbeats
-    /// late.
-    ///
-    /// The result is at most three times `duration`. See [`Self::update_lateness`].
-    fn extended(&self, duration: Duration) -> Duration {
-        duration.saturating_mul(LATENESS_STEP.saturating_add(self.lateness)) / LATENESS_STEP
-    }
-
     /// Returns whether this node has recently sent a heartbeat late, or is behind by a heartbeat.
     pub(super) fn is_starved(&self) -> bool {
-        0 < self.lateness || self.heartbeat_interval <= self.lag.one_way()
+        self.clock.is_late() || self.clock.lags_by(self.heartbeat_interval)
     }
 
-    pub(super) fn lag(&self) -> Lag {
-        self.lag
+    pub(super) fn clock(&self) -> PeerClock {
+        self.clock
     }
 
     pub(super) fn set_lag(&mut self, now: Time, wait: Duration) {
-        let lag = Lag::new(wait.min(self.lag_max));
-        if lag < self.lag {
+        let before = self.down_after();
+        self.clock.set_lag(wait.min(self.lag_max));
+        if self.down_after() < before {
             self.check_at(now);
         }
-        self.lag = lag;
     }
 
     /// Returns how long an incarnation must be silent to become suspect.
     pub(super) fn suspect_after(&self) -> Duration {
-        self.extended(self.failure_timeout / 2).saturating_add(self.lag.one_way())
+        self.clock.length(PeerTimeout::Heartbeat(self.failure_timeout / 2))
     }
 
     /// Returns how long this node waits before it marks a silent incarnation as down.
     pub(super) fn down_after(&self) -> Duration {
-        self.extended(self.failure_timeout).saturating_add(self.lag.one_way())
+        self.clock.length(PeerTimeout::Heartbeat(self.failure_timeout))
     }
 
     /// Returns how long an incarnation must be unreachable for all members before this node marks
     /// it as down. The normal failure timeout may mark it as down sooner.
     pub(super) fn unreachable_after(&self, slowest_round_trip: Duration) -> Duration {
-        self.extended(slowest_round_trip.saturating_mul(2).max(UNREACHABLE_TIMEOUT_MIN))
+        let base = slowest_round_trip.saturating_mul(2).max(UNREACHABLE_TIMEOUT_MIN);
+        self.clock.length(PeerTimeout::Reconnect(base))
     }
 
     pub(super) fn poll_timeout(&self, now: Time) -> Time {
@@ -123,7 +106,7 @@ impl Timeouts {
         self.takeover_after = self.takeover_after.max(until);
     }
 
-    /// Updates `self.lateness` for a heartbeat of this node that was `due`. `hears` tells whether
+    /// Updates the lateness for a heartbeat of this node that was `due`. `hears` tells whether
     /// a peer was heard recently.
     ///
     /// The score rises by one for each half interval that the heartbeat is late. A punctual
@@ -132,17 +115,13 @@ impl Timeouts {
     pub(super) fn update_lateness(&mut self, now: Time, due: Time, hears: impl Fn() -> bool) {
         let interval = self.heartbeat_interval;
         let halves = quotient(now.since(due).saturating_mul(2), interval);
-        let before = self.lateness;
-        self.lateness = match u32::try_from(halves).unwrap_or(u32::MAX) {
-            0 => before.saturating_sub(u32::from(0 < before && hears())),
-            halves => before.saturating_add(halves).min(LATENESS_MAX),
-        };
-        if self.lateness < before {
-            // A lower `self.lateness` shortens the failure timeouts, so check again now whether a
-            // member has timed out.
+        if 0 < halves {
+            self.clock.raise_lateness(u32::try_from(halves).unwrap_or(u32::MAX));
+        } else if self.clock.is_late() && hears() {
+            self.clock.lower_lateness();
+            // The timeouts are shorter now, so a member may have timed out.
             self.next_check = now;
         }
-        assert!(self.lateness <= LATENESS_MAX, "the lateness is bounded");
     }
 
     /// Handles a pause of this node that has lasted for `gap`. No member is marked as down during
@@ -168,7 +147,7 @@ mod tests {
         timeouts.update_lateness(now, Time::ZERO, || true);
         timeouts.update_lateness(now, now, || false);
         assert_eq!(timeouts.down_after(), 3 * config.failure_timeout);
-        (0..LATENESS_MAX).for_each(|_| timeouts.update_lateness(now, now, || true));
+        (0..8).for_each(|_| timeouts.update_lateness(now, now, || true));
         assert_eq!(timeouts.down_after(), config.failure_timeout);
     }
 }

@@ -25,12 +25,12 @@ use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
 use crate::ring::Ring;
 use crate::supervisor::{Child, End};
-use crate::types::{Blob, Map, MemberId, NodeId, Set, Time};
+use crate::types::{Blob, Map, MemberId, NodeId, PeerTimeout, Set, Time};
 use crate::wire::entry::{Entry as _, Key, SharedKey};
 
 /// The time limit for a member to copy a stopped member's entry into its own journal. If no copy
-/// appears within this time, another member tries. A lag extends the limit.
-const ADOPTION_DELAY: Duration = Duration::from_secs(2);
+/// appears within this time, another member tries.
+const ADOPTION_DELAY: PeerTimeout = PeerTimeout::Answer(Duration::from_secs(2));
 
 /// How many members try after the first one.
 const STAND_INS_MAX: usize = 8;
@@ -235,8 +235,9 @@ impl Adoption {
 
 impl InactiveWriter {
     fn add_due_stand_in(&mut self, cluster: &Cluster<'_>) {
-        let due = self.since + ADOPTION_DELAY + cluster.membership.lag().round_trip();
-        if due <= cluster.now && self.stand_ins < STAND_INS_MAX {
+        let clock = cluster.membership.peer_clock();
+        let is_due = clock.has_expired(cluster.now, self.since, ADOPTION_DELAY);
+        if is_due && self.stand_ins < STAND_INS_MAX {
             self.stand_ins += 1;
             self.since = cluster.now;
         }

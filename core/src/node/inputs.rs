@@ -24,12 +24,17 @@ use crate::node::waits::Wait;
 use crate::replication::shared_entries::JournalView;
 use crate::spec::{ChildSpec, Outcome, VoterChange};
 use crate::supervisor::Supervisor;
-use crate::types::{Address, ChildId, ChildKey, Map, MemberId, NodeId, ProcessId, Scope};
+use crate::types::{
+    Address, ChildId, ChildKey, Map, MemberId, NodeId, PeerTimeout, ProcessId, Scope,
+};
 use crate::wire::entry::{DeletionReason, Entry as _, Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{
     Ack, ChunkId, Digest, DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, Hello,
     Message, Operation, Refusal, StateChunk, StateId,
 };
+
+/// The chores repeat requests, so they pause while the answers can still be queued.
+const CHORES_PAUSE: PeerTimeout = PeerTimeout::Answer(Duration::ZERO);
 
 /// Inputs and timers.
 impl Node {
@@ -75,10 +80,7 @@ impl Node {
                 }
             }
             Input::Rerouted { peer, is_relayed } => self.membership.reroute(&peer, is_relayed),
-            Input::Lag(lag) => {
-                self.membership.set_lag(lag);
-                self.replication.set_lag(self.membership.lag());
-            }
+            Input::Lag(lag) => self.membership.set_lag(lag),
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
             Input::Address(address) => {
                 self.membership.handle_address(address.clone());
@@ -98,6 +100,7 @@ impl Node {
             self.membership.handle_closed(me, self.replication.head());
         }
         self.membership.handle_tick();
+        self.replication.set_clock(self.membership.peer_clock());
         self.leasing.holder_mut().handle_timeout(now, self.replication.head());
         if self.next_upkeep <= now {
             self.next_upkeep = now + self.config.heartbeat_interval;
@@ -126,7 +129,7 @@ impl Node {
             self.placement_view.mark_changed();
         }
         self.check_joins();
-        if self.membership.lag().round_trip() <= self.now.since(self.last_chores) {
+        if self.membership.peer_clock().has_expired(self.now, self.last_chores, CHORES_PAUSE) {
             self.last_chores = self.now;
             self.run_chores();
         }

@@ -11,7 +11,7 @@ use core::time::Duration;
 use crate::crdt::{Applied, Delta, DeltaError, Journal, JournalCopy, Version};
 use crate::replication::ReplicationSettings;
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{Lag, Map, MemberId, MemberKey, NodeId, Set, Time};
+use crate::types::{Map, MemberId, MemberKey, NodeId, PeerClock, PeerTimeout, Set, Time};
 use crate::wire::message::DigestRow;
 
 /// A copy of a journal may grow to this size even if the other copies have used up
@@ -227,12 +227,13 @@ impl CopyState {
 
     /// Handles a heartbeat that shows the version `head`. Returns whether entries seem lost: the
     /// copy lacks them, and no delta has arrived recently.
-    pub(super) fn suspects_loss(&mut self, now: Time, head: Version, lag: Lag) -> bool {
+    pub(super) fn suspects_loss(&mut self, now: Time, head: Version, clock: PeerClock) -> bool {
         if head <= self.copy.head() {
             return false;
         }
         // The heartbeat may have overtaken the deltas.
-        let may_be_queued = now.since(*self.behind_since.get_or_insert(now)) < lag.one_way();
+        let since = *self.behind_since.get_or_insert(now);
+        let may_be_queued = !clock.has_expired(now, since, PeerTimeout::Message(Duration::ZERO));
         let is_staged = self.copy.staged_until().is_some();
         let timeout = if is_staged { RETRY_AFTER_STAGED } else { RETRY_AFTER };
         !may_be_queued && timeout <= now.since(self.last_progress)
@@ -309,11 +310,17 @@ impl CopyState {
     }
 
     /// Records a request to `peer` for the entries above version `need`. Returns `false` if a
-    /// pending request blocks it, which it does for [`RETRY_AFTER`] and the `lag`. A request to the
+    /// pending request blocks it, which it does for [`RETRY_AFTER`] on `clock`. A request to the
     /// same peer for a different version is never blocked.
-    pub(super) fn request(&mut self, now: Time, peer: &NodeId, need: Version, lag: Lag) -> bool {
+    pub(super) fn request(
+        &mut self,
+        now: Time,
+        peer: &NodeId,
+        need: Version,
+        clock: PeerClock,
+    ) -> bool {
         if let Some(request) = &self.request
-            && now.since(request.at) < RETRY_AFTER.saturating_add(lag.round_trip())
+            && !clock.has_expired(now, request.at, PeerTimeout::Answer(RETRY_AFTER))
             && (request.from == need || request.of != *peer)
         {
             return false;

@@ -44,7 +44,9 @@ use crate::replication::acks::Acks;
 use crate::replication::copies::{Copies, CopyState};
 use crate::replication::send::Stream;
 use crate::replication::token_bucket::TokenBucket;
-use crate::types::{Blob, Lag, Map, MemberId, MemberKey, NodeId, Random, Set, TableSecret, Time};
+use crate::types::{
+    Blob, Map, MemberId, MemberKey, NodeId, PeerClock, Random, Set, TableSecret, Time,
+};
 use crate::wire::message::Message;
 
 /// A journal with at most this many tombstones keeps each one until even the down members have
@@ -120,7 +122,7 @@ pub struct Replication {
     /// For each peer, the journals that this node must acknowledge at the next flush.
     acks_due: Map<NodeId, Set<MemberId>>,
     next_digest: Option<Time>,
-    lag: Lag,
+    clock: PeerClock,
     outputs: VecDeque<ReplicationOutput>,
 }
 
@@ -161,7 +163,7 @@ impl Replication {
             unsent: false,
             acks_due: Map::new(),
             next_digest: None,
-            lag: Lag::default(),
+            clock: PeerClock::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -239,8 +241,8 @@ impl Replication {
         self.live = live;
     }
 
-    pub(crate) fn set_lag(&mut self, lag: Lag) {
-        self.lag = lag;
+    pub(crate) fn set_clock(&mut self, clock: PeerClock) {
+        self.clock = clock;
     }
 
     /// Sets the time since the last direct or relayed heartbeat of `member_id`.

@@ -9,7 +9,7 @@ use crate::replication::copies::{CopyState, RETRY_AFTER};
 use crate::replication::send::Stream;
 use crate::replication::{PeerState, Replication, ReplicationOutput};
 use crate::types::limits::INCARNATIONS_MAX;
-use crate::types::{MemberId, MemberKey, NodeId, Set, Time};
+use crate::types::{MemberId, MemberKey, NodeId, PeerTimeout, Set, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, HeartbeatRow, Message, Need};
 
 /// How many digests a peer can request in a burst. After a burst, this node answers at most one
@@ -206,7 +206,7 @@ impl Replication {
         } else if self.peer_of(of).is_some() {
             return;
         }
-        if self.copies.get_mut(of).is_some_and(|held| held.suspects_loss(now, head, self.lag)) {
+        if self.copies.get_mut(of).is_some_and(|held| held.suspects_loss(now, head, self.clock)) {
             self.request_missing(now, &peer, of, head, 0);
         }
     }
@@ -331,6 +331,7 @@ impl Replication {
             return;
         }
         let timeout = self.settings.digest_interval.saturating_mul(AHEAD_INTERVALS_MAX);
+        let timeout = self.clock.length(PeerTimeout::Message(timeout));
         let Some(held) = self.copies.get_mut(owner) else { return };
         if held.handle_owner_head(now, head, timeout) {
             self.send_need(now, owner.node(), owner, 0);
@@ -363,7 +364,7 @@ impl Replication {
         head: Version,
         floor: Version,
     ) {
-        let interval = self.settings.digest_interval.saturating_add(self.lag.round_trip());
+        let interval = self.clock.length(PeerTimeout::Answer(self.settings.digest_interval));
         let Some(held) = self.copies.get_mut(member_id) else { return };
         if let Some(need) = held.missing(now, peer, (head, floor), interval) {
             self.send_need(now, peer, member_id, need);
@@ -374,7 +375,7 @@ impl Replication {
     /// request blocks that.
     fn send_need(&mut self, now: Time, peer: &NodeId, member_id: &MemberId, need: Version) {
         let Some(held) = self.copies.get_mut(member_id) else { return };
-        if !held.request(now, peer, need, self.lag) {
+        if !held.request(now, peer, need, self.clock) {
             return;
         }
         let message = Message::Need(Need { member_id: member_id.clone(), from: need });

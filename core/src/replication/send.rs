@@ -8,7 +8,7 @@ use core::time::Duration;
 use crate::crdt::{Delta, Version};
 use crate::replication::{PeerState, Replication, ReplicationOutput};
 use crate::types::limits::DELTA_BYTES_MAX;
-use crate::types::{MemberId, NodeId, Time};
+use crate::types::{MemberId, NodeId, PeerTimeout, Time};
 use crate::wire::message::{Ack, Digest, DigestRow, Message, Survey};
 
 /// If the transfer of a journal stalls for this many digest intervals, the receiver drops the
@@ -133,7 +133,7 @@ impl Replication {
         self.schedule_digest(now);
         self.collect_tombstones();
         let timeout = self.settings.digest_interval.saturating_mul(STAGED_INTERVALS);
-        self.copies.give_up_staged(now, timeout.saturating_add(self.lag.round_trip()));
+        self.copies.give_up_staged(now, self.clock.length(PeerTimeout::Answer(timeout)));
         let pick = self.random.below(self.peers.len().max(1) as u64) as usize;
         if let Some(peer) = self.peers.keys().nth(pick).cloned() {
             self.send_digest(&peer, true);
