@@ -55,6 +55,7 @@ pub(crate) struct Endpoint {
 struct Link {
     cut: bool,
     delay: Duration,
+    bulk_delay: Duration,
     loss_permille: u16,
 }
 
@@ -99,6 +100,12 @@ impl Hub {
     /// Delays frames from `from` to `to` by `delay`. Frames sent earlier keep their delay.
     pub fn delay(&self, from: &NodeId, to: &NodeId, delay: Duration) {
         self.network().link_mut(from, to).delay = delay;
+    }
+
+    /// Delays the frames of [`Lane::Bulk`] from `from` to `to` by a further `delay`, as a long send
+    /// queue would. They keep their order, but heartbeats and other control frames overtake them.
+    pub fn delay_bulk(&self, from: &NodeId, to: &NodeId, delay: Duration) {
+        self.network().link_mut(from, to).bulk_delay = delay;
     }
 
     /// Drops each frame from `from` to `to` with a probability of `permille` in a thousand.
@@ -226,7 +233,8 @@ impl Network {
         let Some((session_id, peer_transport, node)) = us else {
             return Err(SendError::NoSession { peer: peer.clone() });
         };
-        let Link { cut, delay, loss_permille } = self.link(&node, peer);
+        let Link { cut, delay, bulk_delay, loss_permille } = self.link(&node, peer);
+        let delay = if lane == Lane::Bulk { delay + bulk_delay } else { delay };
         if cut || (loss_permille > 0 && self.random.below(1_000) < u64::from(loss_permille)) {
             return Ok(());
         }

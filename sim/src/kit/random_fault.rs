@@ -31,7 +31,8 @@ pub enum RandomFault {
     Leaves,
     /// A machine freezes for 0.05 to 15 s.
     Freezes,
-    /// All links lose or delay frames for a while, or one link fails again and again.
+    /// All links lose or delay frames for a while, one link fails again and again, or the messages
+    /// on some links lag 5 to 15 s behind the heartbeats.
     BadLinks,
     /// A wall clock is wrong by up to an hour.
     ClockErrors,
@@ -80,7 +81,7 @@ impl RandomFault {
                 FaultKind::Flap,
                 FaultKind::DegradedLinks,
                 FaultKind::DegradedLinks,
-                FaultKind::DegradedLinks,
+                FaultKind::BulkLag,
             ],
             Self::ClockErrors => &[FaultKind::WallDrift],
             Self::StoreFaults => &[FaultKind::Store],

@@ -472,6 +472,7 @@ impl Simulation {
                 | Fault::Heal(..)
                 | Fault::SetNetwork(_)
                 | Fault::ResetNetwork
+                | Fault::BulkLag(..)
                 | Fault::BreakSession(..)
                 | Fault::WallOffset(..)
                 | Fault::Store(..)

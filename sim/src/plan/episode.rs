@@ -27,6 +27,8 @@ pub(crate) enum FaultKind {
     Flap,
     /// All links change their behaviour for a while.
     DegradedLinks,
+    /// On some links of a node, bulk frames lag 5 to 15 s behind the heartbeats.
+    BulkLag,
     /// A session ends, at both sides or at one.
     SessionLoss,
     /// A wall clock is off by up to an hour.
@@ -44,7 +46,7 @@ pub(crate) enum FaultKind {
     CleanLeave,
 }
 
-const ALL: [FaultKind; 15] = [
+const ALL: [FaultKind; 16] = [
     FaultKind::Crash,
     FaultKind::MassCrash,
     FaultKind::CrashLoop,
@@ -60,6 +62,7 @@ const ALL: [FaultKind; 15] = [
     FaultKind::Slow,
     FaultKind::ChildCrash,
     FaultKind::Byzantine,
+    FaultKind::BulkLag,
 ];
 
 /// The kinds of faults that lose no frames between running nodes.
@@ -191,7 +194,22 @@ impl Episodes {
             FaultKind::Byzantine => {
                 self.fault(at_ms, Fault::Byzantine(host, other, one_of(&Byzantine::ALL, random)))
             }
+            FaultKind::BulkLag => self.bulk_lag(at_ms, host, other, random),
             FaultKind::Store => self.store_fault(at_ms, host, random),
+        }
+    }
+
+    /// Each direction has its own lag and its own times, so that news reaches a node by a detour
+    /// long before it arrives on the direct link.
+    fn bulk_lag(&mut self, at_ms: u64, host: Host, other: Host, random: &mut Random) {
+        let peers = (1..=self.hosts).map(Host::new).filter(|peer| *peer != host);
+        for (from, to) in peers.flat_map(|peer| [(host, peer), (peer, host)]) {
+            if to == other || happens(400, random) {
+                let begin = Fault::BulkLag(from, to, 5_000 + random.below(10_001));
+                let at_ms = if to == other { at_ms } else { at_ms + random.below(3_000) };
+                let length = self.length((1_000, 30_000), random);
+                self.pair(at_ms, length, begin, Fault::BulkLag(from, to, 0));
+            }
         }
     }
 

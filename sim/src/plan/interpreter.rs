@@ -1,6 +1,6 @@
 //! Executes plans. It decides what each step means, and which steps are possible.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ordu_core::Time;
@@ -47,6 +47,10 @@ pub(crate) trait Tier {
 pub(crate) struct Interpreter {
     /// The partitions in force. Only these can be restored.
     cuts: Vec<Topology>,
+    /// The links whose bulk frames lag, each with its lag in milliseconds.
+    bulk_lags: BTreeMap<(Host, Host), u64>,
+    /// When the last frame arrives that an earlier lag has held back.
+    drained_at: Time,
 }
 
 impl Interpreter {
@@ -57,14 +61,30 @@ impl Interpreter {
     ) -> Result<BTreeSet<Host>, Violation> {
         tier.inject(&Fault::SetNetwork(plan.setup.network.clone()));
         let zero = tier.now();
-        let mut interpreter = Self { cuts: Vec::new() };
+        let mut interpreter =
+            Self { cuts: Vec::new(), bulk_lags: BTreeMap::new(), drained_at: zero };
         for step in &plan.steps {
             tier.pass_until(zero + Duration::from_millis(step.at_ms)).await?;
             interpreter.apply(&step.action, plan, tier);
         }
         let last_ms = plan.steps.last().map_or(0, |step| step.at_ms);
         tier.pass_until(zero + Duration::from_millis(plan.ends_ms.max(last_ms))).await?;
+        // Frames that still lag would be a fault after the repair.
+        for (from, to) in Vec::from_iter(interpreter.bulk_lags.keys().copied()) {
+            interpreter.set_bulk_lag(from, to, 0, tier);
+        }
+        if tier.now() < interpreter.drained_at {
+            tier.pass_until(interpreter.drained_at).await?;
+        }
         Ok(interpreter.end(plan, tier))
+    }
+
+    fn set_bulk_lag(&mut self, from: Host, to: Host, lag_ms: u64, tier: &mut impl Tier) {
+        let before_ms = self.bulk_lags.insert((from, to), lag_ms).unwrap_or(0);
+        if before_ms != lag_ms {
+            self.drained_at = self.drained_at.max(tier.now() + Duration::from_millis(before_ms));
+            tier.inject(&Fault::BulkLag(from, to, lag_ms));
+        }
     }
 
     fn apply(&mut self, action: &Action, plan: &Plan, tier: &mut impl Tier) {
@@ -93,6 +113,7 @@ impl Interpreter {
                     tier.inject(fault);
                 }
             }
+            Action::Fault(Fault::BulkLag(from, to, ms)) => self.set_bulk_lag(*from, *to, *ms, tier),
             Action::Fault(fault) => tier.inject(fault),
         }
     }

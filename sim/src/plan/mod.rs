@@ -366,6 +366,9 @@ pub enum Fault {
     SetNetwork(Network),
     /// Restores the initial behaviour of all links.
     ResetNetwork,
+    /// Makes the bulk frames from the first machine to the second, such as journal entries and
+    /// calls, lag behind its heartbeats by so many milliseconds. A lag of 0 ends the fault.
+    BulkLag(Host, Host, u64),
     /// Ends the session between two machines.
     BreakSession(Host, Host),
     /// Ends the session between two machines for the first of them only.

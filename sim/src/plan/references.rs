@@ -79,6 +79,7 @@ fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) 
         | Fault::Deploy(host, _) => visit(host),
         Fault::BreakSession(a, b)
         | Fault::HalfOpen(a, b)
+        | Fault::BulkLag(a, b, _)
         | Fault::Byzantine(a, b, _)
         | Fault::Heal(a, b) => visit(a) && visit(b),
         Fault::Cut(shape) | Fault::Restore(shape) | Fault::Disconnect(shape) => match shape {

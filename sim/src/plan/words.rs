@@ -40,6 +40,10 @@ impl fmt::Display for Fault {
                 write!(f, "all links take up to {delay:?}, and lose {loss} of 1,000 frames")
             }
             Self::ResetNetwork => f.write_str("all links have their first quality again"),
+            Self::BulkLag(a, b, 0) => write!(f, "messages from {a} to {b} no longer lag"),
+            Self::BulkLag(a, b, ms) => {
+                write!(f, "messages from {a} to {b} lag {ms} ms behind heartbeats")
+            }
             Self::BreakSession(a, b) => write!(f, "the session of {a} and {b} breaks"),
             Self::WallOffset(host, ms) => write!(f, "the wall clock of {host} is off by {ms:+} ms"),
             Self::Store(host, condition) => {

@@ -147,6 +147,7 @@ impl Tier for PlanRun {
             Fault::Heal(a, b) => world.heal_link(*a, *b),
             Fault::SetNetwork(network) => world.set_network(network.clone()),
             Fault::BreakSession(a, b) => world.break_session(*a, *b),
+            Fault::BulkLag(a, b, ms) => world.set_bulk_lag(*a, *b, Duration::from_millis(*ms)),
             Fault::HalfOpen(a, b) => world.half_open(*a, *b),
             Fault::Byzantine(host, to, byzantine) => world.byzantine(*host, *to, *byzantine),
             Fault::WallOffset(host, offset_ms) => world.set_wall_offset_ms(*host, *offset_ms),

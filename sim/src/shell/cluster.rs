@@ -51,8 +51,10 @@ pub struct Cluster {
     site: Arc<Site>,
     up: BTreeSet<Host>,
     frozen: BTreeSet<Host>,
-    /// Only its cuts count.
+    /// Only its cuts and its lags count.
     links: Links,
+    /// For each direction, when the last frame arrives that an earlier lag has held back.
+    drained_at: BTreeMap<(Host, Host), Time>,
     delay: Duration,
     loss_per_mille: u16,
 }
@@ -134,6 +136,7 @@ impl Cluster {
             up: (1..=hosts).map(Host::new).collect(),
             frozen: BTreeSet::new(),
             links: Links::new(Network::lan()),
+            drained_at: BTreeMap::new(),
             delay: Duration::ZERO,
             loss_per_mille: 0,
         };
@@ -196,9 +199,16 @@ impl Cluster {
         stopped.into_iter().filter(|host| self.up.remove(host)).collect()
     }
 
-    /// Returns whether frames pass between two machines in both directions, without loss.
+    /// Returns whether frames pass between two machines in both directions, without loss or lag.
     pub(crate) fn is_linked(&self, a: Host, b: Host) -> bool {
-        self.loss_per_mille == 0 && self.links.can_connect(a, b)
+        let is_prompt = |from, to| {
+            self.links.bulk_lag(from, to).is_zero()
+                && self.drained_at.get(&(from, to)).is_none_or(|at| *at <= self.now())
+        };
+        self.loss_per_mille == 0
+            && self.links.can_connect(a, b)
+            && is_prompt(a, b)
+            && is_prompt(b, a)
     }
 
     pub(crate) fn hosts(&self) -> Vec<Host> {
@@ -423,6 +433,12 @@ impl Cluster {
                     });
                 }
             }
+            Fault::BulkLag(from, to, ms) if self.site.hub.is_some() => {
+                let last_arrival = self.now() + self.links.bulk_lag(*from, *to);
+                let drained_at = self.drained_at.entry((*from, *to)).or_default();
+                *drained_at = last_arrival.max(*drained_at);
+                self.links.set_bulk_lag(*from, *to, Duration::from_millis(*ms));
+            }
             Fault::BreakSession(a, b) => {
                 let Some(hub) = &self.site.hub else { return };
                 hub.sever(&a.id(), &b.id());
@@ -444,6 +460,7 @@ impl Cluster {
                 (None, false) => net.unclog_link(self.lab.id(from), self.lab.id(to)),
                 (Some(hub), is_cut) => {
                     hub.delay(&from.id(), &to.id(), self.delay);
+                    hub.delay_bulk(&from.id(), &to.id(), self.links.bulk_lag(from, to));
                     hub.lose(&from.id(), &to.id(), self.loss_per_mille);
                     if is_cut {
                         hub.cut_one_way(&from.id(), &to.id());

@@ -311,10 +311,13 @@ impl Transport<'_> {
             self.break_by_frame(host, peer, lane);
             return false;
         }
+        let sent = match lane {
+            Lane::Control => self.timeline.now(),
+            Lane::Bulk => self.timeline.now() + self.links.bulk_lag(host, peer),
+        };
         for trip in network.trips(self.timeline.random()) {
             let current = self.sessions.between_mut(host, peer).expect("the session exists");
-            let arrival =
-                current.arrival(peer, (host, lane), self.timeline.now() + trip, network.in_order);
+            let arrival = current.arrival(peer, (host, lane), sent + trip, network.in_order);
             let session = current.number;
             let frame = frame.to_vec();
             self.timeline.plan_at(arrival, peer, Event::Frame { session, from: host, lane, frame });

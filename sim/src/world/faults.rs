@@ -203,6 +203,13 @@ impl World {
         self.state.links.set(from, to, network);
     }
 
+    /// Makes further bulk frames from `from` to `to` wait for `lag`, while heartbeats and other
+    /// control frames overtake them. A lag of zero ends the fault.
+    pub fn set_bulk_lag(&mut self, from: Host, to: Host, lag: Duration) {
+        self.note(None, format!("bulk frames from {from} to {to} lag by {lag:?}"));
+        self.state.links.set_bulk_lag(from, to, lag);
+    }
+
     /// Closes the session between `a` and `b`, if there is one. Both learn of it at once, and
     /// usually connect again soon.
     pub fn break_session(&mut self, a: Host, b: Host) {

@@ -17,11 +17,18 @@ pub(crate) struct Links {
     default_network: Network,
     overrides: BTreeMap<(Host, Host), Network>,
     cuts: BTreeMap<(Host, Host), u32>,
+    /// How much longer than control frames the bulk frames of a direction take.
+    bulk_lags: BTreeMap<(Host, Host), Duration>,
 }
 
 impl Links {
     pub(crate) fn new(default_network: Network) -> Self {
-        Self { default_network, overrides: BTreeMap::new(), cuts: BTreeMap::new() }
+        Self {
+            default_network,
+            overrides: BTreeMap::new(),
+            cuts: BTreeMap::new(),
+            bulk_lags: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn set_all(&mut self, network: Network) {
@@ -31,6 +38,14 @@ impl Links {
 
     pub(crate) fn set(&mut self, from: Host, to: Host, network: &Network) {
         self.overrides.insert((from, to), network.clone());
+    }
+
+    pub(crate) fn set_bulk_lag(&mut self, from: Host, to: Host, lag: Duration) {
+        self.bulk_lags.insert((from, to), lag);
+    }
+
+    pub(crate) fn bulk_lag(&self, from: Host, to: Host) -> Duration {
+        self.bulk_lags.get(&(from, to)).copied().unwrap_or_default()
     }
 
     /// Cuts the direction from `from` to `to`. Each cut must be removed separately.
