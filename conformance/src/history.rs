@@ -36,7 +36,6 @@ pub fn spec(name: &str) -> ChildSpec {
         name: Some(Name::new(name).expect("the name is valid")),
         grace: Duration::from_secs(2),
         pinned: true,
-        budget: None,
         ..ChildSpec::new(KIND, name)
     }
 }

@@ -130,7 +130,7 @@ impl ClaimIndex {
             claimants.push(claimant);
         }
         config.rule.sort(&mut claimants);
-        if is_contested(config, claim_key, &claimants) {
+        if is_contested(claim_key, &claimants) {
             self.contested.insert(claim_key.clone());
         } else {
             self.contested.remove(claim_key);
@@ -153,7 +153,7 @@ impl ClaimIndex {
         mut claimants: Vec<Claimant>,
     ) {
         config.rule.sort(&mut claimants);
-        self.contested.set(claim_key.clone(), is_contested(config, claim_key, &claimants));
+        self.contested.set(claim_key.clone(), is_contested(claim_key, &claimants));
         if 1 < claimants.len() || claimants.iter().any(|only| only.rank.process.member_id == *me) {
             *self.claim_keys.get_or_default(claim_key) = Claimants::Any(claimants.into());
         } else {
@@ -238,13 +238,21 @@ fn holder_change(
 ) -> Option<(Option<Holder>, Option<DeletionReason>)> {
     let holder = first_running(claimants).map(Claimant::holder);
     let is_other = |was: &Holder| holder.as_ref().is_none_or(|now| now.process != was.process);
-    let claims = |was: &Holder| {
-        let is_it = |claimant: &Claimant| claimant.rank.process == was.process;
-        claimants.iter().any(|claimant| claimant.running && is_it(claimant))
-    };
-    let loser = was.as_ref().filter(|was| is_other(was));
-    let loss = loser.map(|was| if claims(was) { DeletionReason::LostConflict } else { loss });
+    let loss = was.as_ref().filter(|was| is_other(was)).map(|was| {
+        let mut running = claimants.iter().filter(|claimant| claimant.running);
+        match running.next().zip(running.find(|claimant| claimant.rank.process == was.process)) {
+            Some((new, old)) if is_successor(&new.rank, &old.rank) => DeletionReason::Moved,
+            Some(_) => DeletionReason::LostConflict,
+            None => loss,
+        }
+    });
     (was != holder).then_some((holder, loss))
+}
+
+/// Returns whether the process `new` continues the child of `old` after a planned move.
+fn is_successor(new: &Rank, old: &Rank) -> bool {
+    (new.origin, new.takeovers) == (old.origin, old.takeovers)
+        && (old.ballot, old.moves) < (new.ballot, new.moves)
 }
 
 fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
@@ -253,8 +261,9 @@ fn first_running(claimants: &[Claimant]) -> Option<&Claimant> {
 
 /// Returns whether two of the `claimants` conflict, so that one of them must stop. Claims that need
 /// a lease never conflict, because the voters grant the lease to only one claimant.
-fn is_contested(config: &Config, claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
-    let is_leased = matches!(claim_key, ClaimKey::Child(scope, _) if config.is_exclusive(*scope));
+fn is_contested(claim_key: &ClaimKey, claimants: &[Claimant]) -> bool {
+    let is_leased = matches!(claim_key, ClaimKey::Child(..))
+        && claimants.iter().any(|claimant| claimant.rank.ballot.is_some());
     !is_leased && 1 < claimants.len()
 }
 

@@ -109,6 +109,8 @@ pub(crate) struct LocalState<'a> {
     pub(crate) registry: &'a Registry,
     pub(crate) children: &'a Children,
     pub(crate) instances: &'a Instances,
+    /// `batch_max` of `Config::tuning`.
+    pub(crate) batch_max: usize,
     /// Whether each process wins all its conflicts. This cache avoids repeated scans of all names
     /// of a process.
     pub(crate) unbeaten: RefCell<Map<u64, bool>>,
@@ -208,7 +210,7 @@ impl Conflicts {
         self.heartbeats = self.heartbeats.wrapping_add(1);
         let mut by_age: Vec<_> = self.notified.iter().map(|(key, at)| (*at, key.clone())).collect();
         by_age.order();
-        for (_, claim_key) in by_age.iter().take(REPEATS_MAX) {
+        for (_, claim_key) in by_age.iter().take(REPEATS_MAX.min(own.batch_max)) {
             self.notified.remove(claim_key);
         }
         // Finish a pass over the conflicts before the next begins, so that each has its turn.
@@ -219,7 +221,7 @@ impl Conflicts {
         let numbers = self.frozen.keys().copied();
         let (done, rest): (Vec<u64>, Vec<u64>) = numbers.partition(|at| *at < self.next_offer);
         let mut numbers = rest.into_iter().chain(done);
-        for number in numbers.by_ref().take(REPEATS_MAX) {
+        for number in numbers.by_ref().take(REPEATS_MAX.min(own.batch_max)) {
             self.offer(own, number);
         }
         self.next_offer = numbers.next().unwrap_or(0);
@@ -231,14 +233,14 @@ impl Conflicts {
     }
 
     /// Returns whether [`notify_due`](Self::notify_due) has work to do now.
-    pub(crate) fn may_notify(&self) -> bool {
-        !self.due.is_empty() && self.notified.len() < NOTIFIED_MAX
+    pub(crate) fn may_notify(&self, batch_max: usize) -> bool {
+        !self.due.is_empty() && self.notified.len() < NOTIFIED_MAX.min(batch_max)
     }
 
     /// Notifies the losers of at most `limit` due conflicts. Returns how many it has looked at.
     pub(crate) fn notify_due(&mut self, own: &mut LocalState<'_>, limit: usize) -> usize {
         let mut count = 0_usize;
-        while count < limit && self.may_notify() {
+        while count < limit && self.may_notify(own.batch_max) {
             let claim_key = self.due.pop_first().expect("a conflict is due");
             if own.claim_index.is_won_by(&claim_key, own.me) {
                 self.notify(own, &claim_key);

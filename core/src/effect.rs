@@ -28,6 +28,9 @@ pub(crate) enum Effect {
     Starting { number: u64, rank_inputs: RankInputs },
     /// The process of a child is running.
     Running { number: u64 },
+    /// The process `number` of the child `key` has ended in a planned move. Its names and groups
+    /// wait for the next process, so the following [`Effect::Removed`] does not release them.
+    KeepNames { key: ChildKey, number: u64, generation: Generation },
     /// A process has stopped. The node releases the process's names, group memberships and pending
     /// requests.
     Removed { number: u64 },

@@ -4,14 +4,16 @@
 //! from all nodes, whereas this module tracks only local names. Registration is atomic on this
 //! node: the node handles no other `Input` between checking `ClaimIndex` and writing the entry.
 
+mod moves;
+
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-use crate::claims::ClaimIndex;
+use crate::claims::{ClaimIndex, Claimant};
 use crate::effect::Effect;
 use crate::types::limits::VALUE_BYTES_MAX;
-use crate::types::{Blob, Map, MemberId, Name, ProcessId, Scope, Set};
-use crate::wire::entry::{DeletionReason, Key, NameEntry, RankInputs};
+use crate::types::{Blob, ChildKey, Map, MemberId, Name, ProcessId, Scope, Set};
+use crate::wire::entry::{DeletionReason, KeptNameEntry, Key, NameEntry, RankInputs};
 use crate::wire::message::{ClaimKey, Operation, Refusal};
 
 /// The names and groups of this node's processes.
@@ -20,6 +22,10 @@ use crate::wire::message::{ClaimKey, Operation, Refusal};
 pub(crate) struct Registry {
     /// The processes are boxed, so that the map moves few bytes when it removes a process.
     processes: Map<u64, Box<LocalProcess>>,
+    /// The ended process of each moving child whose names and groups this node keeps.
+    kept: Map<ChildKey, (u64, KeptNameEntry)>,
+    /// The names and groups that members keep for each moving child, by member and journal key.
+    offers: Map<ChildKey, Map<(MemberId, Blob), KeptNameEntry>>,
 }
 
 #[derive(Clone, Debug)]
@@ -32,11 +38,45 @@ struct LocalProcess {
     has_started: bool,
     /// Whether the process was told to stop, because it lost a conflict.
     is_frozen: bool,
+    /// Whether the process has ended, and only holds its names and groups for its successor.
+    is_kept: bool,
+    /// The names that the process has inherited and has not registered again itself. `None` if it
+    /// has inherited neither a name nor a group.
+    inherited: Option<Set<(Scope, Name)>>,
     names: Set<(Scope, Name)>,
     groups: Set<(Scope, Name)>,
 }
 
 impl LocalProcess {
+    /// Iterates over the journal keys of the names and groups of the process.
+    fn keys(&self) -> impl Iterator<Item = Key> {
+        let number = self.rank_inputs.number;
+        let names = self.names.iter().map(|(scope, name)| Key::Name(*scope, name.clone()));
+        let groups = self.groups.iter();
+        names.chain(groups.map(move |(scope, group)| Key::Group(*scope, group.clone(), number)))
+    }
+
+    /// Gives the process a name that is free. A start hook runs again after a move, so the process
+    /// may also register an inherited name, once.
+    fn add_name(&mut self, claims: &ClaimIndex, name: (Scope, Name)) -> Result<(), Refusal> {
+        let is_inherited = self.inherited.as_mut().is_some_and(|names| names.remove(&name));
+        if is_inherited && self.names.contains(&name) {
+            return Ok(());
+        }
+        // The previous process holds an inherited name until this one runs.
+        let is_previous = |claimant: &Claimant| {
+            is_inherited && Some(claimant.rank.origin) == self.rank_inputs.origin
+        };
+        if let Some(holder) = claims.occupant(name.0, &name.1)
+            && !claims.claimants(&ClaimKey::Name(name.0, name.1.clone())).iter().all(is_previous)
+        {
+            return Err(Refusal::NameTaken { holder });
+        }
+        let is_new = self.names.insert(name);
+        assert!(is_new, "a free name has no holder");
+        Ok(())
+    }
+
     fn put_name(&self, scope: Scope, name: Name, value: Blob) -> Effect {
         let entry = NameEntry { rank_inputs: self.rank_inputs.clone(), value };
         Effect::put(&Key::Name(scope, name), &entry)
@@ -61,13 +101,17 @@ impl Registry {
             {
                 return Err(Refusal::NoProcess);
             }
+            // The next process may already have copied the entry, and would undo the change.
+            Operation::Unregister { number, .. }
+            | Operation::Update { number, .. }
+            | Operation::LeaveGroup { number, .. }
+                if self.is_kept(number) =>
+            {
+                return Err(Refusal::NoProcess);
+            }
             Operation::Register { scope, name, number, value } => {
                 let local = self.reachable(number).ok_or(Refusal::NoProcess)?;
-                if let Some(holder) = claims.occupant(scope, &name) {
-                    return Err(Refusal::NameTaken { holder });
-                }
-                let is_new = local.names.insert((scope, name.clone()));
-                assert!(is_new, "a free name has no holder");
+                local.add_name(claims, (scope, name.clone()))?;
                 local.put_name(scope, name, value)
             }
             Operation::Unregister { scope, name, number } => {
@@ -111,7 +155,12 @@ impl Registry {
     /// Returns the process `number`, unless it has ended or was told to stop. Only such a process
     /// can register names and join groups.
     fn reachable(&mut self, number: u64) -> Option<&mut LocalProcess> {
-        self.processes.get_mut(&number).map(Box::as_mut).filter(|local| !local.is_frozen)
+        let local = self.processes.get_mut(&number).map(Box::as_mut);
+        local.filter(|local| !local.is_frozen && !local.is_kept)
+    }
+
+    fn is_kept(&self, number: u64) -> bool {
+        self.processes.get(&number).is_some_and(|local| local.is_kept)
     }
 
     /// Adds the process of a child that is starting. The process can already register names and
@@ -129,6 +178,9 @@ impl Registry {
     }
 
     pub(crate) fn handle_ended(&mut self, number: u64, effects: &mut VecDeque<Effect>) {
+        if self.is_kept(number) {
+            return;
+        }
         let Some(local) = self.processes.remove(&number) else { return };
         let reason =
             if local.is_frozen { DeletionReason::LostConflict } else { DeletionReason::Ended };
@@ -159,7 +211,9 @@ impl Registry {
     }
 
     pub(crate) fn is_running(&self, number: u64) -> bool {
-        self.processes.get(&number).is_some_and(|local| local.has_started && !local.is_frozen)
+        self.processes
+            .get(&number)
+            .is_some_and(|local| local.has_started && !local.is_frozen && !local.is_kept)
     }
 
     pub(crate) fn unsupervised(&self) -> impl Iterator<Item = u64> {
@@ -168,12 +222,9 @@ impl Registry {
 
     /// Iterates over the journal keys of all names and group memberships, each with its process.
     pub(crate) fn keys(&self) -> impl Iterator<Item = (Key, u64)> {
-        self.processes.iter().flat_map(|(&number, local)| {
-            let names = local.names.iter().map(|(scope, name)| Key::Name(*scope, name.clone()));
-            let groups =
-                local.groups.iter().map(move |group| Key::Group(group.0, group.1.clone(), number));
-            names.chain(groups).map(move |key| (key, number))
-        })
+        self.processes
+            .iter()
+            .flat_map(|(&number, local)| local.keys().map(move |key| (key, number)))
     }
 
     /// Adds a process. If `rank_inputs.origin` is `None`, the process is unsupervised, and is
@@ -183,6 +234,8 @@ impl Registry {
             has_started: rank_inputs.origin.is_none(),
             rank_inputs,
             is_frozen: false,
+            is_kept: false,
+            inherited: None,
             names: Set::new(),
             groups: Set::new(),
         };

@@ -55,7 +55,8 @@ fn messages(protocol: u16) -> Vec<Message> {
     let b = NodeId::new("b").unwrap();
     let nodes = BTreeSet::from([a, b]);
     let voter_set = VoterSet { epoch: 2, nodes: nodes.clone(), lineage: vec![9] };
-    let shared_settings = SharedSettings { voter_set: Some(voter_set.clone()), digest: 300 };
+    let modes = vec![(Scope::named("shop"), ordu_core::Mode::Exclusive)];
+    let shared_settings = SharedSettings { voter_set: Some(voter_set.clone()), digest: 300, modes };
     let ballot = Ballot { round: 3, proposer: key };
     let accepted = Some(Accepted { ballot, nodes: nodes.clone() });
     let link = Link::Refused;

@@ -22,7 +22,7 @@ pub(crate) fn all(actor: &Actor) -> TokenStream {
     let callable = || methods(actor).chain(jobs(actor));
     let messages = callable().map(|method| message(actor, method));
     let calls = callable()
-        .filter(|method| method.role != Role::Receive)
+        .filter(|method| method.role.name().is_some())
         .map(|method| handle_method(actor, method));
     quote! {
         #handle_type
@@ -44,7 +44,7 @@ pub(crate) fn all(actor: &Actor) -> TokenStream {
 
 fn methods(actor: &Actor) -> impl Iterator<Item = &Function> {
     actor.functions.iter().filter(|function| {
-        matches!(function.role, Role::Method(_) | Role::Reply(_) | Role::Receive)
+        matches!(function.role, Role::Method(_) | Role::Reply(_) | Role::Receive | Role::Gap)
     })
 }
 
@@ -262,7 +262,12 @@ fn hook(actor: &Actor, function: &Function) -> Option<TokenStream> {
             }
         },
         Role::Inspect => quote!(fn inspect(&self) -> Option<String> { #call }),
-        Role::Method(_) | Role::Merge | Role::Receive | Role::Reply(_) | Role::Job(_) => {
+        Role::Method(_)
+        | Role::Merge
+        | Role::Receive
+        | Role::Gap
+        | Role::Reply(_)
+        | Role::Job(_) => {
             return None;
         }
     })
@@ -321,7 +326,8 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
 fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
     let ty = &actor.ty;
     let message = message_name(method);
-    let name = method.role.name().unwrap_or_default();
+    let name =
+        if method.role == Role::Gap { "#gap" } else { method.role.name().unwrap_or_default() };
     let (given, reply) = split_parameters(method);
     let arguments = given.iter().map(|Parameter { name, .. }| quote!(self.#name));
     if let Role::Job(_) = method.role {

@@ -85,6 +85,7 @@ pub(crate) enum Role {
     Merge,
     Inspect,
     Receive,
+    Gap,
     /// These two contain the name in the store.
     Reply(String),
     Job(String),
@@ -95,9 +96,13 @@ impl Role {
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Self::Method(name) | Self::Reply(name) | Self::Job(name) => Some(name),
-            Self::New | Self::Start | Self::Stop | Self::Merge | Self::Inspect | Self::Receive => {
-                None
-            }
+            Self::New
+            | Self::Start
+            | Self::Stop
+            | Self::Merge
+            | Self::Inspect
+            | Self::Receive
+            | Self::Gap => None,
         }
     }
 }
@@ -182,7 +187,9 @@ fn check_role(flavor: Flavor, role: &Role, name: &Ident) -> Result<()> {
         Role::New => "an entity begins with its `Default` value; set it up in a method instead",
         Role::Merge => "an entity has one history, and never merges; remove this hook",
         Role::Inspect => "the console shows the stored state of an entity; remove this hook",
-        Role::Receive => "an entity joins no group; let a process receive the value, and call it",
+        Role::Receive | Role::Gap => {
+            "an entity joins no group; let a process receive the value, and call it"
+        }
         Role::Method(_) | Role::Start | Role::Stop | Role::Reply(_) | Role::Job(_) => return Ok(()),
     };
     refuse(name, advice)
@@ -237,6 +244,7 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
                 "merge" => Role::Merge,
                 "inspect" => Role::Inspect,
                 "receive" => Role::Receive,
+                "gap" => Role::Gap,
                 "reply" => Role::Reply(own_name.clone()),
                 "job" => Role::Job(own_name.clone()),
                 "name" => Role::Method(meta.value()?.parse::<LitStr>()?.value()),
@@ -246,7 +254,8 @@ fn role(flavor: Flavor, item: &ImplItemFn) -> Result<Option<Role>> {
                     );
                 }
                 _ => {
-                    let advice = "use `start`, `stop`, `merge`, `inspect`, `receive` or `name`";
+                    let advice =
+                        "use `start`, `stop`, `merge`, `inspect`, `receive`, `gap` or `name`";
                     return Err(meta.error(advice));
                 }
             };
@@ -362,7 +371,7 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
             (count == 0, "(&mut self, cx: &mut Turn<Self>)")
         }
         Role::New => (count <= 1, "(args: Args) -> Self"),
-        Role::Start => (count == 0, "(&mut self, cx: &mut Context<Self>)"),
+        Role::Start | Role::Gap => (count == 0, "(&mut self, cx: &mut Context<Self>)"),
         Role::Stop => (count <= 1, "(&mut self, reason: StopReason, cx: &mut Context<Self>)"),
         Role::Merge => (count == 1 && is_plain, "(&mut self, other: Self)"),
         Role::Inspect => (count == 0 && is_plain, "(&self) -> Option<String>"),

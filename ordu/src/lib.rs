@@ -429,6 +429,7 @@ pub use ordu_macros::entity;
 /// | `#[ordu(start)] fn(&mut self)` | At [each start](Process::start), also after a move. |
 /// | `#[ordu(stop)] fn(&mut self, reason)` | When the process is [told to stop](Process::stop). |
 /// | `#[ordu(receive)] fn(&mut self, value)` | For each value that its [`Groups`] publish. |
+/// | `#[ordu(gap)] fn(&mut self)` | When it may have missed such values, as in a move. |
 /// | `#[ordu(merge)] fn(&mut self, other: Self)` | When the process has won a conflict. |
 /// | `#[ordu(inspect)] fn(&self) -> Option<String>` | For [operators](Process::inspect). |
 ///

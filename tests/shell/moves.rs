@@ -25,8 +25,10 @@ impl Document {
         self.0.len()
     }
 
-    async fn hang(&self) {
-        std::future::pending::<()>().await;
+    /// Outlasts a leave, and then panics.
+    async fn hang(&self, cx: &mut Context<Self>) {
+        cx.sleep(Duration::from_secs(60)).await;
+        std::panic::resume_unwind(Box::new("the method has failed"));
     }
 }
 

@@ -48,7 +48,11 @@ impl Deployment {
         let cluster = converged(log, Medium::Mem, 3, describe).await;
         for number in 0..CHILDREN {
             let supervisor = cluster.node(N1).supervisor("default");
-            let child = supervisor.ensure::<Counter>(counter_name(number), ()).budget(budget).await;
+            let child = supervisor.ensure::<Counter>(counter_name(number), ());
+            let child = match budget {
+                Some(budget) => child.budget(budget).await,
+                None => child.await,
+            };
             assert_eq!(child.expect("the child starts").add(1_000).await, Ok(1_000));
         }
         Self { cluster, is_bad }

@@ -2,6 +2,7 @@
 
 use alloc::borrow::ToOwned as _;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -148,8 +149,11 @@ pub struct Config {
     /// stored voter set is newer than `voters`, the node uses the stored set.
     pub voter_store: VoterStore,
     /// How each supervisor behaves when the network splits. Default: each side of the split runs
-    /// all children. Two nodes reject each other if their `modes` differ.
+    /// all children. Nodes may list different supervisors, but reject each other if they list the
+    /// same one with different modes. Maximum: 1,024 supervisors.
     pub modes: BTreeMap<Scope, Mode>,
+    /// The names of the supervisors in `modes`, for error messages. A [`Scope`] is only a hash.
+    pub supervisor_names: BTreeMap<Scope, String>,
     /// Not a part of the stable API.
     #[doc(hidden)]
     pub tuning: Tuning,
@@ -173,6 +177,9 @@ pub struct Tuning {
     /// About how many rows of its table of members a node sends with each heartbeat, to all peers
     /// together. With the default, clusters of up to 11 nodes always send the whole table.
     pub heartbeat_rows: usize,
+    /// Lowers the bounds that only split work into batches, such as the steps of one input. With a
+    /// value like 2, a small simulated cluster takes the paths of a huge one.
+    pub batch_max: usize,
 }
 
 impl Default for Tuning {
@@ -184,6 +191,7 @@ impl Default for Tuning {
             starts_at_once: 1_000,
             delta_entries_max: DELTA_ENTRIES_MAX,
             heartbeat_rows: 128,
+            batch_max: usize::MAX,
         }
     }
 }
@@ -223,6 +231,7 @@ impl Config {
             voters: None,
             voter_store: VoterStore::Absent,
             modes: BTreeMap::new(),
+            supervisor_names: BTreeMap::new(),
             tuning: Tuning::default(),
         }
     }
@@ -244,6 +253,7 @@ impl Config {
             ("digest_interval", ms(self.tuning.digest_interval), usize::MAX),
             ("min_backoff", ms(self.min_backoff), usize::MAX),
             ("starts_at_once", self.tuning.starts_at_once, usize::MAX),
+            ("batch_max", self.tuning.batch_max, usize::MAX),
             ("max_concurrent_moves", self.max_concurrent_moves, usize::MAX),
             ("min_members", self.min_members.max(1), MEMBERS_MAX),
             ("members", self.members.as_ref().map_or(1, |listed| listed.len().max(1)), MEMBERS_MAX),
@@ -252,6 +262,7 @@ impl Config {
             ("max_journal_bytes", self.max_journal_bytes, JOURNAL_BYTES_MAX),
             ("max_all_journals_bytes", self.max_all_journals_bytes, usize::MAX),
             ("kinds", self.kinds.len().max(self.versions.len()).max(1), KINDS_MAX),
+            ("modes", self.modes.len().max(1), KINDS_MAX),
             ("strategies", self.strategies.names().count().max(1), STRATEGIES_MAX),
             ("metadata keys", metadata_keys.unwrap_or(1), METADATA_ENTRIES_MAX),
             ("metadata value", metadata_bytes.unwrap_or(1), VALUE_BYTES_MAX),
@@ -330,13 +341,30 @@ impl Config {
         self.modes.get(&scope).is_some_and(|mode| mode.is_exclusive())
     }
 
-    /// Returns the settings that must be the same on all nodes for leases to be safe.
+    /// Returns the settings on which this node and its peers must not disagree.
     pub(crate) fn shared_settings(&self) -> SharedSettings {
         let voters = self.voters.as_ref();
         let times = voters.map(|voters| (voters.lease, voters.rate_error_ppm));
         let modes = self.modes.iter().filter(|(_, mode)| **mode != Mode::default());
-        let digest = hash64(&codec::encode(&(times, modes.collect::<Vec<_>>())));
-        SharedSettings { voter_set: voters.map(VoterSet::of), digest }
+        SharedSettings {
+            voter_set: voters.map(VoterSet::of),
+            digest: hash64(&codec::encode(&times)),
+            modes: modes.map(|(scope, mode)| (*scope, *mode)).collect(),
+        }
+    }
+
+    /// Returns the mode of the supervisor `scope`, unless it is the default.
+    pub(crate) fn declared_mode(&self, scope: Scope) -> Option<Mode> {
+        self.modes.get(&scope).copied().filter(|mode| *mode != Mode::default())
+    }
+
+    /// Says how this node declares the supervisor `scope`, for an error message.
+    pub(crate) fn describe_mode(&self, scope: Scope) -> String {
+        let mode = self.declared_mode(scope).unwrap_or_default();
+        match self.supervisor_names.get(&scope) {
+            Some(name) => format!("this node declares supervisor {name:?} as {mode:?}"),
+            None => format!("this node declares supervisor {scope:?} as {mode:?}"),
+        }
     }
 
     pub(crate) fn delta_limits(&self) -> DeltaLimits {
@@ -593,7 +621,7 @@ mod tests {
             let mut config = Config::new(id(0), address(0));
             config.voters = Some(voters.clone());
             config.modes.insert(Scope::named("shop"), *mode);
-            config.shared_settings().digest.to_be_bytes().to_vec()
+            codec::encode(&config.shared_settings())
         });
         samples.assert_golden("protocol-1/settings.txt");
     }

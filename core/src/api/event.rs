@@ -258,7 +258,8 @@ pub enum StateLoss {
     #[error("no other member can run the child")]
     NoEligibleMember,
     /// The node is leaving, and has made no progress for nine tenths of the timeout of the leave.
-    #[error("no member started the child from the state in time")]
+    /// Either the process was still working and was cut off, or no member fetched its state.
+    #[error("the leave timed out before the child had finished its work and moved")]
     TimedOut,
 }
 

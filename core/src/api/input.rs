@@ -305,6 +305,23 @@ pub enum Command {
         /// The name and the address of each node. If a name repeats, its last address counts.
         nodes: Vec<(NodeId, Address)>,
     },
+    /// Replace the arguments of an existing child, from its next start. The running process is not
+    /// affected. The node replies once all members that are up have the new arguments.
+    ReplaceArgs {
+        /// The supervisor of the child.
+        scope: Scope,
+        /// The id that the start of the child returned.
+        child: ChildId,
+        /// The kind that the arguments are meant for. A child of another kind is not found.
+        kind: String,
+        /// The encoded arguments.
+        args: Blob,
+    },
+    /// Wait until other members hold everything that this node has written so far.
+    Replicate {
+        /// How many members must hold the writes before the node replies.
+        replicas: Replicas,
+    },
 }
 
 /// How many members must store a change before the node replies.
@@ -357,7 +374,8 @@ pub enum ProcessEvent {
     /// The child's start function declined to start a process. The child ends and is not restarted,
     /// even if it is [permanent](crate::Restart::Permanent).
     Ignored,
-    /// The process ended without a request to stop.
+    /// The process ended by itself, and not because it was told to stop. Report this also for a
+    /// task that runs to its end during a planned move, so that the next node does not repeat it.
     Exited {
         /// The error; `None` if the process ended normally.
         failure: Option<String>,

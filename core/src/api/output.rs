@@ -52,15 +52,20 @@ pub enum Output {
     },
     /// Start a process.
     Start(Start),
-    /// Tell a process to stop for `reason`. If the process still runs after `grace`, stop it by
-    /// force.
+    /// Tell a process to stop for `reason`. A second `Stop` for the same process can set or shorten
+    /// its grace period.
+    ///
+    /// A process may postpone a planned move and keep serving. The node repeats the `Stop` when the
+    /// move becomes urgent, and the process must then take no new work.
     Stop {
         /// Local id of the process.
         number: u64,
         /// Why the process must stop.
         reason: StopReason,
-        /// How long the process may take to stop by itself.
-        grace: Duration,
+        /// How long the process may take to stop by itself, before it must be stopped by force.
+        /// `None` in a [planned move](StopReason::is_planned_move), which lets the process finish
+        /// its current work however long that takes.
+        grace: Option<Duration>,
     },
     /// Extend the leases of all processes on this node, except the processes listed in `except`. A
     /// lease that has already expired is not extended.
@@ -120,9 +125,9 @@ pub enum StopReason {
     Terminated,
     /// The node leaves the cluster. The child continues on another node, with its state.
     Leaving,
-    /// The child restarts, because a user requested it or its specification was replaced.
+    /// The child restarts, because a user requested it.
     Restarting,
-    /// Rebalancing moves the child and its state to another node.
+    /// Rebalancing, a drain or a rollout moves the child and its state to another node.
     Moving,
     /// A child of this process has failed too often and is no longer restarted. The failure
     /// [escalates](crate::ChildSpec::escalates), so this process fails too.
@@ -141,6 +146,11 @@ pub enum StopReason {
 }
 
 impl StopReason {
+    /// Returns whether the process stops only so that its child can continue on another node.
+    pub const fn is_planned_move(&self) -> bool {
+        matches!(self, Self::Leaving | Self::Moving)
+    }
+
     /// Returns whether the stopping process receives no further messages. This is the case if the
     /// process may have lost its child or one of its names to another process.
     pub const fn rejects_messages(&self) -> bool {
@@ -184,6 +194,8 @@ pub enum Reply {
     /// [`Command::JoinGroup`](crate::Command::JoinGroup),
     /// [`Command::LeaveGroup`](crate::Command::LeaveGroup),
     /// [`Command::WriteMeta`](crate::Command::WriteMeta),
+    /// [`Command::ReplaceArgs`](crate::Command::ReplaceArgs),
+    /// [`Command::Replicate`](crate::Command::Replicate),
     /// [`Command::SetCordon`](crate::Command::SetCordon),
     /// [`Command::SetRollout`](crate::Command::SetRollout) and
     /// [`Command::SetMembers`](crate::Command::SetMembers).
@@ -237,6 +249,9 @@ pub struct StartedChild {
     pub replicated: bool,
     /// Whether another request has created the child. `false` if this request has created it.
     pub found: bool,
+    /// Whether the child already existed with arguments whose bytes differ from the requested ones.
+    /// It keeps its own until [`Command::ReplaceArgs`](crate::Command::ReplaceArgs).
+    pub has_other_args: bool,
     /// A token for `Command::CatchUp`. With it, another node can wait until it has learned that the
     /// child runs.
     pub token: CausalToken,

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::FencingToken;
+use crate::spec::{FencingToken, Restart};
 use crate::types::{Blob, ChildId, Generation, Scope, Stamp, Time};
 
 /// A process to start.
@@ -33,6 +33,11 @@ pub struct Start {
     pub state: Option<Blob>,
     /// How long the start function may take.
     pub timeout: Duration,
+    /// The restart policy of the child. A child that is not permanent can finish.
+    pub restart: Restart,
+    /// The grace period of the child. In a planned move, a shell can use it to limit the cleanup
+    /// that follows the last piece of work.
+    pub grace: Duration,
     /// The lease on the child; `None` if the process needs none.
     pub lease: Option<Lease>,
 }

@@ -182,14 +182,17 @@ pub enum Output<T> {
     /// Answer with [`ProcessEvent::Stopped`] and the final state. If its lease has expired, the
     /// process ends at once instead, and its state is lost.
     ///
-    /// A second `Stop` can follow before the answer. It can only shorten the grace.
+    /// Further `Stop`s can follow before the answer. They can only set or shorten the grace.
     Stop {
         /// The local id of the process.
         number: u64,
         /// Why it stops.
         reason: StopReason,
         /// How long it may take. Then end it by force, and report its state as lost.
-        grace: Duration,
+        /// `None` in a planned move: let the process finish its work, however long that takes. If
+        /// a transient or temporary child runs to its end meanwhile, answer with
+        /// [`ProcessEvent::Exited`], so that the next node does not repeat it.
+        grace: Option<Duration>,
     },
     /// Store a record in place of the previous one. Answer with [`Input::Persisted`]. Only a node
     /// with a [`Config::voter_store`](crate::Config::voter_store) has this output, and its next

@@ -387,7 +387,7 @@ impl<T> Driver<T> {
                 }
                 Awaited::Start(number) => {
                     self.processes.time_out(number);
-                    self.stop_process(number, StopReason::Restarting, Duration::ZERO);
+                    self.stop_process(number, StopReason::Restarting, Some(Duration::ZERO));
                 }
                 // The work may still be in progress, so no guess of its result is safe.
                 Awaited::Disconnect(_)
@@ -557,10 +557,12 @@ impl<T> Driver<T> {
         }
     }
 
-    fn stop_process(&mut self, number: u64, reason: StopReason, grace: Duration) {
+    fn stop_process(&mut self, number: u64, reason: StopReason, grace: Option<Duration>) {
         if self.processes.stop(number) {
             self.unanswered.handle_answer(&Awaited::Start(number));
-            self.expect(Awaited::Stop(number), grace);
+            if let Some(grace) = grace {
+                self.expect(Awaited::Stop(number), grace);
+            }
             self.outputs.push_back(Output::Stop { number, reason, grace });
         }
     }
@@ -569,7 +571,7 @@ impl<T> Driver<T> {
         self.phase = Phase::Stopped;
         for number in self.processes.numbers() {
             while self.end_merge(number, false) {}
-            self.stop_process(number, StopReason::NodeDown, EXIT_GRACE);
+            self.stop_process(number, StopReason::NodeDown, Some(EXIT_GRACE));
         }
         self.sessions.close_all(self.now);
         self.settle();

@@ -4,6 +4,7 @@
 use alloc::vec::Vec;
 
 use crate::api::{Event, ProcessEvent, Start, StateLoss};
+use crate::spec::Restart;
 use crate::types::{ChildId, Map, Set, Time};
 
 /// The processes from their start until the shell reports their end.
@@ -19,6 +20,8 @@ struct Process {
     /// `None` for an unsupervised process.
     child: Option<ChildId>,
     phase: Phase,
+    /// Whether the process runs a child that can end by itself.
+    can_finish: bool,
     /// The number of merges without an answer.
     merges: usize,
 }
@@ -34,13 +37,16 @@ enum Phase {
 
 impl Processes {
     pub(super) fn start(&mut self, start: &Start) {
-        let process = Process { child: Some(start.child), phase: Phase::Starting, merges: 0 };
+        let can_finish = start.restart != Restart::Permanent;
+        let process =
+            Process { child: Some(start.child), phase: Phase::Starting, can_finish, merges: 0 };
         self.processes.insert(start.number, process);
         self.leases.set(start.number, start.lease.map(|lease| lease.until));
     }
 
     pub(super) fn spawn(&mut self, number: u64) {
-        self.processes.insert(number, Process { child: None, phase: Phase::Running, merges: 0 });
+        let process = Process { child: None, phase: Phase::Running, can_finish: false, merges: 0 };
+        self.processes.insert(number, process);
     }
 
     pub(super) fn numbers(&self) -> Vec<u64> {
@@ -100,6 +106,7 @@ impl Processes {
     pub(super) fn handle(&mut self, number: u64, event: ProcessEvent) -> Option<ProcessEvent> {
         let process = self.processes.get_mut(&number)?;
         let phase = process.phase;
+        let can_finish = process.can_finish;
         if event == ProcessEvent::Started {
             if phase != Phase::Starting {
                 return None;
@@ -114,7 +121,7 @@ impl Processes {
                 ProcessEvent::StartFailed { reason: "the start has timed out".into() }
             }
             // Another process may wait for the state, and an exit brings none.
-            (Phase::Stopping, ProcessEvent::Exited { .. }) => {
+            (Phase::Stopping, ProcessEvent::Exited { .. }) if !can_finish => {
                 ProcessEvent::Stopped { state: None, is_state_lost: true }
             }
             // The node would ignore this report, and the child would never run again.

@@ -8,7 +8,7 @@ use crate::api::Config;
 use crate::quorum::SharedSettings;
 use crate::ring::Ring;
 use crate::spec::VoterSet;
-use crate::types::{Incarnation, NodeId, Time, WallTime};
+use crate::types::{Incarnation, Map, NodeId, Scope, Time, WallTime};
 use crate::wire::ProtocolRange;
 use crate::wire::message::Hello;
 
@@ -18,6 +18,8 @@ pub(super) struct Greeter {
     /// The name of the rule that resolves conflicts.
     rule: String,
     shared_settings: SharedSettings,
+    /// The result of [`Config::describe_mode`] for each declared supervisor.
+    declarations: Map<Scope, String>,
     clock_tolerance: Duration,
     /// The last reading of the wall clock, with the monotonic time at which it was taken.
     wall: Option<(Time, WallTime)>,
@@ -27,7 +29,9 @@ impl Greeter {
     pub(super) fn new(config: &Config, rule: &str) -> Self {
         let shared_settings = config.shared_settings();
         let clock_tolerance = config.clock_tolerance;
-        Self { rule: rule.into(), shared_settings, clock_tolerance, wall: None }
+        let scopes = config.modes.keys();
+        let declarations = scopes.map(|&scope| (scope, config.describe_mode(scope))).collect();
+        Self { rule: rule.into(), shared_settings, declarations, clock_tolerance, wall: None }
     }
 
     pub(super) fn set_wall(&mut self, now: Time, wall: WallTime) {
@@ -60,10 +64,13 @@ impl Greeter {
             format!("uses conflict rule {}, and this node {}", hello.rule, self.rule)
         } else if hello.ring != Ring::VERSION {
             format!("uses ring version {}, and this node {}", hello.ring, Ring::VERSION)
-        } else if !self.shared_settings.agree(&hello.shared_settings) {
+        } else if let Some((scope, mode)) = self.shared_settings.other_mode(&hello.shared_settings)
+        {
+            format!("has the mode {mode:?} where {}", self.declarations[&scope])
+        } else if !self.shared_settings.agree_on_voters(&hello.shared_settings) {
             let theirs = &hello.shared_settings;
             let ours = &self.shared_settings;
-            format!("has other voters or modes than this node: {theirs:?} instead of {ours:?}")
+            format!("has other voters or leases than this node: {theirs:?} instead of {ours:?}")
         } else {
             return Ok(());
         };

@@ -17,6 +17,7 @@ use crate::node::waits::Wait;
 use crate::placement::Cordon;
 use crate::resolution::Precedence;
 use crate::spec::{ChildSpec, VoterChange};
+use crate::supervisor::Creation;
 use crate::types::limits::{MEMBERS_MAX, METADATA_ENTRIES_MAX, SPEC_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Address, Blob, ChildKey, Map, MemberId, Name, NodeId, ProcessId, Scope};
 use crate::wire::entry::{Entry as _, EvictionEntry, Key, Presence, SharedKey};
@@ -28,6 +29,8 @@ pub(super) enum Order {
     Wait(Wait),
     Start(Scope, ChildSpec),
     Terminate(ChildKey),
+    /// Write the next revision of this specification, with these arguments.
+    ReplaceArgs(ChildKey, Creation, Blob),
     /// Restart a child on the member that runs it.
     Restart(ChildKey, MemberId),
     Spawn(Precedence),
@@ -89,6 +92,10 @@ impl Admission<'_> {
             Command::Restart { scope, child } => {
                 admit(active, self.restart((scope, child)), Reply::Restart)
             }
+            Command::ReplaceArgs { scope, child, kind, args } => {
+                write(active, self.replace_args((scope, child), &kind, args))
+            }
+            Command::Replicate { replicas } => write(ready, Ok(Order::Write(None, replicas))),
             Command::Release { scope, child } => {
                 admit(active, self.release((scope, child)), Reply::Release)
             }
@@ -170,6 +177,20 @@ impl Admission<'_> {
             return Err(ChildError::Unreachable { child });
         }
         Ok(Order::Restart(key, member_id))
+    }
+
+    fn replace_args(&self, key: ChildKey, kind: &str, args: Blob) -> WriteOrder {
+        let current = self.0.active_child(key).and_then(|child| child.generations.current());
+        let current = current.filter(|current| current.settings().kind == kind);
+        let current = current.ok_or(WriteError::NotFound)?;
+        if current.args() == args {
+            // This may be the retry of a request that timed out before its write had spread.
+            return Ok(Order::Write(None, Replicas::Up));
+        }
+        let spec = ChildSpec { args, ..current.spec() };
+        RequestError::check_size("specification", codec::encode(&spec).len(), SPEC_BYTES_MAX)?;
+        self.0.check_own_room()?;
+        Ok(Order::ReplaceArgs(key, current.clone(), spec.args))
     }
 
     fn release(&self, key: ChildKey) -> Result<Order, ChildError> {

@@ -24,7 +24,7 @@ use crate::crdt::{Dot, Version, Write};
 use crate::effect::Effect;
 use crate::node::cluster::{Cluster, entry_bytes};
 use crate::ring::Ring;
-use crate::supervisor::{Child, End};
+use crate::supervisor::{Child, Creation, End};
 use crate::types::{Blob, Map, MemberId, NodeId, PeerTimeout, Set, Time};
 use crate::wire::entry::{Entry as _, Key, SharedKey};
 
@@ -286,10 +286,10 @@ fn is_held(
     let Some(key) = Key::decode(key) else { return true };
     if let Key::Spec(scope, child, generation) = key {
         cluster.children.child(&(scope, child)).is_none_or(|Child { generations, .. }| {
+            let copies = || generations.active().filter(|copy| copy.generation() == generation);
+            let own = copies().find(|copy| copy.journal() == writer).map(Creation::revision);
             !generations.is_active(generation)
-                || generations.active().any(|creation| {
-                    creation.generation() == generation && is_up(creation.journal())
-                })
+                || copies().any(|copy| is_up(copy.journal()) && own <= Some(copy.revision()))
         })
     } else if let Key::Ended(scope, child, generation) = key {
         let is_kept = |end: &End| end.covers(generation) && end.journals().iter().any(is_up);

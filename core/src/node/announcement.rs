@@ -84,6 +84,7 @@ impl Announcement {
             weight: config.weight,
             can_lease: self.can_lease,
             fitness: fitness.collect(),
+            settings: config.shared_settings(),
         }
     }
 }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::api::{ChildError, EvictError, Replicas, Reply, StartChildError, StartedChild};
 use crate::crdt::{CausalToken, Version};
 use crate::node::cluster::Cluster;
-use crate::spec::Outcome;
+use crate::spec::{ChildSpec, Outcome};
 use crate::supervisor::{Child, Creation};
 use crate::types::{ChildKey, Generation, MemberId, ProcessId};
 use crate::wire::entry::{EndedEntry, Key};
@@ -58,8 +58,15 @@ impl Answers<'_> {
             let entries = [Key::Ended(key.0, key.1, end.generation())];
             let token = self.token_of(key, entries.into_iter(), end.journals().iter());
             let replicated = !self.0.is_own(&process);
-            let started =
-                StartedChild { child: key.1, generation, process, replicated, found: false, token };
+            let started = StartedChild {
+                child: key.1,
+                generation,
+                process,
+                replicated,
+                found: false,
+                has_other_args: false,
+                token,
+            };
             return reply.filter(Result::is_ok).or(Some(Ok(started)));
         }
         let error = if let Outcome::StartFailed { reason } = outcome {
@@ -70,6 +77,15 @@ impl Answers<'_> {
             StartChildError::Ended { outcome }
         };
         reply.or(Some(Err(error)))
+    }
+
+    /// Returns the reply to a request for `spec` that has found an existing child, or `None` until
+    /// that child runs.
+    pub(super) fn found_reply(&self, key: ChildKey, spec: &ChildSpec) -> Option<StartResult> {
+        let reply = self.start_reply(key, &spec.kind, None, false)?;
+        let has_other_args =
+            self.0.children.child(&key)?.generations.current()?.args() != spec.args;
+        Some(reply.map(|started| StartedChild { has_other_args, ..started }))
     }
 
     /// Returns an error if `child` has failed too often to restart, if its placement strategy
@@ -109,6 +125,9 @@ impl Answers<'_> {
             let expected = expected.into();
             return Some(Err(StartChildError::OtherKind { child: key.1, kind, expected }));
         }
+        if self.0.config.declared_mode(key.0).is_some_and(|mode| mode != current.mode()) {
+            return Some(Err(StartChildError::OtherMode { child: key.1, mode: current.mode() }));
+        }
         // A process that has exited may be older than a request that has only found the child.
         let rule = &self.0.config.rule;
         let started = if own.is_some() { child.last_start(rule) } else { child.run(rule) };
@@ -143,7 +162,15 @@ impl Answers<'_> {
             self.0.me.into_iter().chain(holder.filter(|_| found)).chain([&process.member_id]);
         let specs = own.filter(|_| found).into_iter().chain([generation]).map(spec);
         let token = self.token_of(key, specs, journals);
-        Some(Ok(StartedChild { child: key.1, generation, process, replicated, found, token }))
+        Some(Ok(StartedChild {
+            child: key.1,
+            generation,
+            process,
+            replicated,
+            found,
+            has_other_args: false,
+            token,
+        }))
     }
 
     /// Returns the reply to a restart request for the child `key`, or `None` if no new process

@@ -104,6 +104,7 @@ impl Audit<'_> {
                     }
                     Key::Member
                     | Key::LostStates
+                    | Key::KeptName(..)
                     | Key::Name(..)
                     | Key::Merged(..)
                     | Key::Group(..)
@@ -245,8 +246,7 @@ mod tests {
         finds("match the local processes: Name", |node, _| node.registry = Registry::default());
         finds("of child", |node, me| {
             let generation = ((scope(), ChildId::from_bytes([1; 16])), Generation::default());
-            let entry =
-                SpecEntry { spec: ChildSpec::new("ok", ""), parent_generation: None }.encode();
+            let entry = SpecEntry::new(ChildSpec::new("ok", "")).encode();
             node.children.set_spec(&node.config.rule, me, me, generation, Some(&entry));
         });
     }

@@ -11,7 +11,6 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::crdt::Change;
-use crate::node::STEPS_MAX;
 use crate::replication::ReplicationOutput;
 use crate::types::{Blob, MemberId};
 use crate::wire::entry::Key;
@@ -38,10 +37,11 @@ impl Backlog {
         &mut self,
         mut output: ReplicationOutput,
         me: Option<&MemberId>,
+        steps_max: usize,
     ) -> Option<ReplicationOutput> {
         let waits = match &output {
             ReplicationOutput::Changed { member_id, changes } => {
-                me != Some(member_id) && (!self.is_empty() || STEPS_MAX < changes.len())
+                me != Some(member_id) && (!self.is_empty() || steps_max < changes.len())
             }
             ReplicationOutput::Send { message: Message::Delta(_), .. }
             | ReplicationOutput::Appeared { .. }

@@ -8,6 +8,7 @@ use crate::membership::Membership;
 use crate::node::view::{View, decode};
 use crate::placement::Cordon;
 use crate::placement::candidates::CandidateSet;
+use crate::processes::Registry;
 use crate::quorum::Quorums;
 use crate::replication::Replication;
 use crate::replication::shared_entries::SharedEntries;
@@ -33,6 +34,7 @@ pub(super) struct Cluster<'a> {
     pub(super) children: &'a Children,
     pub(super) quorums: &'a Quorums,
     pub(super) supervisor: &'a Supervisor,
+    pub(super) registry: &'a Registry,
 }
 
 /// Returns the [`Cluster`] of a node. Unlike a method, it borrows only the fields that it reads, so
@@ -53,6 +55,7 @@ macro_rules! cluster {
             children: &$node.children,
             quorums: &$node.quorums,
             supervisor: &$node.supervisor,
+            registry: &$node.registry,
         }
     };
 }

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use crate::api::StartChildError;
 use crate::node::cluster::Cluster;
+use crate::node::modes::mode_of_new_child;
 use crate::spec::ChildSpec;
 use crate::supervisor::Creation;
 use crate::types::{ChildId, ChildKey, Generation, HybridClock, MemberId, Scope};
@@ -52,7 +53,9 @@ impl Creator {
         let unnamed = || ChildId::of(me, self.created, generation.stamp());
         let key = (scope, spec.name.as_ref().map_or_else(unnamed, ChildId::of_name));
         let ends = ends_to_repeat(cluster, me, key);
-        Ok(NewGeneration { key, generation, entry: SpecEntry { spec, parent_generation }, ends })
+        let mode = mode_of_new_child(cluster, scope);
+        let entry = SpecEntry { parent_generation, mode, ..SpecEntry::new(spec) };
+        Ok(NewGeneration { key, generation, entry, ends })
     }
 }
 

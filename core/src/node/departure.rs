@@ -8,7 +8,7 @@ use crate::node::cluster::Cluster;
 use crate::node::leasing::Leasing;
 use crate::node::requests::Requests;
 use crate::node::waits::Wait;
-use crate::types::{MemberId, NodeId, Time};
+use crate::types::{ChildKey, MemberId, NodeId, Time};
 use crate::wire::entry::{Key, Presence};
 
 #[derive(Debug, Default)]
@@ -76,11 +76,13 @@ impl Departure {
         let may_be_relieved = || 2 < leasing.voters_up(cluster).1 && !timer.is_overdue(cluster.now);
         cluster.presence == Presence::Leaving
             && self.remaining_children(cluster) == 0
+            && (awaited_names(cluster).next().is_none() || timer.is_overdue(cluster.now))
             && !(may_be_relieved() && leasing.is_needed_as_voter(cluster, &self.unaware(cluster)))
     }
 
     pub(super) fn loss(&self, cluster: &Cluster<'_>) -> Option<LeaveError> {
-        match cluster.supervisor.runs().kept().lost_on_leave() {
+        let lost_states = cluster.supervisor.runs().kept().lost_on_leave();
+        match lost_states.max(awaited_names(cluster).count()) {
             0 => self.has_ended_leases.then_some(LeaveError::LeasesExpire),
             children => Some(LeaveError::StateLost { children }),
         }
@@ -146,6 +148,17 @@ impl Departure {
         let error = LeaveError::TimedOut { remaining, unaware, unshared };
         Reply::Leave(if is_complete { self.loss(cluster).map_or(Ok(()), Err) } else { Err(error) })
     }
+}
+
+/// Iterates over the children that another member is about to start, and that still need their
+/// names and groups from this node.
+fn awaited_names<'a>(cluster: &Cluster<'a>) -> impl Iterator<Item = &'a ChildKey> {
+    cluster.registry.moving_children().filter(|key| {
+        let child = cluster.active_child(**key);
+        child.is_some_and(|child| {
+            child.is_claimed() || child.owner(key.1, cluster.candidates).is_some()
+        })
+    })
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@
 //!    input takes at most `STEPS_MAX` steps.
 //! 8. At the end of an input: configured values, `FOLLOW_UPS`, and requests with outdated replies.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -29,7 +29,7 @@ use core::mem;
 use core::time::Duration;
 
 use crate::api::{
-    Event, ExitReason, Output, Reply, RequestError, StateLoss, StopReason, ViewChange,
+    Event, ExitReason, NameConflict, Output, Reply, RequestError, StateLoss, StopReason, ViewChange,
 };
 use crate::crdt::{Change, Written};
 use crate::effect::Effect;
@@ -37,13 +37,14 @@ use crate::leases::LeaseOutput;
 use crate::leases::voter_set::ProposerOutput;
 use crate::membership::MembershipOutput;
 use crate::messages::shorten;
+use crate::node::Node;
 use crate::node::answers::Answers;
 use crate::node::cleanup::Cleanup;
 use crate::node::cluster::cluster;
 use crate::node::leasing::Response;
+use crate::node::modes::disagreement;
 use crate::node::view::{child_claimant, decode, is_oversized_spec, name_claimant};
 use crate::node::waits::Wait;
-use crate::node::{Node, STEPS_MAX};
 use crate::quorum::Tally;
 use crate::replication::ReplicationOutput;
 use crate::spec::VoterSet;
@@ -54,7 +55,7 @@ use crate::types::{
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, EndedEntry, Entry as _, GivenUpEntry, HandoverEntry,
-    Key, MemberEntry, Presence, SharedKey,
+    KeptNameEntry, Key, MemberEntry, Presence, SharedKey,
 };
 use crate::wire::message::{ClaimKey, Envelope, Message};
 
@@ -123,16 +124,17 @@ impl Node {
     /// Carries out at most `rounds` effects. Returns whether the node has finished the work for its
     /// current `Input`.
     fn carry_out_up_to(&mut self, rounds: u64) -> bool {
+        let steps_max = self.steps_max();
         for _ in 0..rounds {
             if self.carry_out_next() || self.handle_shared_change() || self.report_given_up() {
                 // Run `handle_shared_change` before assigning children to nodes. Placement must
                 // skip the nodes on which a child has exceeded its restart budget, and
                 // `handle_shared_change` updates the list of those nodes.
-            } else if self.steps == STEPS_MAX {
+            } else if self.steps == steps_max {
                 return true;
             } else if self.view.backlog().is_at_shared_write() {
                 // `handle_shared_change` reads all writes of a key, so it must not follow each one.
-                while self.steps < STEPS_MAX && self.view.backlog().is_at_shared_write() {
+                while self.steps < steps_max && self.view.backlog().is_at_shared_write() {
                     self.carry_out_backlog();
                     self.steps += 1;
                 }
@@ -140,10 +142,10 @@ impl Node {
                 // Update the view before assigning children to nodes, or this node could miss
                 // that another member already runs a child.
                 self.steps += 1;
-            } else if self.conflicts.may_notify() {
+            } else if self.conflicts.may_notify(self.config.tuning.batch_max) {
                 let mut steps = self.steps;
                 self.with_conflicts(|conflicts, own| {
-                    steps += conflicts.notify_due(own, STEPS_MAX - steps);
+                    steps += conflicts.notify_due(own, steps_max - steps);
                 });
                 self.steps = steps;
             } else if !self.placement_view.has_changed()
@@ -175,7 +177,9 @@ impl Node {
         if let Some(output) = self.membership.poll_output() {
             self.carry_out_membership(output);
         } else if let Some(output) = self.replication.poll_output() {
-            if let Some(output) = self.view.backlog_mut().defer(output, self.me.as_ref()) {
+            let steps_max = self.steps_max();
+            if let Some(output) = self.view.backlog_mut().defer(output, self.me.as_ref(), steps_max)
+            {
                 self.carry_out_replication(output);
             }
         } else if let Some(effect) = self.effects.pop_front() {
@@ -207,6 +211,10 @@ impl Node {
             Effect::Emit(output) => self.emit(output),
             Effect::Starting { number, rank_inputs } => {
                 self.registry.handle_starting(number, rank_inputs);
+                self.inherit_names(number);
+            }
+            Effect::KeepNames { key, number, generation } => {
+                self.keep_names(key, number, generation)
             }
             Effect::Running { number } => {
                 self.registry.handle_running(number);
@@ -223,20 +231,7 @@ impl Node {
                 }
             }
             Effect::Removed { number } => self.handle_ended(number),
-            Effect::Freeze { number, conflict } => {
-                self.registry.handle_frozen(number, true);
-                if self.registry.is_unsupervised(number) {
-                    let reason = StopReason::Conflict(conflict);
-                    let grace = self.config.tuning.conflict_grace;
-                    self.outputs.push_back(Output::Stop { number, reason, grace });
-                } else if self.supervisor.runs().instances().is_present(number) {
-                    self.with_runs(|runs, context| runs.freeze(context, number, conflict));
-                } else {
-                    // The process `number` no longer exists. Its child has restarted as a new
-                    // process while the node handled the current input.
-                    self.conflicts.handle_ended(number);
-                }
-            }
+            Effect::Freeze { number, conflict } => self.freeze(number, conflict),
             Effect::Frozen { number, state } => {
                 self.with_conflicts(|conflicts, own| conflicts.handle_frozen(own, number, state));
             }
@@ -264,6 +259,63 @@ impl Node {
                 self.replication.forget(&member_id);
                 self.readiness.update(|bootstrap| bootstrap.handle_forgotten(&member_id));
             }
+        }
+    }
+
+    /// Stops the process `number`, which has lost `conflict`.
+    fn freeze(&mut self, number: u64, conflict: NameConflict) {
+        self.registry.handle_frozen(number, true);
+        if self.registry.is_unsupervised(number) {
+            let reason = StopReason::Conflict(conflict);
+            let grace = Some(self.config.tuning.conflict_grace);
+            self.outputs.push_back(Output::Stop { number, reason, grace });
+        } else if self.supervisor.runs().instances().is_present(number) {
+            self.with_runs(|runs, context| runs.freeze(context, number, conflict));
+        } else {
+            // The process is already stopping, or its child has restarted as a new process while
+            // the node handled the current input. A moving state reaches the winner as a handover.
+            let reason = StopReason::Conflict(conflict);
+            self.with_runs(|runs, context| runs.limit_stop(context, number, reason));
+            self.conflicts.handle_ended(number);
+        }
+    }
+
+    fn keep_names(&mut self, key: ChildKey, number: u64, generation: Generation) {
+        let entry = || KeptNameEntry { generation, stamp: self.clock.stamp() };
+        // These writes must precede the deletion of the claim, which is already queued.
+        for write in self.registry.keep(key, number, entry) {
+            self.carry_out(write);
+        }
+    }
+
+    fn inherit_names(&mut self, number: u64) {
+        let Some(key) = self.supervisor.runs().instances().child_of(number) else { return };
+        let Some(me) = &self.me else { return };
+        let is_active = |generation| {
+            self.children.child(&key).is_some_and(|child| child.generations.is_active(generation))
+        };
+        let mut writes = VecDeque::new();
+        self.registry.inherit((me, number), key, is_active, &self.replication, &mut writes);
+        // The next start reads the journal, and may already be queued.
+        for write in writes {
+            self.carry_out(write);
+        }
+    }
+
+    /// Deletes the names that this node keeps for the child `key` once nobody needs them: a later
+    /// process has them, or the child has ended.
+    fn release_kept_names(&mut self, key: ChildKey) {
+        let Some((number, generation)) = self.registry.kept_for(&key) else { return };
+        let child = self.children.child(&key);
+        let Some(child) = child.filter(|child| child.generations.is_active(generation)) else {
+            return self.registry.release(key, DeletionReason::Ended, &mut self.effects);
+        };
+        let has_successor = child.active_claims().any(|claim| {
+            let process = (Some(&claim.member_id), claim.entry.rank_inputs.number);
+            claim.entry.running && process != (self.me.as_ref(), number)
+        });
+        if has_successor || self.registry.has_later_offer(&key) {
+            self.registry.release(key, DeletionReason::Moved, &mut self.effects);
         }
     }
 
@@ -611,6 +663,7 @@ impl Node {
             | Key::Merged(..)
             | Key::Group(..)
             | Key::Assigned(..)
+            | Key::KeptName(..)
             | Key::Handover(..) => {
                 self.leasing.handle_claim(&cluster!(self), member_id, &key, change);
                 let entries = (change.before.as_ref(), after);
@@ -737,6 +790,9 @@ impl Node {
                     child.set_handover((member_id, number), entry, is_visible);
                 });
             }
+            Key::KeptName(scope, child, name) => {
+                self.update_kept_name((scope, child), (member_id, name), decode(shown))
+            }
             Key::Merged(loser, number) => {
                 let is_ours = self.me.as_ref().is_some_and(|me| me.key() == loser);
                 if let Some(entry) = decode(shown).filter(|_| is_ours) {
@@ -758,6 +814,21 @@ impl Node {
         }
     }
 
+    fn update_kept_name(
+        &mut self,
+        key: ChildKey,
+        name: (&MemberId, Blob),
+        entry: Option<KeptNameEntry>,
+    ) {
+        let is_own = self.me.as_ref() == Some(name.0);
+        self.registry.handle_offer(key, name, entry);
+        if let Some(entry) = entry.filter(|_| !is_own) {
+            // If the child moves on from here, this node's offer must be the later one.
+            self.clock.handle_stamp(entry.stamp);
+            self.release_kept_names(key);
+        }
+    }
+
     /// Applies `change` to the child `key`, and starts or stops the child if necessary. Has no
     /// effect before this node has joined.
     pub(super) fn update_child(&mut self, key: ChildKey, change: impl FnOnce(&mut Child)) {
@@ -769,6 +840,7 @@ impl Node {
     }
 
     fn reconcile(&mut self, key: ChildKey) {
+        self.release_kept_names(key);
         let parents = self.children.take_changed_parents();
         let shown = self.with_supervisor(|own, context| own.reconcile(context, key, parents));
         if let Some(shown) = shown {
@@ -1059,9 +1131,12 @@ impl Node {
         let mut numbers = self.with_supervisor(Supervisor::abandon);
         numbers.extend(self.registry.unsupervised());
         self.leasing.abandon(self.now);
+        for key in self.registry.moving_children().copied().collect::<Vec<_>>() {
+            self.registry.release(key, DeletionReason::NodeLost, &mut self.effects);
+        }
         for number in numbers {
             let reason = StopReason::NodeDown;
-            let grace = Duration::ZERO;
+            let grace = Some(Duration::ZERO);
             self.outputs.push_back(Output::Stop { number, reason, grace });
             self.handle_ended(number);
         }
@@ -1083,6 +1158,11 @@ impl Node {
         }
         if self.cluster().is_delisted() {
             return self.leave_with_reason(ExitReason::NotListed);
+        }
+        if self.announcement.presence() == Presence::Bootstrapping
+            && let Some(reason) = disagreement(&self.cluster())
+        {
+            return self.leave_with_reason(ExitReason::Refused { reason });
         }
         let Some(nodes) = self.readiness.finish(&cluster!(self)) else { return };
         let member_id = self.me.clone().expect("only a node that has joined bootstraps");

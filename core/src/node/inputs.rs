@@ -23,9 +23,9 @@ use crate::node::creator::NewGeneration;
 use crate::node::waits::Wait;
 use crate::replication::shared_entries::JournalView;
 use crate::spec::{ChildSpec, Outcome, VoterChange};
-use crate::supervisor::Supervisor;
+use crate::supervisor::{Creation, Supervisor};
 use crate::types::{
-    Address, ChildId, ChildKey, Map, MemberId, NodeId, PeerTimeout, ProcessId, Scope,
+    Address, Blob, ChildId, ChildKey, Map, MemberId, NodeId, PeerTimeout, ProcessId, Scope,
 };
 use crate::wire::entry::{DeletionReason, Entry as _, Key, Presence, RankInputs, SharedKey};
 use crate::wire::message::{
@@ -564,6 +564,7 @@ impl Node {
                 let version = ends.filter_map(|end| cluster.version_of(&journal, &end)).max();
                 Err(Wait::Terminate { key, entry: version.map(|version| (journal, version)) })
             }
+            Order::ReplaceArgs(key, current, args) => self.replace_args(key, &current, args),
             Order::Restart(key, at) => {
                 let operation = Operation::RestartChild { scope: key.0, child: key.1 };
                 let mut after = None;
@@ -615,6 +616,17 @@ impl Node {
                 Err(Wait::Leave)
             }
         }
+    }
+
+    fn replace_args(
+        &mut self,
+        key: ChildKey,
+        current: &Creation,
+        args: Blob,
+    ) -> Result<Reply, Wait> {
+        let entry = current.revise(args, self.clock.stamp());
+        self.effects.push_back(Effect::put(&Key::Spec(key.0, key.1, current.generation()), &entry));
+        self.written(Replicas::Up)
     }
 
     fn change_voters(&mut self, request_id: u64, change: VoterChange) -> Result<Reply, Wait> {

@@ -47,10 +47,19 @@ fn leased_claim(value: &Blob) -> Option<ClaimSummary> {
     Some(ClaimSummary { number, ballot, has_run: claim.running })
 }
 
-/// Returns the child that the entry `key` claims, if the claim needs a lease.
-fn lease_key(cluster: &Cluster<'_>, key: &Key) -> Option<ChildKey> {
+/// Returns the child that the entry `key` claims, unless the claim certainly needs no lease.
+/// `value` is `None` for a claim that is gone.
+///
+/// The claim itself decides, because a voter from an older release may not know the supervisor.
+/// Its reply grants every claim that it does not refuse, so it must not overlook one.
+fn lease_key(cluster: &Cluster<'_>, key: &Key, value: Option<&Blob>) -> Option<ChildKey> {
     let Key::Claim(scope, child) = *key else { return None };
-    cluster.config.is_exclusive(scope).then_some((scope, child))
+    cluster.config.voters.as_ref()?;
+    let may_have_ballot = || {
+        let claim = value.and_then(|value| ClaimEntry::decode(value));
+        claim.is_none_or(|claim| claim.rank_inputs.ballot.is_some())
+    };
+    (cluster.config.is_exclusive(scope) || may_have_ballot()).then_some((scope, child))
 }
 
 /// Leases.
@@ -170,7 +179,7 @@ impl Leasing {
         let journals = cluster.replication.writers();
         for member_id in journals.filter(|writer| !cluster.view.has_stopped(writer)) {
             for (key, value) in cluster.decoded(member_id) {
-                if let Some(lease_key) = lease_key(cluster, &key) {
+                if let Some(lease_key) = lease_key(cluster, &key, Some(value)) {
                     voter.handle_claimed(member_id, lease_key, leased_claim(value));
                 }
             }
@@ -186,7 +195,7 @@ impl Leasing {
         key: &Key,
         change: &Change,
     ) {
-        let Some(lease_key) = lease_key(cluster, key) else { return };
+        let Some(lease_key) = lease_key(cluster, key, change.after.value()) else { return };
         let version = cluster.version_of(member_id, key);
         let is_ours = cluster.me == Some(member_id);
         let voter = &mut self.voter;
@@ -215,7 +224,7 @@ impl Leasing {
         // The voter still knows a claim while its deletion waits in the backlog.
         let waiting = cluster.view.backlog().keys(member_id).filter_map(|key| Key::decode(key));
         let keys = cluster.decoded(member_id).map(|(key, _)| key).chain(waiting);
-        let leased: Vec<ChildKey> = keys.filter_map(|key| lease_key(cluster, &key)).collect();
+        let leased: Vec<ChildKey> = keys.filter_map(|key| lease_key(cluster, &key, None)).collect();
         voter.handle_incarnation_stopped(cluster.now, member_id, &leased);
     }
 

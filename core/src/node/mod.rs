@@ -64,6 +64,7 @@ mod effects;
 mod inputs;
 mod joins;
 mod leasing;
+mod modes;
 mod placement_view;
 mod readiness;
 mod requests;
@@ -318,6 +319,7 @@ impl Node {
             membership.handle_voter_set(acceptor.voter_set());
         }
         let settings = ReplicationSettings {
+            batch_max: config.tuning.batch_max,
             digest_interval: config.tuning.digest_interval,
             forget_after: config.forget_after,
             budget: config.delta_limits(),
@@ -386,7 +388,7 @@ impl Node {
         let now = self.now.max(now);
         self.now = now;
         // Control messages leave unfinished work alone, or the next heartbeats would wait for it.
-        let skips_steps = self.steps == STEPS_MAX && is_control_message(&input);
+        let skips_steps = self.steps == self.steps_max() && is_control_message(&input);
         if !skips_steps {
             self.steps = 0;
         }
@@ -452,7 +454,7 @@ impl Node {
             (self.convergence.poll_timeout(), TimerKind::Convergence),
             (self.leasing.holder().poll_timeout(), TimerKind::Lease),
             (self.me.as_ref().and(self.leasing.next_proposal()), TimerKind::Proposal),
-            ((self.steps == STEPS_MAX).then_some(self.now), TimerKind::Backlog),
+            ((self.steps == self.steps_max()).then_some(self.now), TimerKind::Backlog),
         ];
         timers.into_iter().filter_map(|(at, kind)| Some((at?, kind))).min()
     }
@@ -469,6 +471,10 @@ impl Node {
             || self.placement_view.has_changed()
             || self.replication.wants_flush()
             || self.leasing.holder().wants_flush(self.now)
+    }
+
+    fn steps_max(&self) -> usize {
+        STEPS_MAX.min(self.config.tuning.batch_max)
     }
 
     fn cluster(&self) -> Cluster<'_> {
@@ -516,6 +522,7 @@ impl Node {
             children: &self.children,
             instances: self.supervisor.runs().instances(),
             unbeaten: RefCell::default(),
+            batch_max: self.config.tuning.batch_max,
             effects: &mut self.effects,
         };
         act(&mut self.conflicts, &mut own);
@@ -691,8 +698,10 @@ impl Node {
     /// child has several if several nodes have created it at the same time.
     pub fn generations(&self, scope: Scope, child: ChildId) -> Vec<(Generation, ChildSpec)> {
         let child = self.children.child(&(scope, child));
-        let active = child.into_iter().flat_map(|child| child.generations.active());
-        active
+        let generations = child.into_iter().map(|child| &child.generations);
+        // `get` returns the latest revision.
+        generations
+            .flat_map(|all| all.active().filter_map(|creation| all.get(creation.generation())))
             .map(|creation| (creation.generation(), creation.spec()))
             .collect::<Map<_, _>>()
             .into_iter()
@@ -791,6 +800,14 @@ impl Node {
     #[doc(hidden)]
     pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
         self.supervisor.runs().kept().iter().map(|(key, _)| key)
+    }
+
+    /// Iterates over the moving children for which this node keeps names or groups, each with the
+    /// ended process that still holds them.
+    #[doc(hidden)]
+    pub fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)> {
+        let children = self.registry.moving_children();
+        children.filter_map(|key| Some((*key, self.registry.kept_for(key)?.0)))
     }
 
     /// Returns whether a member that is up offers a state of `child` that no process has received.

@@ -264,9 +264,7 @@ impl Requests {
                 }
                 reply.map(Reply::Start)
             }
-            Wait::Found { key, spec } => {
-                answers.start_reply(*key, &spec.kind, None, false).map(Reply::Start)
-            }
+            Wait::Found { key, spec } => answers.found_reply(*key, spec).map(Reply::Start),
             Wait::Restarted { key, at, after } => {
                 answers.restart_reply(*key, at.as_ref(), *after).map(Reply::Restart)
             }

@@ -10,7 +10,7 @@ use crate::wire::entry::{ClaimEntry, Entry, Key, NameEntry};
 use crate::wire::message::ClaimKey;
 
 /// The maximum size of an encoded `SpecEntry`: a specification plus its header.
-const SPEC_ENTRY_BYTES_MAX: usize = SPEC_BYTES_MAX + 32;
+const SPEC_ENTRY_BYTES_MAX: usize = SPEC_BYTES_MAX + 48;
 
 /// The key of a journal entry, and its value unless it is deleted.
 type DecodedEntry = (Key, Option<Blob>);

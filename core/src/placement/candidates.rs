@@ -4,10 +4,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::placement::moves::Cordon;
+use crate::quorum::Mode;
 use crate::ring::Ring;
 use crate::ring::Weight;
 use crate::spec::{ChildSpec, Exclusion, Fitness, Placement};
-use crate::types::{Blob, Generation, Labels, Map, NodeId, Time, hash64};
+use crate::types::{Blob, Generation, Labels, Map, NodeId, Scope, Time, hash64};
 use crate::wire::entry::MemberEntry;
 
 /// The members that children may be placed on.
@@ -109,6 +110,10 @@ impl CandidateSet {
         Some(CandidateChange::Members)
     }
 
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.members.keys()
+    }
+
     /// Returns whether any member that is up has registered the child kind `kind`. Takes O(m) time
     /// for m members.
     pub(crate) fn has_code_for(&self, kind: &str) -> bool {
@@ -118,8 +123,12 @@ impl CandidateSet {
     /// Returns why no member can run a child with the specification `spec`. If members have
     /// different reasons, returns the reason that comes last in the enum `Exclusion`. Returns
     /// `None` if some member can run the child.
-    pub(crate) fn obstacle(&self, spec: &ChildSpec) -> Option<Exclusion> {
-        let exclusions = self.members.keys().map(|node| self.exclusion(node, spec));
+    pub(crate) fn obstacle(
+        &self,
+        spec: &ChildSpec,
+        supervisor: (Scope, Mode),
+    ) -> Option<Exclusion> {
+        let exclusions = self.members.keys().map(|node| self.exclusion(node, spec, supervisor));
         exclusions.collect::<Option<Vec<Exclusion>>>()?.into_iter().max()
     }
 
@@ -142,11 +151,20 @@ impl CandidateSet {
     }
 
     /// Returns why `node` cannot run a child with the specification `spec`, or `None` if the node
-    /// can run the child. Returns [`Exclusion::Kind`] if `node` is not a member.
-    pub(crate) fn exclusion(&self, node: &NodeId, spec: &ChildSpec) -> Option<Exclusion> {
+    /// can run the child. Returns [`Exclusion::Kind`] if `node` is not a member. `scope` is the
+    /// child's supervisor, and `mode` is the mode in which the child was created.
+    pub(crate) fn exclusion(
+        &self,
+        node: &NodeId,
+        spec: &ChildSpec,
+        (scope, mode): (Scope, Mode),
+    ) -> Option<Exclusion> {
         let Some(able) = self.members.get(node) else { return Some(Exclusion::Kind) };
         if !able.kinds.contains(&spec.kind) {
             return Some(Exclusion::Kind);
+        }
+        if able.settings.declared_mode(scope).unwrap_or_default() != mode {
+            return Some(Exclusion::Mode);
         }
         if let Placement::User(name) = &spec.placement
             && !able.strategies.contains(name)
@@ -257,7 +275,7 @@ mod tests {
     use super::*;
     use crate::codec::{decode, encode};
     use crate::golden::Samples;
-    use crate::spec::Requirement;
+    use crate::spec::{Budget, Requirement};
     use crate::supervisor::{Child, Creation, RecentSettings};
     use crate::types::{Address, ChildId, Incarnation, MemberId};
     use crate::wire::entry::{Entry as _, GivenUpEntry, SpecEntry};
@@ -300,11 +318,22 @@ mod tests {
     fn child(key: &[u8], need: Requirement) -> Child {
         let placement_key = Some(Blob::from(key));
         let needs = [need].into();
-        let spec = ChildSpec { placement_key, needs, ..ChildSpec::new("cart", "") };
-        let entry = SpecEntry { spec, parent_generation: None }.encode();
+        let spec = ChildSpec {
+            placement_key,
+            needs,
+            budget: Some(Budget::default()),
+            ..ChildSpec::new("cart", "")
+        };
+        let entry = SpecEntry::new(spec).encode();
         let generation = Generation::default();
         let journal = MemberId::new(node("a"), Incarnation::NONE);
-        let creation = Creation::new(generation, &journal, &entry, &mut RecentSettings::default());
+        let creation = Creation::new(
+            Scope::named("default"),
+            generation,
+            &journal,
+            &entry,
+            &mut RecentSettings::default(),
+        );
         let mut child = Child::default();
         child.generations.set_creation(generation, &journal, creation);
         child

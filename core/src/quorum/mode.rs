@@ -1,15 +1,21 @@
 //! Modes: what happens to children during a network partition.
 
+use alloc::vec::Vec;
+
 use serde::{Deserialize, Serialize};
 
 use crate::quorum::policy::Quorum;
 use crate::spec::VoterSet;
+use crate::types::Scope;
 
-/// What happens to a supervisor's children during a network partition. The mode must be the same on
-/// all nodes.
+/// What happens to a supervisor's children during a network partition.
+///
+/// A child keeps the mode in which it was created, and runs only on members that declare its
+/// supervisor with that mode. A rolling deploy can therefore add or remove a supervisor. Two nodes
+/// that declare one supervisor with different modes reject each other.
 ///
 /// Only [`Exclusive`](Self::Exclusive) guarantees that a child never runs on two nodes at once.
-/// `Stopping` cannot guarantee this, although it requires a quorum. If frames are lost in only one
+/// `Quorum` cannot guarantee this, although it requires a quorum. If frames are lost in only one
 /// direction, node A can see B as up while B sees A as down. Both sides of a partition can then
 /// have a quorum.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
@@ -45,26 +51,36 @@ impl Mode {
     }
 }
 
-/// The settings that must be the same on all nodes for leases to be safe. Nodes exchange these
-/// settings in the handshake of every session.
+/// The settings on which nodes must not disagree, for leases and quorums to be safe. A node may
+/// lack one, as an older release does. Nodes exchange them in the handshake of every session.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq, Serialize, Deserialize)]
 pub struct SharedSettings {
     /// The voter set of the node; `None` if it has none.
     pub voter_set: Option<VoterSet>,
-    /// A hash of the lease duration, the maximum clock drift, and the `Mode` of each supervisor.
+    /// A hash of the lease duration and the maximum clock drift.
     pub digest: u64,
+    /// The supervisors that the node declares with a mode other than the default, in order.
+    pub modes: Vec<(Scope, Mode)>,
 }
 
 impl SharedSettings {
+    pub(crate) fn declared_mode(&self, scope: Scope) -> Option<Mode> {
+        let index = self.modes.binary_search_by_key(&scope, |(scope, _)| *scope).ok()?;
+        Some(self.modes[index].1)
+    }
+
+    /// Returns a supervisor that both nodes declare differently, with the mode that `other` has.
+    pub(crate) fn other_mode(&self, other: &Self) -> Option<(Scope, Mode)> {
+        self.modes.iter().find_map(|&(scope, own)| {
+            other.declared_mode(scope).filter(|theirs| *theirs != own).map(|theirs| (scope, theirs))
+        })
+    }
+
     /// Returns whether leases are safe if one node has the settings `self` and another has `other`.
-    /// Their voter sets must be equal, or one must be a later version of the other. All other
-    /// settings must be equal.
-    pub(crate) fn agree(&self, other: &Self) -> bool {
-        let are_related = match (&self.voter_set, &other.voter_set) {
-            (None, None) => true,
-            (Some(own), Some(other)) => other.is_sound() && own.is_related(other),
-            (Some(_), None) | (None, Some(_)) => false,
-        };
-        are_related && self.digest == other.digest
+    /// Their voter sets must be equal, or one must be a later version of the other. A node without
+    /// voters neither grants nor holds leases, so it agrees with all.
+    pub(crate) fn agree_on_voters(&self, other: &Self) -> bool {
+        let (Some(own), Some(theirs)) = (&self.voter_set, &other.voter_set) else { return true };
+        theirs.is_sound() && own.is_related(theirs) && self.digest == other.digest
     }
 }

@@ -56,6 +56,8 @@ const TOMBSTONES_MIN: usize = 1_024;
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplicationSettings {
+    /// `batch_max` of `Config::tuning`.
+    pub batch_max: usize,
     /// Interval at which a node sends a digest to a random peer. A shorter interval repairs lost
     /// messages sooner, but uses more bandwidth.
     pub digest_interval: Duration,
@@ -434,7 +436,8 @@ impl Replication {
         if self.members.is_empty() && !(self.copies.iter().len() == 0 && self.peers.is_empty()) {
             return;
         }
-        let is_long = self.own.live_count().max(TOMBSTONES_MIN) < self.own.tombstone_count();
+        let tombstones_min = TOMBSTONES_MIN.min(self.settings.batch_max);
+        let is_long = self.own.live_count().max(tombstones_min) < self.own.tombstone_count();
         let is_long = is_long || self.settings.max_journal_bytes <= self.own.size();
         let is_up = |member: &MemberId| self.live.binary_search(member.node()).is_ok();
         let counting = self.members.iter().filter(|member| !is_long || is_up(member));

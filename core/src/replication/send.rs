@@ -196,7 +196,7 @@ impl Replication {
         let Some(peer) = self.peers.get_mut(to) else { return };
         let mut room = if is_ours { usize::MAX } else { peer.room(now, self.me.as_ref()) };
         let Some(stream) = peer.streams.get_mut(member_id) else { return };
-        while stream.has_room() {
+        while stream.has_room() && stream.in_flight.len() < self.settings.batch_max {
             if room == 0 && stream.sent < journal.head() {
                 peer.waiting.insert(member_id.clone());
                 return;

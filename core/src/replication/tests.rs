@@ -133,6 +133,7 @@ impl World {
         let mut live: Vec<NodeId> = (0..count).map(node).collect();
         live.sort_unstable();
         let settings = ReplicationSettings {
+            batch_max: usize::MAX,
             digest_interval: SECOND,
             forget_after: 60 * SECOND,
             budget,

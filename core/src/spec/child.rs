@@ -21,7 +21,8 @@ pub struct ChildSpec {
     pub args: Blob,
     /// The restart policy of the child.
     pub restart: Restart,
-    /// How long the process may take to stop before it is stopped by force.
+    /// How long the process may take to stop before it is stopped by force. A planned move
+    /// first waits for the current work of the process, however long that takes.
     pub grace: Duration,
     /// The name of the child in its supervisor, from which its [id](ChildId::of_name) follows. The
     /// name is in no registry.
@@ -36,14 +37,14 @@ pub struct ChildSpec {
     /// Whether the child stays on its node when the cluster rebalances children; see
     /// [`Rebalance`](crate::placement::Rebalance).
     pub pinned: bool,
-    /// How often the child may fail on a node before that node stops restarting it. `None` sets no
-    /// limit.
+    /// How often the child may fail on a node before that node stops restarting it. With the
+    /// default, `None`, the child is retried forever with a capped backoff.
     pub budget: Option<Budget>,
     /// The parent of this child, which is another child of the same supervisor. If the parent ends
     /// permanently, this child ends too. Restarts and moves of the parent do not end the child.
     pub parent: Option<ChildId>,
     /// Whether the parent fails when this child is quarantined (kept stopped after too many
-    /// failures). Restarting the parent ends the quarantine.
+    /// failures). Restarting the parent ends the quarantine. This needs a `budget`.
     pub escalates: bool,
     /// Bytes that a custom conflict rule can compare to choose between two processes. The bytes
     /// never change after the child is started.
@@ -64,7 +65,7 @@ impl ChildSpec {
             needs: Vec::new(),
             placement: Placement::default(),
             pinned: false,
-            budget: Some(Budget::default()),
+            budget: None,
             parent: None,
             escalates: false,
             precedence: Precedence::default(),
@@ -72,7 +73,8 @@ impl ChildSpec {
     }
 }
 
-/// The restart budget: how often a child may fail.
+/// The restart budget: how often a child may fail. A child has none by default, because a
+/// quarantine outlasts its cause, such as the outage of a database.
 ///
 /// If a child exceeds its budget on a node, the node stops restarting the child, and another node
 /// runs it. The child is quarantined once it has exceeded its budget on [`nodes`](Self::nodes)
@@ -116,8 +118,20 @@ pub enum Restart {
     Permanent,
     /// The child is restarted only after a failure.
     Transient,
-    /// The child is never restarted.
+    /// The child is never restarted, and rebalancing leaves it alone. If it must leave its node, it
+    /// continues elsewhere only from its state, and otherwise ends.
     Temporary,
+}
+
+impl Restart {
+    /// Returns whether a run with this `outcome` ends its child.
+    pub(crate) fn is_final(self, outcome: &Outcome) -> bool {
+        match self {
+            Self::Permanent => *outcome == Outcome::Ignored,
+            Self::Transient => !outcome.is_failure(),
+            Self::Temporary => true,
+        }
+    }
 }
 
 /// Why a child has ended permanently.
@@ -148,4 +162,10 @@ pub enum Outcome {
         /// The parent that the child's specification names.
         parent: ChildId,
     },
+}
+
+impl Outcome {
+    pub(crate) fn is_failure(&self) -> bool {
+        matches!(self, Self::StartFailed { .. } | Self::Failed { .. })
+    }
 }

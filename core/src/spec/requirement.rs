@@ -50,6 +50,10 @@ pub enum Exclusion {
     /// it to run children.
     #[error("has no code for the child's kind")]
     Kind,
+    /// The member does not declare the child's supervisor with the [`Mode`](crate::Mode) in which
+    /// the child was created, for example because it still runs an older release.
+    #[error("does not declare the supervisor with the mode in which the child was created")]
+    Mode,
     /// The child's custom placement strategy is missing from the member's `Config::strategies`.
     #[error("has no code for the placement strategy")]
     Strategy,

@@ -155,7 +155,7 @@ impl Child {
     }
 
     /// Iterates over the claims of active generations, on members that are up.
-    pub(super) fn active_claims(&self) -> impl Iterator<Item = &ChildClaim> + Clone {
+    pub(crate) fn active_claims(&self) -> impl Iterator<Item = &ChildClaim> + Clone {
         self.visible_claims().filter(|claim| self.generations.is_active(claim.entry.generation()))
     }
 
@@ -418,10 +418,10 @@ impl Child {
     ) -> Option<Exclusion> {
         let Some(current) = self.generations.current() else { return Some(Exclusion::Kind) };
         let spec = current.settings();
-        let exclusion = candidate_set.exclusion(node, spec);
+        let exclusion = candidate_set.exclusion(node, spec, current.supervisor());
         let is_able = |other: &NodeId| {
             let runs = || self.visible_claims().any(|claim| claim.member_id.node() == other);
-            let exclusion = candidate_set.exclusion(other, spec);
+            let exclusion = candidate_set.exclusion(other, spec, current.supervisor());
             !self.is_given_up_by(other)
                 && exclusion.is_none_or(|exclusion| exclusion.allows_runs() && runs())
         };
@@ -429,9 +429,11 @@ impl Child {
             |node: &NodeId| candidate_set.lack_of_fitness(node, &spec.kind, is_able);
         // A rollout gives way to fitness. Otherwise the two together could exclude all members.
         let is_fit = |other: &NodeId| is_able(other) && lack_of_fitness(other).is_none();
+        // A child without a budget is retried forever, so it avoids a node only if it has a choice.
+        let may_avoid = || spec.budget.is_some() || candidate_set.nodes().any(is_able);
         if exclusion.as_ref().is_some_and(|exclusion| !exclusion.is_temporary()) {
             exclusion
-        } else if self.is_given_up_by(node) {
+        } else if self.is_given_up_by(node) && may_avoid() {
             Some(Exclusion::GaveUp)
         } else if candidate_set.has_wrong_version(node, (&spec.kind, current.generation()), is_fit)
         {
@@ -472,6 +474,7 @@ impl Child {
             exclusion.is_some_and(|exclusion| !exclusion.is_temporary())
         };
         self.given_up().next().is_some()
+            && self.settings().is_some_and(|spec| spec.budget.is_some())
             && !self.is_claimed()
             && (self.has_spent_node_budget()
                 || self.checked_candidates(id, candidate_set).all(is_impossible))
@@ -482,6 +485,15 @@ impl Child {
     pub(super) fn escalates(&self, id: ChildId, candidate_set: &CandidateSet) -> bool {
         let escalates = self.settings().is_some_and(|spec| spec.escalates);
         escalates && self.is_in_quarantine(id, candidate_set)
+    }
+
+    /// Returns the node on which the child ran before its current or latest planned move.
+    pub(super) fn source_of_move(&self) -> Option<&NodeId> {
+        if let Some(handover) = self.open_handovers().next() {
+            return Some(handover.member_id.node());
+        }
+        let last = self.history.iter().rfind(|passage| passage.cause != DeletionReason::GivenUp)?;
+        (last.cause == DeletionReason::Moved).then_some(&last.from)
     }
 
     pub(crate) fn is_given_up_by(&self, node: &NodeId) -> bool {

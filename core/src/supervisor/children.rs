@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use crate::api::{ChildView, StateLoss};
 use crate::placement::candidates::CandidateSet;
+use crate::quorum::Mode;
 use crate::resolution::{Origin, Rule};
 use crate::spec::Outcome;
 use crate::supervisor::child::Child;
@@ -217,7 +218,8 @@ impl Children {
         entry: Option<&Blob>,
     ) {
         let recent = &mut self.recent_settings;
-        let creation = entry.and_then(|bytes| Creation::new(generation, writer, bytes, recent));
+        let creation =
+            entry.and_then(|bytes| Creation::new(key.0, generation, writer, bytes, recent));
         self.change_generations(rule, me, key, |generations| {
             generations.set_creation(generation, writer, creation)
         });
@@ -240,7 +242,11 @@ impl Children {
         self.change(key, |child| {
             let before = child.generations.current().cloned();
             change(&mut child.generations);
-            child.generations.choose(|a, b| rule.compare(&rank(a), &rank(b)));
+            // A node that knew no declaration of the supervisor must not weaken the child's mode.
+            let is_eventual = |creation: &Creation| creation.mode() == Mode::Eventual;
+            child.generations.choose(|a, b| {
+                is_eventual(a).cmp(&is_eventual(b)).then_with(|| rule.compare(&rank(a), &rank(b)))
+            });
             let specs = before.as_ref().zip(child.generations.current());
             if specs.is_some_and(|(before, after)| before.settings() != after.settings()) {
                 // The supervisor then publishes the new specification to lookups.

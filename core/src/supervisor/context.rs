@@ -10,7 +10,7 @@ use crate::membership::Membership;
 use crate::placement::candidates::CandidateSet;
 use crate::quorum::Quorums;
 use crate::replication::shared_entries::SharedEntries;
-use crate::spec::Outcome;
+use crate::spec::{Outcome, Restart};
 use crate::supervisor::{Children, Creation};
 use crate::types::{ChildKey, Generation, HybridClock, MemberId, Random, Set, Time};
 use crate::wire::entry::{EndedEntry, Key};
@@ -63,6 +63,21 @@ impl Context<'_> {
             };
             self.effects.push_back(Effect::put(&Key::Ended(key.0, key.1, generation), &entry));
         }
+    }
+
+    /// Ends the child `key` if it is temporary, and returns whether it did. Called when the child
+    /// leaves this node without a state, because its next process would then be a restart. A
+    /// duplicate that runs on another member keeps the child alive.
+    pub(super) fn end_if_temporary(&mut self, key: ChildKey) -> bool {
+        let Some(child) = self.children.child(&key) else { return false };
+        let is_temporary = child.settings().is_some_and(|spec| spec.restart == Restart::Temporary);
+        let mut others = child.active_claims().filter(|claim| claim.member_id != *self.me);
+        let must_end = is_temporary && !others.any(|claim| claim.entry.running);
+        if must_end {
+            let reason = "it had to leave its node, and has no state to continue from".into();
+            self.end(key, &Outcome::Failed { reason });
+        }
+        must_end
     }
 
     /// Ends the generations of the child `key` that have lost their parent. Returns whether there

@@ -21,20 +21,31 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
+use crate::quorum::Mode;
 use crate::spec::ChildSpec;
 use crate::types::limits::{ENDS_MAX, GENERATIONS_MAX};
-use crate::types::{Blob, ChildId, Generation, MemberId, Name, ShortList, Sort as _, ThinList};
+use crate::types::{
+    Blob, ChildId, Generation, MemberId, Name, Scope, ShortList, Sort as _, Stamp, ThinList,
+};
 use crate::wire::entry::{EndedEntry, Entry as _, SpecEntry};
+
+#[derive(Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
+struct Settings {
+    supervisor: Scope,
+    /// The entry without the name and the arguments.
+    entry: SpecEntry,
+}
 
 /// The settings of recent children. Most children differ only in their names and arguments, so they
 /// share one value.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct RecentSettings(VecDeque<Arc<SpecEntry>>);
+pub(crate) struct RecentSettings(VecDeque<Arc<Settings>>);
 
 impl RecentSettings {
     const MAX: usize = 32;
 
-    fn share(&mut self, settings: SpecEntry) -> Arc<SpecEntry> {
+    fn share(&mut self, settings: Settings) -> Arc<Settings> {
         if let Some(known) = self.0.iter().find(|known| ***known == settings) {
             return Arc::clone(known);
         }
@@ -51,8 +62,7 @@ impl RecentSettings {
 pub(crate) struct Creation {
     generation: Generation,
     journal: MemberId,
-    /// The entry without the name and the arguments.
-    settings: Arc<SpecEntry>,
+    settings: Arc<Settings>,
     /// The encoded entry. It shares its memory with the journal.
     bytes: Blob,
 }
@@ -60,6 +70,7 @@ pub(crate) struct Creation {
 impl Creation {
     /// Decodes the entry `bytes` of `journal`. Returns `None` if the entry is malformed.
     pub(crate) fn new(
+        supervisor: Scope,
         generation: Generation,
         journal: &MemberId,
         bytes: &Blob,
@@ -70,7 +81,12 @@ impl Creation {
         entry.spec.args = Blob::default();
         let journal = journal.clone();
         let bytes = bytes.clone();
-        Some(Self { generation, journal, settings: recent.share(entry), bytes })
+        Some(Self {
+            generation,
+            journal,
+            settings: recent.share(Settings { supervisor, entry }),
+            bytes,
+        })
     }
 
     pub(crate) fn generation(&self) -> Generation {
@@ -83,7 +99,37 @@ impl Creation {
 
     /// Returns the specification without the name and the arguments.
     pub(crate) fn settings(&self) -> &ChildSpec {
-        &self.settings.spec
+        &self.settings.entry.spec
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        self.settings.entry.mode
+    }
+
+    /// Returns the supervisor, and the mode that it had when this generation was created.
+    pub(crate) fn supervisor(&self) -> (Scope, Mode) {
+        (self.settings.supervisor, self.mode())
+    }
+
+    /// Orders the specifications of one generation. The bytes break a tie, so that all nodes agree.
+    pub(crate) fn revision(&self) -> (Stamp, &Blob) {
+        (self.settings.entry.revision, &self.bytes)
+    }
+
+    pub(crate) fn is_revised(&self) -> bool {
+        self.settings.entry.revision != Stamp::default()
+    }
+
+    /// Returns the next revision of this specification, which has the arguments `args`. It is
+    /// higher than the present one even if the clock that shows `now` is behind.
+    pub(crate) fn revise(&self, args: Blob, now: Stamp) -> SpecEntry {
+        let entry = &self.settings.entry;
+        let revision = now.max(Stamp::from_u64(entry.revision.as_u64().saturating_add(1)));
+        SpecEntry { revision, spec: ChildSpec { args, ..self.spec() }, ..*entry }
+    }
+
+    pub(crate) fn args(&self) -> Blob {
+        SpecEntry::name_and_args(&self.bytes).1
     }
 
     pub(crate) fn name(&self) -> Option<Name> {
@@ -97,7 +143,7 @@ impl Creation {
 
     /// Returns the parent, and the generation of the parent with which this generation ends.
     pub(crate) fn parent(&self) -> Option<(ChildId, Generation)> {
-        self.settings.spec.parent.zip(self.settings.parent_generation)
+        self.settings.entry.spec.parent.zip(self.settings.entry.parent_generation)
     }
 }
 
@@ -256,7 +302,12 @@ impl Generations {
     /// Makes the least active generation by `compare` the current one. The result does not depend
     /// on the order in which the entries arrived, even if `compare` is cyclic.
     pub(super) fn choose(&mut self, compare: impl Fn(&Creation, &Creation) -> Ordering) {
-        self.creations.order_by(|a, b| (a.generation, &a.journal).cmp(&(b.generation, &b.journal)));
+        self.creations.order_by(|a, b| {
+            // Lookups take the first match, so the latest revision of a generation comes first.
+            let order =
+                a.generation.cmp(&b.generation).then_with(|| b.revision().cmp(&a.revision()));
+            order.then_with(|| a.journal.cmp(&b.journal))
+        });
         let places = self.creations.iter().enumerate();
         let active = places.filter(|(_, creation)| self.end_of(creation.generation).is_none());
         if let Some((place, _)) = active.min_by(|a, b| compare(a.1, b.1)) {

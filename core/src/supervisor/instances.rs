@@ -7,7 +7,7 @@ use core::ops::Index;
 
 use crate::api::{Config, StartReason, StopReason};
 use crate::quorum::Quorums;
-use crate::spec::ChildSpec;
+use crate::spec::{ChildSpec, Outcome};
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
 use crate::types::{Blob, ChildKey, Map, ProcessId, Set, Sort as _, Time};
@@ -15,7 +15,7 @@ use crate::wire::entry::{ClaimEntry, DeletionReason, HandoverId};
 use crate::wire::message::ClaimKey;
 
 /// The number of failures in a row from which a child counts as failing.
-const FAILING_MIN: u32 = 3;
+pub(super) const FAILING_MIN: u32 = 3;
 
 /// A child that this node has claimed, with its current process.
 ///
@@ -48,6 +48,9 @@ pub(crate) struct Instance {
     pub(crate) failed_at: VecDeque<Time>,
     /// Whether the child has ever run, on any node.
     pub(crate) has_run: bool,
+    /// Whether a start of the child has succeeded since this node claimed it.
+    pub(crate) has_started: bool,
+    pub(crate) stop_limit: StopLimit,
     /// The time at which the last successful start ended, or else the time of the claim.
     pub(crate) since: Time,
     /// Set while the process waits for its nested children to stop first. The pair is the deadline
@@ -87,6 +90,18 @@ impl RunPhase {
     }
 }
 
+/// How long a process may take to stop.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum StopLimit {
+    /// The grace period of the child. Also the value while no process is stopping.
+    Grace,
+    /// The process stops for a planned move, and may finish its work first.
+    Unlimited,
+    /// The leave of this node has reached its deadline, so the process must end at once.
+    CutOff,
+}
+
 /// What happens to an `Instance` after its process has stopped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "flight", derive(serde::Serialize, serde::Deserialize))]
@@ -107,6 +122,20 @@ impl Instance {
     pub(super) fn is_ending(&self) -> bool {
         self.deferred_stop.is_some()
             || matches!(self.phase, RunPhase::Stopping { then: AfterStop::Removed(_) })
+    }
+
+    /// Returns whether the child ends if its process ends with `outcome`. A failed start from a
+    /// moved state does not end even a temporary child, because the state is still intact.
+    pub(super) fn ends_with(&self, outcome: &Outcome) -> bool {
+        let is_unread = self.initial_state.is_some() && !self.has_started;
+        self.spec.restart.is_final(outcome) && !(is_unread && outcome.is_failure())
+    }
+
+    /// Returns whether the child waits in a series of retries that may never end.
+    pub(super) fn is_crash_looping(&self) -> bool {
+        matches!(self.phase, RunPhase::Waiting { .. })
+            && self.spec.budget.is_none()
+            && FAILING_MIN < self.failures
     }
 
     /// Returns whether the child was restarted or resumed on this node.

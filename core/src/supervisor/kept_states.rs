@@ -82,6 +82,7 @@ impl KeptStates {
         }
         if STATE_BYTES_MAX < bytes.len() {
             let reason = StateLoss::TooLarge { bytes: bytes.len(), max: STATE_BYTES_MAX };
+            context.end_if_temporary(key);
             return self.report_loss(context, key, number, reason);
         }
         let stamp = context.clock.stamp();
@@ -165,6 +166,9 @@ impl KeptStates {
             context.effects.push_back(Effect::event(event));
             leave.record_progress(context.now);
         } else if let Some(reason) = state.loss(context, key, leave.is_overdue(context.now)) {
+            if matches!(reason, StateLoss::TimedOut | StateLoss::NoEligibleMember) {
+                context.end_if_temporary(key);
+            }
             self.report_loss(context, key, number, reason);
         } else {
             return;

@@ -46,7 +46,7 @@ impl LeaveTimer {
         self.progress_at + self.timeout()
     }
 
-    fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(LEAVE_TIMEOUT)
     }
 }

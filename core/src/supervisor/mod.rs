@@ -133,6 +133,8 @@ impl Supervisor {
         self.placer.handle_heartbeat(context);
         self.runs.check_fetches(context);
         self.moves.check_moves(context, &mut self.runs);
+        let is_stalled = context.is_leaving && self.runs.leave_timer().is_stalled(context.now);
+        self.runs.repeat_urgent_stops(context, is_stalled);
         if context.is_leaving {
             self.runs.check_kept_states(context);
         }
@@ -267,10 +269,16 @@ impl Supervisor {
         self.moves.move_next(context, &mut self.runs);
     }
 
-    /// Counts the unfinished starts, stops and moves of local children.
+    /// Counts the unfinished starts, stops and moves of local children. A child in a crash loop
+    /// does not count, or one broken child would keep the cluster from ever converging.
     pub(crate) fn pending(&self, reports: &Reports<'_>, shared_entries: &SharedEntries) -> usize {
         let planner = reports.planner(None);
-        self.runs.instances().not_running().len()
+        let instances = self.runs.instances();
+        instances
+            .not_running()
+            .iter()
+            .filter(|number| !instances[**number].is_crash_looping())
+            .count()
             + self.runs.pending_handovers(reports.children)
             + self.runs.previous_processes().len()
             + usize::from(self.moves.has_misplaced(planner, shared_entries, &self.runs))
@@ -393,8 +401,10 @@ impl Supervisor {
     }
 }
 
-/// Returns whether the current generation has another kind than `creation`, so that their states
-/// cannot merge.
+/// Returns whether the current generation has another kind or mode than `creation`, so that their
+/// processes cannot merge.
 fn is_superseded(generations: &Generations, creation: &Creation) -> bool {
-    generations.current().is_some_and(|current| current.settings().kind != creation.settings().kind)
+    generations.current().is_some_and(|current| {
+        current.settings().kind != creation.settings().kind || current.mode() != creation.mode()
+    })
 }

@@ -186,13 +186,17 @@ impl Moves {
         }
     }
 
-    /// Keeps stuck moves from blocking the window forever. Runs at every heartbeat.
+    /// Keeps stuck moves and busy processes from blocking the window. Runs at every heartbeat.
     pub(super) fn check_moves(&mut self, context: &Context<'_>, runs: &mut Runs) {
         let now = context.now;
         let config = context.config;
         let timeout = config.failure_timeout.saturating_add(config.start_timeout);
         for (key, &since) in &self.window.clone() {
-            if !context.is_leaving && timeout <= now.since(since) && !is_stopping(runs, key) {
+            let is_late = match runs.instances().of_child(key).filter(|own| own.is_ending()) {
+                Some(stopping) => stopping.spec.grace < now.since(since),
+                None => !context.is_leaving && timeout <= now.since(since),
+            };
+            if is_late {
                 self.window.remove(key);
             }
             self.check_move(context, runs, *key);
@@ -209,6 +213,7 @@ impl Moves {
     /// parents. A child that does not run does not wait for its turn.
     pub(super) fn handle_leave(&mut self, context: &mut Context<'_>, runs: &mut Runs) {
         runs.leave_timer_mut().record_progress(context.now);
+        runs.repeat_urgent_stops(context, true);
         self.due = runs.instances().iter().map(|(number, _)| number).collect();
         for &number in &runs.instances().not_running().clone() {
             let instance = &runs.instances()[number];

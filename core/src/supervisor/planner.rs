@@ -6,7 +6,7 @@ use crate::api::Config;
 use crate::placement::Rebalance;
 use crate::placement::candidates::CandidateSet;
 use crate::replication::shared_entries::SharedEntries;
-use crate::spec::{Choice, Exclusion};
+use crate::spec::{Choice, Exclusion, Restart};
 use crate::supervisor::Children;
 use crate::supervisor::child::Child;
 use crate::supervisor::loads::{ChildLocation, Loads};
@@ -69,7 +69,9 @@ impl<'a> MovePlanner<'a> {
         let child = self.children.child(&key)?;
         let spec = child.settings()?;
         let must_move = self.without == Some(from) || self.is_ordered(key, from);
-        if spec.pinned && !must_move {
+        // A temporary child ends if it cannot take a state along, and balance is not worth that.
+        let stays = spec.pinned || spec.restart == Restart::Temporary;
+        if stays && !must_move {
             return None;
         }
         if spec.placement.is_ring() {

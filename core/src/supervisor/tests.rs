@@ -46,7 +46,7 @@ impl Scene {
         let config = Config::new(id(0), address(0));
         let me = member(0, 1);
         let mut children = Children::new(TableSecret::NONE);
-        let spec = SpecEntry { spec: ChildSpec::new("cart", ""), parent_generation: None }.encode();
+        let spec = SpecEntry::new(ChildSpec::new("cart", "")).encode();
         for key in (0..10).map(key) {
             children.set_spec(&config.rule, &me, &me, (key, Generation::default()), Some(&spec));
         }
@@ -193,10 +193,11 @@ fn moves_of_a_leave_wait_for_the_window_until_it_stalls() {
     let mut scene = Scene::new();
     let mut moves = Moves::default();
     scene.config.max_concurrent_moves = 2;
-    let mut runs = scene.run(5);
+    let mut runs = scene.run(7);
     scene.is_leaving = true;
     scene.act(|context| moves.handle_leave(context, &mut runs));
-    for (ms, stops) in [(0, 2), (14_999, 0), (15_000, 3)] {
+    // A process that outlasts its grace period of 5 s is busy, and makes room for the next one.
+    for (ms, stops) in [(0, 2), (5_000, 0), (14_999, 2), (15_000, 3)] {
         scene.now = Time::from_millis(ms);
         scene.act(|context| {
             moves.check_moves(context, &mut runs);

@@ -22,6 +22,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec;
 use crate::crdt::Dot;
+use crate::quorum::{Mode, SharedSettings};
 use crate::resolution::{Origin, Precedence, Rank};
 use crate::ring::Weight;
 use crate::spec::{ChildSpec, Fitness, Outcome, Restart};
@@ -60,6 +61,10 @@ pub(crate) enum Key {
     /// Announces that the journal's writer holds the state of a moving child. The number is the
     /// local id of the process that produced the state.
     Handover(Scope, ChildId, u64),
+    /// Announces that a name or group membership belongs to a moving child, and waits for the next
+    /// process of that child. The bytes are the encoded [`Key::Name`] or [`Key::Group`] of that
+    /// entry, which is in the same journal.
+    KeptName(Scope, ChildId, Blob),
     /// How many states of children the node has lost in its drain or leave, if any.
     LostStates,
 }
@@ -123,6 +128,9 @@ impl Key {
                 key.encode(dot.as_flattened())
             }
             Self::Assigned(scope, child) => concat(11, &[&scope.to_bytes(), &child.to_bytes()]),
+            Self::KeptName(scope, child, key) => {
+                concat(16, &[&scope.to_bytes(), &child.to_bytes(), key])
+            }
             Self::Handover(scope, child, number) => {
                 concat(13, &[&scope.to_bytes(), &child.to_bytes(), &number.to_be_bytes()])
             }
@@ -165,6 +173,7 @@ impl Key {
             13 => Self::Handover(rest.scope()?, rest.child()?, rest.number()?),
             14 => shared(rest.dot()?, SharedKey::Cordon(rest.node()?)),
             15 => shared(rest.dot()?, SharedKey::Rollout(rest.name()?)),
+            16 => Self::KeptName(rest.scope()?, rest.child()?, Blob::from(mem::take(&mut rest.0))),
             17 => Self::LostStates,
             _ => return None,
         };
@@ -357,17 +366,28 @@ impl RankInputs {
 /// The specification of a child, written by the member that received the start request.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SpecEntry {
+    /// When the arguments were last replaced; zero if they never were. If journals have different
+    /// entries for one generation, the highest revision counts.
+    pub(crate) revision: Stamp,
     pub(crate) spec: ChildSpec,
     /// The generation of `spec.parent` with which the child ends.
     pub(crate) parent_generation: Option<Generation>,
+    /// The mode that the supervisor had when the child was created.
+    pub(crate) mode: Mode,
 }
 
 impl SpecEntry {
+    /// Returns the first revision of a child without a parent, in the default mode.
+    pub(crate) fn new(spec: ChildSpec) -> Self {
+        Self { revision: Stamp::default(), spec, parent_generation: None, mode: Mode::default() }
+    }
+
     /// Decodes only the name and the arguments of a valid entry.
     pub(crate) fn name_and_args(bytes: &[u8]) -> (Option<Name>, Blob) {
-        /// The format, and the first fields of a [`ChildSpec`].
-        type Prefix = (u8, Blob, Blob, Restart, Duration, Option<Name>);
-        let (_, _, args, _, _, name): Prefix = codec::decode_prefix(bytes).expect("a valid entry");
+        /// The format, the revision, and the first fields of a [`ChildSpec`].
+        type Prefix = (u8, Stamp, Blob, Blob, Restart, Duration, Option<Name>);
+        let (_, _, _, args, _, _, name): Prefix =
+            codec::decode_prefix(bytes).expect("a valid entry");
         (name, args)
     }
 }
@@ -415,6 +435,15 @@ pub(crate) struct HandoverEntry {
     /// Set if the writer has taken the unread state over from another member: the id of the state,
     /// and how often it was taken over.
     pub(crate) taken_over: Option<(HandoverId, u32)>,
+}
+
+/// The value under a [`Key::KeptName`]. All names that one process has left have the same value.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct KeptNameEntry {
+    /// The generation of the child that the process ran.
+    pub(crate) generation: Generation,
+    /// When the process ended. Only the names of the child's latest process pass to the next one.
+    pub(crate) stamp: Stamp,
 }
 
 /// A journal entry that names the member that must run a child. A node writes this entry when the
@@ -526,6 +555,8 @@ pub(crate) struct MemberEntry {
     /// The kinds for which the member is not fit.
     #[serde(deserialize_with = "truncated::<_, _, KINDS_MAX>")]
     pub(crate) fitness: Vec<(String, Fitness)>,
+    /// The modes of the member's supervisors, and the voters with which it has started.
+    pub(crate) settings: SharedSettings,
 }
 
 impl MemberEntry {

@@ -59,7 +59,7 @@ impl Billing {
 
 /// Each node does this at each start.
 async fn ensure_billing(node: &Node) -> Result<(), Box<dyn Error>> {
-    node.supervisor("workers").ensure::<Billing>("billing", ()).budget(None).keep_trying().await?;
+    node.supervisor("workers").ensure::<Billing>("billing", ()).keep_trying().await?;
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use ordu_core::{
     ChildId, ExitReason, Failing, MemberStatus, MemberView, QuorumView, RequestError, Scope, Time,
+    hash64,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,12 +15,13 @@ use crate::telemetry::queues::QueueView;
 const CHILDREN_MAX: usize = 16;
 
 /// The codes of the problems that the cluster tolerates.
-const TOLERATED: [&str; 8] = [
+const TOLERATED: [&str; 9] = [
     "joining",
     "abstaining",
     "clocks-apart",
     "discovery-fails",
     "members-down",
+    "other-arguments",
     "shared-connection",
     "slow-queues",
     "wrong-clock",
@@ -159,10 +161,20 @@ fn machine_problems(node: &Node, machine: &ordu_core::Node) -> Vec<Problem> {
     for scope in node.view().supervisors() {
         problems.extend(child_problems(machine, scope, &domains.supervisor_name(scope)));
     }
+    problems.extend(other_arguments(node, machine));
     if let Err(RequestError::JournalFull { max, .. }) = machine.check_own_room() {
         problems.push(Problem::JournalFull { max });
     }
     problems
+}
+
+fn other_arguments(node: &Node, machine: &ordu_core::Node) -> Option<Problem> {
+    let mut children = node.reporter().symptoms().other_args(|&(scope, child, hash)| {
+        machine.spec(scope, child).is_some_and(|spec| hash64(&spec.args) == hash)
+    });
+    let (scope, child, _) = children.pop()?;
+    let name = machine.spec(scope, child)?.name?.to_string();
+    Some(Problem::OtherArguments { supervisor: node.domains().supervisor_name(scope), name })
 }
 
 fn connected_members(node: &Node) -> Vec<MemberView> {

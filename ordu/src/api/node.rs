@@ -256,6 +256,10 @@ impl Node {
     /// member of a cluster. A voter also waits until the other voters can renew the leases without
     /// it.
     ///
+    /// A child first finishes its current method, and a transient or temporary function may run to
+    /// its end. Work that is still running after nine tenths of the timeout without any move is cut
+    /// off, and the leave returns [`LeaveError::StateLost`].
+    ///
     /// The node begins no further [job](crate::Job), and tells the running ones. It waits for them
     /// while their shards move, and drops them after half of the timeout. They then begin again on
     /// other nodes. The last node with a kind of entity keeps its shards until its jobs have ended.

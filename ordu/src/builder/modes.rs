@@ -29,6 +29,7 @@ impl NodeBuilder {
         self.domains.supervisors.declare(&name);
         self.valid(format!("supervisor name {name:?}"), Name::new(name.as_str()));
         self.config.modes.insert(scope, mode);
+        self.config.supervisor_names.insert(scope, name.clone());
         if on_lease_expiry == OnLeaseExpiry::Stop {
             self.watched.remove(&scope);
         } else if mode.is_exclusive() {
@@ -76,8 +77,8 @@ impl NodeBuilder {
     }
 }
 
-/// The settings of a supervisor. Nodes reject each other if these settings differ, except for
-/// [`on_lease_expiry`](Self::on_lease_expiry).
+/// The settings of a supervisor. Its children run only on the nodes that declare it, so a rolling
+/// deploy can add or remove one. Nodes that declare it with different modes reject each other.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use = "it has no effect before it is given to `NodeBuilder::supervisor`"]
 pub struct SupervisorConfig {

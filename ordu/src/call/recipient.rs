@@ -1,9 +1,16 @@
 //! The address of a process.
 
+use std::time::Duration;
+
 use ordu_core::entity::Receiver;
-use ordu_core::{ChildId, Name, ProcessId, RequestError, Scope, WriteError, hash64, wire};
+use ordu_core::messages::routing::Resend;
+use ordu_core::{
+    CausalToken, ChildId, Command, Name, ProcessId, RequestError, Scope, Target, Time, WriteError,
+    hash64, wire,
+};
 use serde::{Deserialize, Serialize};
 
+use crate::instance::current::current_process;
 use crate::node::Node;
 
 /// The address of a process, without its type. A [`ProcessId`] and a reference to a
@@ -46,8 +53,66 @@ impl From<&Self> for Recipient {
 impl Recipient {
     /// Returns the process for which a name or a membership changes.
     pub(crate) fn process(&self, node: &Node) -> Result<ProcessId, WriteError> {
-        self.0.process(node)?.ok_or(WriteError::NotFound)
+        // Lookups do not show a child while its start hook runs.
+        let own = calling_child(node).filter(|(child, _)| Some(*child) == self.0.child());
+        own.map(|(_, process)| process).or(self.0.process(node)?).ok_or(WriteError::NotFound)
     }
+
+    /// Changes a name or a membership of the current process. Like a call, this waits while the
+    /// child moves or restarts.
+    pub(crate) async fn write(
+        &self,
+        node: &Node,
+        timeout: Duration,
+        command: &(dyn Fn(ProcessId) -> Command + Sync),
+    ) -> Result<CausalToken, WriteError> {
+        let began = node.runtime().now();
+        let deadline = began + timeout;
+        loop {
+            let left = deadline.since(node.runtime().now());
+            let result = match self.process(node) {
+                Ok(process) => node.requests().send(command(process), left).await,
+                Err(error) => Err(error),
+            };
+            match result {
+                Ok(token) => return Ok(token),
+                Err(error) => self.back_off(node, error, began, deadline).await?,
+            }
+        }
+    }
+
+    /// Waits before the retry of a write that has found its child between two processes.
+    ///
+    /// # Errors
+    ///
+    /// Returns `error` if it has another cause, or if no process is expected before `deadline`.
+    pub(crate) async fn back_off(
+        &self,
+        node: &Node,
+        error: WriteError,
+        began: Time,
+        deadline: Time,
+    ) -> Result<(), WriteError> {
+        let next = Resend::next_attempt(began, node.runtime().now());
+        let has_no_process = matches!(error, WriteError::NotFound | WriteError::NoProcess { .. });
+        let own = calling_child(node).map(|(child, _)| child);
+        let child = self.0.child().filter(|child| Some(*child) != own);
+        let Some((scope, child)) = child.filter(|_| has_no_process && next < deadline) else {
+            return Err(error);
+        };
+        let target = Target::Child(scope, child);
+        let expected = node.requests().inspect(move |machine| machine.expected_child(&target));
+        node.scheduler().until(deadline, expected).await.flatten().flatten().ok_or(error)?;
+        node.runtime().sleep_until(next).await;
+        Ok(())
+    }
+}
+
+/// Returns the child of `node` whose code is running on this task, and its process.
+pub(super) fn calling_child(node: &Node) -> Option<((Scope, ChildId), ProcessId)> {
+    let (_, number) = current_process().filter(|(key, _)| *key == node.identity().key())?;
+    let instance = node.processes().get(number)?;
+    Some((instance.child()?, instance.id().clone()))
 }
 
 impl To {

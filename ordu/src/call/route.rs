@@ -12,12 +12,12 @@ use ordu_core::{
 };
 
 use crate::call::options::CallOptions;
-use crate::call::recipient::To;
+use crate::call::recipient::{To, calling_child};
 use crate::call::remote::Remote;
 use crate::encoding::EncodingError;
 use crate::encoding::message::{Message, Value, encode_reply};
 use crate::instance::Instance;
-use crate::instance::current::{Waiting, current_process, path_to};
+use crate::instance::current::{Waiting, path_to};
 use crate::instance::delivery::{Delivery, LocalAnswer, ReplyCell};
 use crate::node::Node;
 use crate::node::local::LocalProcess;
@@ -261,6 +261,7 @@ impl Route {
             match Resend::after(&error, is_call).filter(|_| !options.fails_fast) {
                 // A process that waits for the current task cannot make room.
                 Some(Resend::Full(process)) => drop(path_to(process, now)?),
+                Some(Resend::Undelivered) if self.expects_next_holder(&error) => (),
                 Some(Resend::Undelivered) if next < deadline => {
                     let expected =
                         self.node.scheduler().until(deadline, self.expect_process(deadline));
@@ -275,13 +276,22 @@ impl Route {
         })
     }
 
+    /// Returns whether a call by name has reached a holder that reads no more messages. The name
+    /// then passes to the next process of a moving child, or becomes free.
+    fn expects_next_holder(&self, error: &CallError) -> bool {
+        let CallError::Failed { process, failure: CallFailure::NoProcess } = error else {
+            return false;
+        };
+        matches!(self.to, To::Holder(..))
+            && calling_child(&self.node).is_none_or(|(_, own)| own != *process)
+    }
+
     /// Returns whether the child runs or can start again, and creates it again if the route may.
     /// Returns `false` for the child of the calling process, which cannot start or move while the
     /// process waits.
     async fn expect_process(&self, deadline: Time) -> Result<bool, CallError> {
         let node = &self.node;
-        let caller = current_process().filter(|(key, _)| *key == node.identity().key());
-        let own = caller.and_then(|(_, number)| node.processes().get(number)?.child());
+        let own = calling_child(node).map(|(child, _)| child);
         let Some((scope, child)) = self.child().filter(|child| Some(*child) != own) else {
             return Ok(false);
         };

@@ -16,6 +16,12 @@ use crate::encoding::{Data, EncodingError, encode_onto};
 /// The bytes of a publication before its value: two empty names, and six numbers.
 pub(crate) const PUBLICATION_HEADER_BYTES: usize = 2 + 6 * 8;
 
+/// The name of the method that `#[ordu(gap)]` declares. No Rust function can have this name.
+pub(crate) const GAP_METHOD: &str = "#gap";
+
+/// An empty MessagePack map.
+const NO_ARGUMENTS: u8 = 0x80;
+
 /// Begins a MessagePack array of two values.
 const PAIR: u8 = 0x92;
 
@@ -63,6 +69,13 @@ pub(crate) enum Message {
 }
 
 impl Message {
+    /// Returns the message that tells a process of any kind that it may have missed publications.
+    pub(crate) fn gap() -> Self {
+        let mut bytes = wire::encode(&("", GAP_METHOD));
+        bytes.push(NO_ARGUMENTS);
+        Self::Encoded(Blob::from(bytes).into())
+    }
+
     /// Returns the names, and the offset of the arguments if they are encoded.
     pub(crate) fn header(&self) -> Option<(Names<'_>, usize)> {
         let bytes = match self {

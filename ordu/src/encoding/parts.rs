@@ -161,6 +161,25 @@ fn take_digest(bytes: &mut &[u8]) -> u64 {
     }
 }
 
+/// Returns whether two encodings are equal, apart from the order of the entries of their maps.
+pub(crate) fn is_same_value(one: &[u8], other: &[u8]) -> bool {
+    if one == other || check(one).and(check(other)).is_err() {
+        return one == other;
+    }
+    match (split(one), split(other)) {
+        (Parts::List(one), Parts::List(other)) => {
+            one.len() == other.len() && one.iter().zip(other).all(|(a, b)| is_same_value(a, b))
+        }
+        (Parts::Map(mut one), Parts::Map(mut other)) => {
+            one.sort_unstable();
+            other.sort_unstable();
+            one.len() == other.len()
+                && one.iter().zip(other).all(|(a, b)| a.0 == b.0 && is_same_value(a.1, b.1))
+        }
+        (_, _) => false,
+    }
+}
+
 pub(super) fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }

@@ -144,7 +144,7 @@ pub(super) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
                 if supervisor.lookup(name.as_str()).is_none() {
                     let start = supervisor.ensure_fn(name, &shard_kind(kind), (number, store_id));
                     let start = start.placement(Placement::Even { number, count }).grace(GRACE);
-                    starts.push(start.into_future());
+                    starts.push(start.movable().into_future());
                 }
             }
         }

@@ -53,20 +53,18 @@ impl InstanceState {
             || self.lease.has_passed(runtime)
     }
 
-    /// Records a request to stop. If it is the first one, and the process must hand over its state,
-    /// the grace period begins with the next poll. So an idle process does not lose its state
-    /// because other processes occupy all threads.
+    /// Records a request to stop. The grace period of a conflict's loser begins with its next poll,
+    /// so that an idle process does not lose its state because other processes occupy all threads.
     pub(super) fn record_stop(&mut self, reason: &StopReason, runtime: &dyn Runtime) {
-        let hands_over =
-            matches!(reason, StopReason::Leaving | StopReason::Moving | StopReason::Conflict(_));
-        self.told_at = (hands_over && self.stop_by.is_none()).then(|| runtime.now());
+        let is_loser = matches!(reason, StopReason::Conflict(_));
+        self.told_at = (is_loser && self.stop_by.is_none()).then(|| runtime.now());
     }
 
     /// Returns when the process must have started or stopped. Ignores the lease under which the
     /// process runs.
     fn deadline(&self) -> Option<Time> {
         match self.phase {
-            ProcessPhase::Starting if self.stop_by.is_none() => self.start_by,
+            ProcessPhase::Starting if !self.must_stop => self.start_by,
             // A process that is told to stop during its start is dropped at once, because it has no
             // state to save.
             ProcessPhase::Starting | ProcessPhase::Ended => Some(Time::ZERO),
@@ -90,6 +88,14 @@ impl Instance {
     pub(crate) fn lease_expiry(&self) -> Option<Time> {
         let mut state = lock(&self.state);
         if state.lease.has_passed(self.runtime()) { None } else { state.lease.0 }
+    }
+
+    /// Starts the grace period of a child that stops for a planned move. Such a stop has no
+    /// deadline while the process works, so the process calls this when only its cleanup is left.
+    pub(crate) fn begin_cleanup(&self) {
+        let Some(start) = &self.start else { return };
+        lock(&self.state).stop_by.get_or_insert_with(|| self.runtime().now() + start.grace);
+        self.deadline_changed.notify_waiters();
     }
 
     pub(crate) fn is_polled(&self) -> bool {
@@ -248,14 +254,14 @@ mod tests {
         let runtime = test_runtime();
         let stopped = leased(&runtime, at(5));
         stopped.set_running();
-        stopped.stop(StopReason::Terminated, at(2));
+        stopped.stop(StopReason::Terminated, Some(at(2)));
         assert!(stopped.renew(at(60)));
         assert_ends_at(&stopped, Box::pin(pending()), 2).await;
         assert!(!has_lease_expired(&stopped));
 
         // The start cancels the deadline, but does not restore an expired lease.
         let expired = leased(&runtime, at(60));
-        expired.stop(StopReason::LeaseExpired, at(60));
+        expired.stop(StopReason::LeaseExpired, Some(at(60)));
         expired.set_running();
         assert!(is_closed(&expired) && !expired.renew(at(90)));
     }
@@ -275,7 +281,7 @@ mod tests {
         tokio::spawn(async move {
             sleep(20 * SECOND).await;
             assert!(!own.is_limited.load(Ordering::SeqCst) && !is_closed(&own));
-            own.stop(StopReason::Terminated, at(21));
+            own.stop(StopReason::Terminated, Some(at(21)));
         });
         assert_ends_at(&instance, body, 21).await;
     }

@@ -23,10 +23,13 @@ use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::messages::{EndReason, RemoteCall};
 use ordu_core::transport::Runtime;
 use ordu_core::{
-    Blob, CallFailure, ChildId, Name, ProcessEvent, ProcessId, Scope, Start, StopReason, Time,
+    Blob, CallFailure, ChildId, Name, ProcessEvent, ProcessId, Restart, Scope, Start, StopReason,
+    Time,
 };
+use tokio::select;
 use tokio::sync::Notify;
 
+use crate::encoding::message::Message;
 use crate::instance::delivery::{Delivery, Rejected};
 use crate::instance::handover_payload::HandoverPayload;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, MailboxLoad, NoState, WaitingSenders};
@@ -106,9 +109,14 @@ struct InstanceState {
     lease: Expiry,
     /// The reason to stop, if the process has not taken it from the inbox yet.
     stop: Option<StopReason>,
-    /// The end of the grace period, if the process was told to stop.
+    /// Whether the process was told to stop.
+    must_stop: bool,
+    /// Whether the code of the process has learned that it must stop. Until then, a normal end
+    /// means that the process has finished its work.
+    has_seen_stop: bool,
+    /// The end of the grace period. A planned move has none while the process works.
     stop_by: Option<Time>,
-    /// When the process was told to stop and hand over its state, if it has not been polled since.
+    /// When the process has lost a conflict, if it has not been polled since.
     told_at: Option<Time>,
     /// The final event that the process has requested, or that a panic of one of its tasks has
     /// caused.
@@ -125,6 +133,8 @@ struct InstanceState {
     loser_states: VecDeque<Blob>,
     /// How many publications a full mailbox has dropped, and the subscriber does not know of yet.
     overflow: u64,
+    /// Whether the process may have missed publications, and its gap hook has yet to run.
+    has_gap: bool,
     /// The inspections that wait for the state; `None` if the process answers none.
     questions: Option<VecDeque<Delivery>>,
     senders: WaitingSenders,
@@ -141,7 +151,8 @@ struct InstanceState {
 struct Departure {
     /// Whether the node leaves, so that it cannot undo the move.
     is_final: bool,
-    grace: Duration,
+    /// Whether the node has repeated its request, because the move cannot be postponed.
+    is_urgent: bool,
     /// How many more bytes of messages fit into the handover payload, once the size of the state is
     /// known.
     room: Option<usize>,
@@ -232,6 +243,11 @@ impl Instance {
         self.start.as_ref()
     }
 
+    /// Returns the restart policy. Nothing restarts an unsupervised process.
+    pub(crate) fn restart(&self) -> Restart {
+        self.start.as_ref().map_or(Restart::Temporary, |start| start.restart)
+    }
+
     pub(crate) fn child(&self) -> Option<(Scope, ChildId)> {
         self.start.as_ref().map(|start| (start.scope, start.child))
     }
@@ -306,6 +322,7 @@ impl Instance {
     ) -> Ending {
         let mut last = self.close();
         let interrupted = self.interrupted_code(&last, outcome.as_ref());
+        let is_method_cut_off = outcome.is_none() && matches!(last.code, UserCode::Method(_));
         let unmerged = last.loser_states.len();
         let (mut unread, calls): (Vec<_>, Vec<_>) =
             std::mem::take(&mut last.messages).into_iter().partition(Delivery::outlives_process);
@@ -317,6 +334,9 @@ impl Instance {
         unread.retain(|_| !self.kind.is_subscriber());
         let watchers = std::mem::take(&mut last.watchers);
         let departure = last.departure.filter(|_| last.phase == ProcessPhase::Running);
+        // A temporary child continues only from a state, so its messages cannot move without one.
+        let departure =
+            departure.filter(|_| last.has_state || self.restart() != Restart::Temporary);
         let mut event = self.final_event(last, outcome, repeats);
         let mut dropped = unread.len();
         if let (Some(departure), ProcessEvent::Stopped { state, is_state_lost }) =
@@ -331,7 +351,7 @@ impl Instance {
             *state = handover.encode();
             // The messages are a part of the state. The node itself reports an oversized state.
             let fits = state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX);
-            *is_state_lost |= 0 < dropped && fits;
+            *is_state_lost |= (0 < dropped || is_method_cut_off) && fits;
         }
         Ending { event, dropped, interrupted, unmerged, watchers }
     }
@@ -346,7 +366,7 @@ impl Instance {
             Some(Ok(_)) => return None,
             Some(Err(text)) => &format!("panicked: {text}"),
             None if last.lease == Expiry::PASSED => "was cut off at the end of the lease",
-            None if last.stop_by.is_some() => "was cut off, because the process had to stop",
+            None if last.must_stop => "was cut off, because the process had to stop",
             None => "was cut off at its timeout",
         };
         let (what, code) = match last.code {
@@ -377,6 +397,7 @@ impl Instance {
                 ProcessEvent::StartFailed { reason }
             }
         };
+        let is_cut_off = outcome.is_none();
         let event = match outcome {
             Some(Ok(event)) => event,
             Some(Err(text)) => failed(format!("it panicked: {text}")),
@@ -395,9 +416,9 @@ impl Instance {
         let is_start = matches!(event, ProcessEvent::StartFailed { .. } | ProcessEvent::Ignored);
         assert!(!(has_started && is_start), "a started process cannot fail to start");
         let is_stop = matches!(event, ProcessEvent::Stopped { .. });
-        let must_stop = last.stop_by.is_some();
+        let must_stop = last.must_stop;
         assert!(must_stop || !is_stop, "a process only stops when told to");
-        if is_stop || !must_stop {
+        if is_stop || !must_stop || !is_cut_off && self.has_finished_during_move(&last, &event) {
             return event;
         }
         // A process that was told to stop has stopped as requested, even if it failed.
@@ -408,6 +429,20 @@ impl Instance {
             is_state_lost = last.has_state && state.is_none();
         }
         ProcessEvent::Stopped { state, is_state_lost }
+    }
+
+    /// Returns whether `event` ends the child for good, although its process was told to move. The
+    /// next node would otherwise repeat the work.
+    fn has_finished_during_move(&self, last: &InstanceState, event: &ProcessEvent) -> bool {
+        let ProcessEvent::Exited { failure } = event else { return false };
+        // A function that returns because it was told to stop expects to continue elsewhere.
+        let is_own_decision = !last.has_seen_stop || last.end.is_some();
+        let is_final = match self.restart() {
+            Restart::Permanent => false,
+            Restart::Transient => failure.is_none() && is_own_decision,
+            Restart::Temporary => is_own_decision || !last.has_state,
+        };
+        is_final && last.departure.is_some()
     }
 
     /// Records that the process has started, which cancels the deadline for the start. If the
@@ -421,7 +456,7 @@ impl Instance {
         assert!(is_first, "a process starts once, and before it ends");
         state.phase = ProcessPhase::Running;
         state.saved_state = None;
-        let has_limit = state.stop_by.is_some() || state.lease.0.is_some();
+        let has_limit = state.must_stop || state.lease.0.is_some();
         self.is_limited.store(has_limit, Ordering::Release);
         let moved = state.handover.take_messages(&self.kind).into_iter();
         let arrived = state.messages.len();
@@ -481,6 +516,7 @@ impl Instance {
                 if state.phase == ProcessPhase::Ended || state.rejects_messages || is_rejected {
                     CallFailure::NoProcess
                 } else if excess.is_some_and(|excess| excess_max() <= excess) {
+                    state.has_gap |= delivery.message.method().is_empty();
                     CallFailure::Overloaded
                 } else {
                     let sweep_at = state.enqueue(delivery);
@@ -572,17 +608,17 @@ impl Instance {
         true
     }
 
-    /// Tells the process to stop, and drops it at `stop_by`.
+    /// Tells the process to stop, and drops it at `stop_by`. In a planned move, that is `None`.
     ///
     /// A process that has not started yet has no state to save, so it is dropped at once. If this
-    /// method is called repeatedly, the first reason applies, and later calls can only shorten the
-    /// grace period.
+    /// method is called repeatedly, the first reason applies, and later calls can only set or
+    /// shorten the grace period.
     ///
     /// If another process may have taken over the child or a name, the process receives no further
     /// messages. If the lease under which the process runs has expired, the process is not polled
     /// again, and never receives the reason. If a lease on a name expires while the process stops
     /// for another reason, the process is dropped at once, even within its grace period.
-    pub(crate) fn stop(&self, reason: StopReason, stop_by: Time) {
+    pub(crate) fn stop(&self, reason: StopReason, stop_by: Option<Time>) {
         let mut state = lock(&self.state);
         if state.phase == ProcessPhase::Ended {
             return;
@@ -594,14 +630,14 @@ impl Instance {
         state.rejects_messages |= reason.rejects_messages();
         state.record_stop(&reason, self.runtime());
         let is_final = reason == StopReason::Leaving;
-        state.departure = (is_final || reason == StopReason::Moving).then(|| {
-            let grace = stop_by.since(self.runtime().now());
-            Departure { is_final, grace, ..state.departure.unwrap_or_default() }
-        });
-        if state.stop_by.is_none() {
+        let is_urgent = state.departure.is_some_and(|earlier| earlier.is_final == is_final);
+        let departure = Departure { is_final, is_urgent, ..state.departure.unwrap_or_default() };
+        state.departure = reason.is_planned_move().then_some(departure);
+        if !state.must_stop {
+            state.must_stop = true;
             state.stop = Some(reason);
         }
-        state.stop_by = Some(state.stop_by.map_or(stop_by, |earlier| earlier.min(stop_by)));
+        state.stop_by = state.stop_by.into_iter().chain(stop_by).min();
         self.notify_of_stop(state);
     }
 
@@ -645,14 +681,44 @@ impl Instance {
     }
 
     pub(crate) fn reject_calls(&self) {
-        lock(&self.state).rejects_calls = true;
+        let mut state = lock(&self.state);
+        state.rejects_calls = true;
+        state.senders.clear();
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// Lets senders use the process as usual although it was told to move, until
+    /// [`Instance::reject_calls`].
+    pub(crate) fn postpone_stop(&self) {
+        self.is_stopping.store(false, Ordering::Release);
+    }
+
+    /// Waits until the process can postpone its move no longer: its node has been leaving for a
+    /// grace period, has repeated the request, or needs it to stop for another reason.
+    pub(crate) async fn move_is_urgent(&self) {
+        let is_urgent = |state: &InstanceState| state.departure.is_none_or(|own| own.is_urgent);
+        let leave = async {
+            self.wait_for(|state| state.departure.filter(|departure| departure.is_final)).await;
+            let grace = self.start.as_ref().map_or(Duration::ZERO, |start| start.grace);
+            self.runtime().sleep_until(self.runtime().now() + grace).await;
+        };
+        select! {
+            biased;
+            () = self.wait_for(|state| is_urgent(state).then_some(())) => (),
+            () = leave => (),
+        }
+    }
+
+    /// Makes the gap hook run before the next message.
+    pub(crate) fn report_gap(&self) {
+        let mut state = lock(&self.state);
+        state.has_gap = true;
+        self.notify(state);
     }
 
     /// Takes the next message of a moving process if the unread messages do not fit into its
     /// handover payload, beside the saved state. From now on, the inbox accepts only messages that
     /// fit.
-    ///
-    /// Each such message restarts the grace period.
     pub(crate) fn take_excess_message(&self) -> Option<Delivery> {
         let mut guard = lock(&self.state);
         let state = &mut *guard;
@@ -669,7 +735,6 @@ impl Instance {
         let next = state.messages.pop_front()?;
         departure.handles_excess = next.outlives_process();
         state.code = UserCode::Method(next.method.0);
-        state.stop_by = Some(self.runtime().now() + departure.grace);
         state.rejects_messages = true;
 
         Some(next)
@@ -735,9 +800,14 @@ impl Instance {
         let incoming = if let Some(loser) = state.loser_states.pop_front() {
             Incoming::Merge(loser)
         } else if let Some(reason) = state.stop.take() {
+            state.has_seen_stop = true;
             Incoming::Stop(reason)
         } else if let Some(question) = state.questions.as_mut().and_then(VecDeque::pop_front) {
             Incoming::Question(question)
+        } else if std::mem::take(&mut state.has_gap)
+            && let Some(gap) = self.gap_message()
+        {
+            Incoming::Message(gap)
         } else if let Some(delivery) = state.messages.pop_front() {
             state.senders.count_removal(0, self.low_mark());
             Incoming::Message(delivery)
@@ -750,6 +820,14 @@ impl Instance {
         Some(Ok(incoming))
     }
 
+    /// Returns the message that runs the gap hook, if the process has one.
+    #[cold]
+    fn gap_message(&self) -> Option<Delivery> {
+        let message = Message::gap();
+        let method = self.kind.accept(&message).ok()?;
+        Some(Delivery { method, ..Delivery::new(message, None) }.since(self.runtime().now()))
+    }
+
     /// Waits until [`Instance::end`] is called, and returns the event that reports the end.
     pub(crate) async fn end_requested(&self) -> ProcessEvent {
         self.wait_for(|state| state.end.clone()).await
@@ -758,6 +836,13 @@ impl Instance {
     /// Waits until the process is told to stop. Does not take the reason from the inbox.
     pub(crate) async fn stop_requested(&self) -> StopReason {
         self.wait_for(|state| state.stop.clone()).await
+    }
+
+    /// Like [`Instance::stop_requested`], for the code of a function.
+    pub(crate) async fn observe_stop(&self) -> StopReason {
+        let reason = self.stop_requested().await;
+        lock(&self.state).has_seen_stop = true;
+        reason
     }
 
     pub(crate) async fn ended(&self) {

@@ -58,8 +58,8 @@ async fn full_inbox_refuses_messages_until_one_is_taken() {
 async fn stop_request_precedes_messages_but_not_merges() {
     let instance = running(3);
     deliver(&instance, 1).unwrap();
-    instance.stop(StopReason::Terminated, at(60));
-    instance.stop(StopReason::NodeDown, at(60));
+    instance.stop(StopReason::Terminated, Some(at(60)));
+    instance.stop(StopReason::NodeDown, Some(at(60)));
     assert!(instance.merge(Blob::from("theirs")));
 
     assert_eq!(next(&instance).await, Next::Merge(Blob::from("theirs")));
@@ -78,7 +78,7 @@ async fn stop_request_precedes_messages_but_not_merges() {
 #[tokio::test(start_paused = true)]
 async fn process_stopped_during_start_has_grace_period() {
     let instance = instance(&test_runtime(), 3, start());
-    instance.stop(StopReason::Terminated, at(5));
+    instance.stop(StopReason::Terminated, Some(at(5)));
     instance.set_running();
     assert_eq!(next(&instance).await, Next::Stop(StopReason::Terminated));
     let guarded = instance.guarded(Box::pin(pending::<()>()));
@@ -118,7 +118,7 @@ async fn process_that_was_replaced_receives_no_new_messages() {
     for (reason, is_open) in [(StopReason::Terminated, true), (StopReason::NoQuorum, false)] {
         let instance = running(3);
         deliver(&instance, 1).unwrap();
-        instance.stop(reason.clone(), at(60));
+        instance.stop(reason.clone(), Some(at(60)));
         assert_eq!(deliver(&instance, 2).is_ok(), is_open, "{reason:?}");
         assert_eq!(next(&instance).await, Next::Stop(reason));
         assert_eq!(next(&instance).await, Next::Message(1));

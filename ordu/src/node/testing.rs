@@ -183,6 +183,8 @@ pub(crate) fn envelope(heartbeat: u64, message: wire::message::Message) -> Envel
 
 pub(crate) fn start() -> Start {
     Start {
+        restart: ordu_core::Restart::Permanent,
+        grace: 5 * SECOND,
         number: 1,
         scope: Scope::named("default"),
         child: ChildId::from_bytes([3; 16]),

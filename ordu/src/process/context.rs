@@ -293,9 +293,13 @@ impl Context {
     }
 
     /// Waits until the process is told to stop. The function should then clean up and return. It is
-    /// dropped at the end of its grace period.
+    /// dropped at the end of its grace period, except that a planned move waits for a transient or
+    /// temporary function.
+    ///
+    /// A transient function that returns after this signal counts as interrupted, and starts again
+    /// on its next node. If it has finished its work anyway, call [`Context::stop`] first.
     pub async fn stopped(&self) -> StopReason {
-        self.local.instance().stop_requested().await
+        self.local.instance().observe_stop().await
     }
 }
 

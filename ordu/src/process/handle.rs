@@ -64,6 +64,12 @@ impl<P> Handle<P> {
         self.started.as_ref().filter(|started| !started.found).map(|started| started.replicated)
     }
 
+    /// Returns whether the `ensure` that returned this handle has found the child with other
+    /// arguments than it was given. See [`replace_args`](crate::StartChild::replace_args).
+    pub fn has_other_args(&self) -> bool {
+        self.started.as_ref().is_some_and(|started| started.has_other_args)
+    }
+
     /// Returns the causal token of the start. A node that has [caught up](Node::wait_for) with it
     /// knows that the child runs. The token is empty if no start has returned this handle.
     pub fn causal_token(&self) -> CausalToken {

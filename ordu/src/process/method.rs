@@ -18,7 +18,7 @@ use crate::process::{Actor, Process};
 pub trait Method<P: Actor>: Data {
     /// The name in messages, which must differ from those of the other methods. The method with the
     /// empty name receives what is [published](crate::Groups::publish_at_most_once) to the groups
-    /// of the process.
+    /// of the process. A method `#gap` without arguments runs when it may have missed some of that.
     const NAME: &'static str;
 
     /// Whether the method changes neither the state nor the timers. An entity then writes
@@ -120,7 +120,11 @@ pub struct Later<T>(Either<T, BoxFuture<'static, T>>);
 
 impl<T> Later<T> {
     /// Replies with the output of `reply`, which runs as a task of the process.
-    /// If the process ends or moves before that, the call fails with an unknown outcome.
+    /// If the process ends before that, the call fails with an unknown outcome.
+    ///
+    /// A planned move waits for a moment at which no caller awaits such a reply, and the process
+    /// keeps handling messages until then. A leave waits at most for the child's grace period, so
+    /// that a long poll cannot cost the child its state.
     pub fn new(reply: impl Future<Output = T> + Send + 'static) -> Self {
         Self(Either::Right(Box::pin(reply)))
     }

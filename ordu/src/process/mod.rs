@@ -5,6 +5,7 @@
 
 pub(crate) mod context;
 pub(crate) mod entity;
+mod gaps;
 pub(crate) mod handle;
 pub(crate) mod method;
 pub(crate) mod runner;
@@ -49,7 +50,7 @@ pub trait Actor: Sized + Send + 'static {
     /// The state of a child follows it when its node leaves, and when it moves. If the next node
     /// cannot decode it, the start fails, and the previous node keeps it for the next attempt.
     /// The state is lost if the process or its node fails, or if the current message outlasts the
-    /// grace period.
+    /// timeout of a leave.
     ///
     /// The encoded state of a child can have 16 MiB. A child with a larger state stays on its node,
     /// and [health](crate::inspect::Problem::StateTooLarge) names it. A leave or a conflict loses
@@ -123,7 +124,8 @@ pub trait Process: Actor<Context = Context<Self>, Handle: From<Handle<Self>>> {
 
     /// Cleans up when the process is told to stop. Changes of the state are passed on.
     ///
-    /// The current message and this method must both finish within the grace period of the child.
+    /// This method must finish within the grace period of the child. In a planned move that period
+    /// begins after the current message, and otherwise it includes that message.
     /// If this method panics or takes too long, the state from before the call is passed on.
     fn stop(
         &mut self,

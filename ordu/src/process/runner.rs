@@ -1,23 +1,27 @@
 //! Runs the code of processes.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::Either;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, Map, ProcessEvent, StopReason};
+use ordu_core::{Blob, CallFailure, Map, ProcessEvent, Restart, StopReason, Time};
 use tokio::select;
+use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use crate::encoding::EncodingError;
+use crate::encoding::message::GAP_METHOD;
 use crate::instance::current::{Caller, run_as};
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::instance::inspection::shown_state;
 use crate::instance::kind::Kind;
-use crate::instance::{Incoming, UserCode};
+use crate::instance::{Incoming, Instance, UserCode};
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::context::Context;
+use crate::process::gaps::report_gaps;
 use crate::process::state::StateOwner;
 use crate::process::{Process, StartError, Termination};
 use crate::telemetry::drops::Dropped;
@@ -68,6 +72,9 @@ pub(crate) async fn run_process<P: Process>(local: LocalProcess, args: Blob) -> 
     instance.accept_questions();
     instance.set_code(UserCode::Idle);
     local.report_started().await;
+    if P::METHODS.iter().any(|method| method.name == GAP_METHOD) {
+        report_gaps(&local);
+    }
     let failed = |error| ProcessEvent::Exited { failure: Some(format!("cannot encode {error}")) };
     runner.run().await.unwrap_or_else(failed)
 }
@@ -79,6 +86,9 @@ struct Runner<'a, P> {
     process: Contained<P>,
     cx: Context<P>,
     watch: Watch,
+    /// Has one receiver for each [`Later`](crate::Later) reply that is still awaited. It is created
+    /// with the first one.
+    open_replies: Option<watch::Sender<()>>,
 }
 
 impl<'a, P: Process> Runner<'a, P> {
@@ -101,16 +111,22 @@ impl<'a, P: Process> Runner<'a, P> {
             }
         });
         process.start(&mut cx).await?;
-        Ok(Self { local, process, cx, watch })
+        Ok(Self { local, process, cx, watch, open_replies: None })
     }
 
     /// Fails if the state cannot be encoded when it must be passed on.
     async fn run(&mut self) -> Result<ProcessEvent, EncodingError> {
         let instance = self.local.instance();
+        // Yields the reason of a planned move, once the move may go ahead.
+        let mut postponed: Option<BoxFuture<StopReason>> = None;
         loop {
             self.cx.track_unknown(&self.process);
             self.watch.note(|| Fact::State(self.cx.pack(&self.process, false).unwrap_or_default()));
-            match instance.next().await {
+            let next = match &mut postponed {
+                None => instance.next().await,
+                Some(postponed) => next_or_stop(instance, postponed).await,
+            };
+            match next {
                 Ok(Incoming::Message(delivery)) => self.handle(delivery).await,
                 Ok(Incoming::Question(question)) => {
                     question.answer(shown_state(|| self.process.inspect()))
@@ -121,7 +137,12 @@ impl<'a, P: Process> Runner<'a, P> {
                         self.local.report_unmerged();
                     }
                 }
-                Ok(Incoming::Stop(reason)) => return Box::pin(self.stop(reason)).await,
+                Ok(Incoming::Stop(reason)) => match &self.open_replies {
+                    Some(open) if reason.is_planned_move() && postponed.is_none() => {
+                        postponed = Some(postpone_move(instance, open.clone(), reason));
+                    }
+                    Some(_) | None => return Box::pin(self.stop(reason)).await,
+                },
                 Err(end) => {
                     if instance.is_moving() {
                         self.save_state()?;
@@ -141,6 +162,7 @@ impl<'a, P: Process> Runner<'a, P> {
             Some(Activity::Turn { process, kind: P::KIND, key: None, work, cause: None, seed: 0 })
         });
         let arguments = message.into_arguments(method.1);
+        let deadline = reply.as_ref().and_then(ReplyCell::deadline);
         // A panic of the decoder must not make the caller repeat the message.
         let caller = Caller::new(instance.id(), reply.as_mut().and_then(ReplyCell::begin));
         let result = match (handler.begin)(arguments, &mut self.process, &mut self.cx) {
@@ -155,7 +177,12 @@ impl<'a, P: Process> Runner<'a, P> {
                 let failure = CallFailure::Malformed { reason };
                 return match reply {
                     Some(cell) => cell.fail(failure),
-                    None => self.local.report_refused(failure),
+                    None => {
+                        if handler.name.is_empty() {
+                            instance.report_gap();
+                        }
+                        self.local.report_refused(failure)
+                    }
                 };
             }
         };
@@ -167,7 +194,9 @@ impl<'a, P: Process> Runner<'a, P> {
         match result.into_inner().into_inner() {
             Either::Left(value) => answer(value),
             Either::Right(later) => {
-                self.local.spawn(Box::pin(async move { answer(later.await) }), Dropped::Task);
+                let open = self.open_replies.get_or_insert_default().subscribe();
+                let reply = Box::pin(async move { answer(later.await) });
+                spawn_reply(self.local, reply, open, deadline);
             }
         }
     }
@@ -182,6 +211,7 @@ impl<'a, P: Process> Runner<'a, P> {
                 self.save_state()?;
             }
         }
+        self.local.instance().begin_cleanup();
         self.local.instance().set_code(UserCode::Stop);
         let caller = Caller::new(self.local.instance().id(), None);
         run_as(caller, pin!(self.process.stop(reason, &mut self.cx))).await;
@@ -197,6 +227,67 @@ impl<'a, P: Process> Runner<'a, P> {
         self.local.instance().save_state(state.clone().unwrap_or_default());
         state.map(drop)
     }
+}
+
+/// Runs `reply` as a task of the process. The task holds `open` until it ends, or until its caller
+/// gives up at `deadline`. Nobody awaits the reply to a one-way message.
+fn spawn_reply(
+    local: &LocalProcess,
+    mut reply: BoxFuture<()>,
+    open: watch::Receiver<()>,
+    deadline: Option<Time>,
+) {
+    let timeout = local.node().runtime().sleep_until(deadline.unwrap_or_default());
+    let task = async move {
+        select! {
+            biased;
+            () = &mut reply => return,
+            () = timeout => drop(open),
+        }
+        reply.await;
+    };
+    local.spawn(Box::pin(task), Dropped::Task);
+}
+
+/// Returns a future that yields `reason` when the process has no open replies, or cannot wait any
+/// longer. The process must keep handling messages meanwhile, because a reply may depend on one.
+fn postpone_move(
+    instance: &Arc<Instance>,
+    open_replies: watch::Sender<()>,
+    reason: StopReason,
+) -> BoxFuture<StopReason> {
+    instance.postpone_stop();
+    let instance = Arc::clone(instance);
+    Box::pin(async move {
+        select! {
+            biased;
+            () = open_replies.closed() => reason,
+            () = instance.move_is_urgent() => reason,
+        }
+    })
+}
+
+async fn next_or_stop(
+    instance: &Instance,
+    postponed: &mut BoxFuture<StopReason>,
+) -> Result<Incoming, ProcessEvent> {
+    select! {
+        biased;
+        // The last method may have ended the process, which then must not move.
+        end = Box::pin(instance.end_requested()) => Err(end),
+        reason = postponed => Ok(Incoming::Stop(reason)),
+        next = instance.next() => next,
+    }
+}
+
+/// Starts the grace period of a permanent function as soon as it is told to stop. Such a function
+/// never finishes, so a planned move has nothing to wait for. Never completes.
+async fn limit_permanent_function(instance: &Instance) -> ProcessEvent {
+    if instance.restart() == Restart::Permanent {
+        instance.stop_requested().await;
+        instance.begin_cleanup();
+    }
+    pending().await
 }
 
 /// Tells a simulation that the process of a child runs, until the result is dropped.
@@ -229,6 +320,7 @@ where
     select! {
         biased;
         end = local.instance().end_requested() => end,
+        never = limit_permanent_function(local.instance()) => never,
         output = running => ProcessEvent::Exited { failure: output.into_result().err() },
     }
 }

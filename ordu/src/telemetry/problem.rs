@@ -213,6 +213,18 @@ pub enum Problem {
         /// The last failure of the first child.
         reason: String,
     },
+    /// An `ensure` on this node has found a child with other arguments than it was given. The
+    /// warning names the latest such child, and ends when its arguments change or it ends.
+    #[error(
+        "child {name} of supervisor {supervisor:?} keeps other arguments than `ensure` was given \
+         on this node; add `replace_args()` if it should get the new ones"
+    )]
+    OtherArguments {
+        /// The name of the supervisor.
+        supervisor: String,
+        /// The name of the child.
+        name: String,
+    },
     /// Some children have failed so often that no node starts them.
     #[error(
         "supervisor {supervisor:?} has {count} of its children in quarantine, such as {} \
@@ -465,6 +477,7 @@ impl Problem {
             Self::Stranded { .. } => "stranded",
             Self::Delayed { .. } => "delayed",
             Self::Failing { .. } => "failing",
+            Self::OtherArguments { .. } => "other-arguments",
             Self::Quarantined { .. } => "quarantined",
             Self::StateTooLarge { .. } => "state-too-large",
             Self::Undecodable { .. } => "undecodable",

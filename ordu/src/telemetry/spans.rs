@@ -41,6 +41,8 @@ const fn name_of(command: &Command) -> &'static str {
     match command {
         Command::Start { .. } => "start_child",
         Command::Restart { .. } => "restart_child",
+        Command::ReplaceArgs { .. } => "replace_args",
+        Command::Replicate { .. } => "replicate",
         Command::Release { .. } => "release",
         Command::ChangeVoters { .. } => "change_voters",
         Command::PauseMoves { is_paused: true, .. } => "pause_moves",

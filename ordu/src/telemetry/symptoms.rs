@@ -8,7 +8,9 @@ use std::time::Duration;
 use ordu_core::limits::MEMBERS_MAX;
 use ordu_core::transport::{RejectionKind, Runtime, TransportEvent};
 use ordu_core::wire::message::Hello;
-use ordu_core::{Address, Config, Event, Map, MemberId, MemberView, NodeId, Set, Time, WallTime};
+use ordu_core::{
+    Address, ChildId, Config, Event, Map, MemberId, MemberView, NodeId, Scope, Set, Time, WallTime,
+};
 
 use crate::telemetry::problem::{Problem, Seed, SeedFailure};
 use crate::util::locks::lock;
@@ -24,6 +26,9 @@ const RECENT_MAX: usize = 32;
 
 /// The longest time before its expiry in which a certificate is reported.
 const EXPIRY_MARGIN_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
+/// A child, with the hash of the arguments that it had.
+type ChildArgs = (Scope, ChildId, u64);
 
 #[derive(Debug)]
 pub(crate) struct Symptoms {
@@ -50,6 +55,8 @@ struct Observed {
     strangers: VecDeque<Refusal>,
     /// The latest incarnations that have ended, oldest first.
     retired: VecDeque<MemberId>,
+    /// The latest children that `ensure` has found with other arguments than it was given.
+    other_args: VecDeque<ChildArgs>,
     /// When the last value could not be decoded, how many could not, and the last reason.
     undecodable: Option<(Time, u64, String)>,
     /// The same for unknown fields that were dropped or may be misplaced.
@@ -188,6 +195,23 @@ impl Symptoms {
 
     pub(crate) fn add_unknown_field(&self, now: Time, reason: &str) {
         count_recent(&mut lock(&self.observed).unknown_fields, now, reason);
+    }
+
+    /// Returns whether the difference was not known yet.
+    pub(crate) fn add_other_args(&self, child: ChildArgs) -> bool {
+        let known = &mut lock(&self.observed).other_args;
+        let is_new = !known.contains(&child);
+        if is_new {
+            push_recent(known, RECENT_MAX, child);
+        }
+        is_new
+    }
+
+    /// Returns the children with other arguments, and forgets those that are no longer current.
+    pub(crate) fn other_args(&self, is_current: impl Fn(&ChildArgs) -> bool) -> Vec<ChildArgs> {
+        let known = &mut lock(&self.observed).other_args;
+        known.retain(is_current);
+        known.iter().copied().collect()
     }
 
     fn add_refusal(&self, at: Time, peer: Option<String>, problem: Problem) {

@@ -253,3 +253,34 @@ async fn restart_succeeds_however_soon_the_new_process_ends() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn workers_return_when_an_outage_has_passed() {
+    let second = Duration::from_secs(1);
+    let (set_outage, outage) = tokio::sync::watch::channel(false);
+    let worker = move |_: Context| {
+        let mut outage = outage.clone();
+        async move {
+            outage.wait_for(|is_down| *is_down).await.ok();
+            Err("the database is down")
+        }
+    };
+    let network = ordu::test::Network::new();
+    let nodes =
+        network.cluster(["a", "b", "c"], |node| node.kind_fn("worker", worker.clone())).await;
+    let workers = nodes[0].supervisor("default");
+    for name in 0..30 {
+        workers.ensure_fn(name.to_string(), "worker", ()).await.unwrap();
+    }
+    for duration in [20 * second, 200 * second] {
+        set_outage.send_replace(true);
+        tokio::time::sleep(duration).await;
+        assert_eq!(nodes[0].health().await.problems[0].code(), "failing");
+        set_outage.send_replace(false);
+        // The backoff is capped at 30 s, plus its jitter.
+        tokio::time::sleep(40 * second).await;
+        assert_eq!(workers.children().iter().filter(|child| child.process.is_some()).count(), 30);
+        tokio::time::sleep(30 * second).await;
+        assert_eq!(nodes[0].health().await.problems, []);
+    }
+}

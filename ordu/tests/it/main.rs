@@ -32,7 +32,9 @@ mod names;
 mod not_ready;
 mod overload;
 mod placements;
+mod planned_moves;
 mod queries;
+mod releases;
 #[path = "../../benches/cluster/rotation.rs"]
 mod rotation;
 mod rows;

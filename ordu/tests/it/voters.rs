@@ -178,9 +178,9 @@ async fn start_that_keeps_trying_creates_one_unnamed_child() {
 async fn node_with_different_lease_settings_cannot_join() {
     let network = Network::new();
     let a = started(network.node("a").voters(["a", "b"])).await;
-    let exclusive =
-        network.node("d").voters(["a", "b"]).supervisor(SupervisorConfig::exclusive("pay"));
-    for stranger in [network.node("b"), network.node("c").voters(VOTERS), exclusive] {
+    let mut longer = ordu::config::Voters::try_from(["a", "b"]).unwrap();
+    longer.lease *= 2;
+    for stranger in [network.node("b").voters(longer), network.node("c").voters(VOTERS)] {
         let mut ours = a.events();
         let stranger = stranger.seeds(["a"]).start().await.unwrap();
         let mut theirs = stranger.events();
@@ -198,7 +198,7 @@ async fn node_with_different_lease_settings_cannot_join() {
                 break reason;
             }
         };
-        assert!(reason.contains("other voters or modes"), "{reason}");
+        assert!(reason.contains("other voters or leases"), "{reason}");
         stranger.abort().await;
     }
 }

@@ -12,7 +12,7 @@ pub struct Behaviour {
     /// they run until they are stopped.
     pub lifetime: Option<(Duration, Option<String>)>,
     /// How long processes take to stop. At the end of their grace period, they are stopped by
-    /// force.
+    /// force. A process whose lifetime ends first exits by itself, like a task that finishes.
     pub stop: Duration,
     /// Minimum time between the request to stop and the end of the process, even beyond its grace
     /// period. Simulates code that cannot be interrupted.

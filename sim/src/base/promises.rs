@@ -159,4 +159,6 @@ const PROMISES: &[Promise] = &[
         .says("a new generation of a child inherits no state, and no end of another generation"),
     promise("S53", Safety, "ordu_core::CallError::is_safe_to_retry")
         .says("no process handles a message that has failed as safe to retry"),
+    promise("S54", Safety, "ordu_core::StopReason")
+        .says("a planned move neither cuts off work early, nor repeats it, nor frees a name"),
 ];

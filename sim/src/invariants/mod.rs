@@ -132,6 +132,7 @@ fn all_invariants() -> Vec<Watch> {
         watch::<children::s36_winners_merge_loser_state::WinnersMergeLoserState>("S36"),
         watch::<members::s37_left_nodes_are_not_counted::LeftNodesAreNotCounted>("S37"),
         watch::<members::s38_silent_members_are_remembered::SilentMembersAreRemembered>("S38"),
+        watch::<children::s54_planned_moves_are_invisible::PlannedMovesAreInvisible>("S54"),
         watch::<children::s39_restart_budgets_are_kept::RestartBudgetsAreKept>("S39"),
         watch::<children::s40_max_children_is_respected::MaxChildrenIsRespected>("S40"),
         watch::<children::s48_moved_states_arrive::MovedStatesArrive>("S48"),

@@ -2,7 +2,7 @@
 
 use ordu_core::placement::Requirement;
 use ordu_core::resolution::Precedence;
-use ordu_core::{Blob, ChildId, ChildSpec, Command, ProcessId, Replicas, VoterChange};
+use ordu_core::{Blob, Budget, ChildId, ChildSpec, Command, ProcessId, Replicas, VoterChange};
 
 use crate::base::host::Host;
 use crate::base::shorthands::{name, named, register, scope, spec};
@@ -27,7 +27,7 @@ impl ClientRequest {
         let command = match self {
             Self::Start { child, kind, restart, name } => {
                 let spec = name.as_ref().map_or_else(|| spec(kind), |name| named(kind, name));
-                let spec = ChildSpec { restart: *restart, ..spec };
+                let spec = ChildSpec { restart: *restart, budget: budget_of(*child), ..spec };
                 return Some((Command::Start { scope, spec }, *child));
             }
             Self::ChildAdmin(request) => return request.command(known),
@@ -84,8 +84,15 @@ impl ChildAdmin {
                 return Some((Command::Release { scope, child: known.child(*child)? }, 0));
             }
         };
+        let budget = if spec.escalates { Some(Budget::default()) } else { budget_of(*child) };
+        let spec = ChildSpec { budget, ..spec };
         Some((Command::Start { scope, spec }, *child))
     }
+}
+
+/// Gives every second child a restart budget. The others are retried forever, as by default.
+fn budget_of(child: u32) -> Option<Budget> {
+    child.is_multiple_of(2).then(Budget::default)
 }
 
 impl RegistryWrite {

@@ -37,7 +37,7 @@ const KEYS: u64 = 3;
 const VALUES: u64 = 1_000;
 
 /// The kinds of children, with the weight of each.
-const KINDS: [(&str, usize); 9] = [
+const KINDS: [(&str, usize); 11] = [
     ("counter", 6),
     ("ok", 4),
     ("slow-start", 1),
@@ -47,6 +47,8 @@ const KINDS: [(&str, usize); 9] = [
     ("fails-later", 2),
     ("ends-after-50ms", 1),
     ("ends-after-8s", 1),
+    ("busy", 2),
+    ("task", 3),
 ];
 
 /// The named children that end and are created again, each with its kind and restart policy.
@@ -413,7 +415,8 @@ impl Clients {
         let child = self.next_child();
         let kind = draw_kind(random);
         let restart = match (kind, random.below(8)) {
-            ("ends-after-50ms" | "ends-after-8s", _) | (_, 0) => Restart::Transient,
+            ("task", 0..4) => Restart::Temporary,
+            ("ends-after-50ms" | "ends-after-8s" | "task", _) | (_, 0) => Restart::Transient,
             (_, 1) => Restart::Temporary,
             (_, _) => Restart::Permanent,
         };

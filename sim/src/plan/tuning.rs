@@ -40,6 +40,9 @@ pub struct Tuning {
     /// `heartbeat_rows` of `Config::tuning`, unless it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_rows: Option<usize>,
+    /// `batch_max` of `Config::tuning`, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_max: Option<usize>,
     /// [`Config::max_children`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_children: Option<usize>,
@@ -112,6 +115,7 @@ impl Tuning {
             delta_entries_max: DELTA_ENTRIES_MAX,
             max_delta_bytes: DELTA_BYTES_MAX,
             heartbeat_rows: None,
+            batch_max: None,
             max_children: None,
             moves: None,
             leases: None,
@@ -146,6 +150,16 @@ impl Tuning {
             self.moves =
                 Some((one_of(&[1, 3, 1_000], random), one_of(&[1, 1_000, 10_000], random)));
         }
+        // Every batch and window holds one to three items, as with the knobs of FoundationDB.
+        let random = &mut Random::new(seed ^ 0x7171_b0d5);
+        if random.below(5) == 0 {
+            let mut tiny = || one_of(&[1, 2, 3], random);
+            self.batch_max = Some(tiny());
+            self.starts_at_once = tiny();
+            self.delta_entries_max = tiny();
+            self.heartbeat_rows = Some(tiny());
+            self.moves = self.moves.map(|(_, stable_ms)| (tiny(), stable_ms));
+        }
         self
     }
 
@@ -160,6 +174,7 @@ impl Tuning {
         config.tuning.delta_entries_max = self.delta_entries_max;
         config.max_delta_bytes = self.max_delta_bytes;
         config.tuning.heartbeat_rows = self.heartbeat_rows.unwrap_or(config.tuning.heartbeat_rows);
+        config.tuning.batch_max = self.batch_max.unwrap_or(config.tuning.batch_max);
         config.max_children = self.max_children;
         config.rebalance = Rebalance::Passive;
         if let Some((at_once, ms)) = self.moves {

@@ -159,7 +159,9 @@ impl Finale<'_> {
         let leave = self.world.request_within(host, Command::Leave, CONVERGENCE_TIMEOUT);
         let is_emptied = |world: &World| {
             let mut children = world.processes.running().filter(|run| run.child.is_some());
-            let keeps_state = world.node(host).is_some_and(|node| 0 < node.kept_states().count());
+            let keeps_state = world
+                .node(host)
+                .is_some_and(|node| 0 < node.kept_states().count() + node.kept_names().count());
             world.reply(leave).is_some() || !keeps_state && children.all(|run| run.host != host)
         };
         if !self.world.run_until(CONVERGENCE_TIMEOUT, is_emptied) {

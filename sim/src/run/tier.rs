@@ -42,6 +42,10 @@ impl PlanRun {
             .listener(listener)
             .kind("fails-later", Behaviour::fails_on(&[2, 3, 5]))
             .kind("ends-after-8s", Behaviour::ends_after(Duration::from_secs(8)))
+            // Its methods outlast the grace period of 5 s.
+            .kind("busy", Behaviour::counter().stopping_in(Duration::from_secs(7)))
+            // It ignores requests to stop, so it can finish during a move.
+            .kind("task", Behaviour::ends_after(Duration::from_secs(12)).stopping_in(Duration::MAX))
             .configure(move |host, config| {
                 let (key, zone) = zone_label(host);
                 config.labels.insert(key, zone).expect("a zone is a valid label");

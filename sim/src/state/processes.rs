@@ -190,12 +190,23 @@ impl Processes {
         &mut self,
         (host, number): ProcessKey,
         reason: StopReason,
-        grace: Duration,
+        grace: Option<Duration>,
         timeline: &mut Timeline,
     ) {
         let Some(process) = self.live.get_mut(&(host, number)) else { return };
+        let grace = grace.unwrap_or(Duration::MAX);
         let forced = grace < process.behaviour.stop;
-        let delay = process.behaviour.stop.min(grace).max(process.behaviour.blocks);
+        let mut delay = process.behaviour.stop.min(grace).max(process.behaviour.blocks);
+        let mut event = ProcessEvent::Stopped { state: None, is_state_lost: forced };
+        if let Some((run, (lifetime, failure))) =
+            process.run.zip(process.behaviour.lifetime.clone())
+        {
+            let remaining = (self.runs[run].started + lifetime).since(timeline.now());
+            if remaining < delay {
+                delay = remaining;
+                event = ProcessEvent::Exited { failure };
+            }
+        }
         if let Phase::Stopping { until } = process.phase
             && until <= timeline.now() + delay
         {
@@ -207,7 +218,6 @@ impl Processes {
         if let Some(run) = process.run {
             self.runs[run].stop = Some(reason);
         }
-        let event = ProcessEvent::Stopped { state: None, is_state_lost: forced };
         timeline.plan(delay, host, Event::Process { number, round: process.round, event });
     }
 

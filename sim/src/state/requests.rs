@@ -176,6 +176,8 @@ pub(crate) fn is_answer(command: &Command, reply: &Reply) -> bool {
             | Command::JoinGroup { .. }
             | Command::LeaveGroup { .. }
             | Command::WriteMeta { .. }
+            | Command::ReplaceArgs { .. }
+            | Command::Replicate { .. }
             | Command::SetCordon { .. }
             | Command::SetRollout { .. }
             | Command::SetMembers { .. },

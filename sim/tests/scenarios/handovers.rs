@@ -370,13 +370,13 @@ fn leave_moves_few_children_at_once_for_as_long_as_it_makes_progress() {
 }
 
 #[test]
-fn leave_reports_a_process_that_outlasts_its_grace_period() {
-    let stuck = Behaviour::counter().stopping_in(secs(6));
+fn leave_reports_a_process_that_outlasts_its_deadline() {
+    let stuck = Behaviour::counter().stopping_in(LEAVE_TIMEOUT);
     for mut world in clusters_with(2, 2, |builder| builder.kind("stuck", stuck.clone())) {
         let child = start_counters(&mut world, "stuck", 1)[0];
         let source = home(&world, child);
         assert_eq!(leave(&mut world, source), Err(LeaveError::StateLost { children: 1 }));
-        assert_eq!(losses(&world), [StateLoss::Failed]);
+        assert_eq!(losses(&world), [StateLoss::TimedOut]);
     }
 }
 

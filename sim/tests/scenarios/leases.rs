@@ -411,7 +411,7 @@ fn rejections_can_span_several_answer_parts() {
 #[test]
 fn restarted_process_has_a_new_token() {
     for mut world in worlds(5, 3) {
-        let crashing = ChildSpec { budget: None, ..spec("crash-after-50ms") };
+        let crashing = spec("crash-after-50ms");
         let child = start_at_once(&mut world, [(N1, crashing)])[0];
         world.run_for(secs(10));
         // S20 checks that the tokens increase.

@@ -1,7 +1,7 @@
 //! Nested children.
 
 use ordu_core::placement::Requirement;
-use ordu_core::{Outcome, Restart};
+use ordu_core::{Budget, Outcome, Restart};
 
 use super::*;
 
@@ -145,7 +145,8 @@ fn failing_family(seed: u64, escalates: bool) -> (World, ChildId, ChildId) {
     let failing = Behaviour::fails_on(&(2..=18).collect::<Vec<u64>>());
     let mut world = World::builder(seed, 4).kind("failing", failing).joined();
     let parent = start_known(&mut world, N1, spec("ok")).child;
-    let spec = ChildSpec { escalates, ..nested_spec(parent, "failing") };
+    let spec =
+        ChildSpec { escalates, budget: Some(Budget::default()), ..nested_spec(parent, "failing") };
     let nested = world.start_child(N2, spec).expect("the first start succeeds");
     world.end_process(&nested.process, Some("killed"));
     world.run_for(THREE_BUDGETS);
@@ -202,7 +203,11 @@ fn escalation_ends_temporary_parent() {
     for mut world in clusters(5, 4) {
         let temporary = ChildSpec { restart: Restart::Temporary, ..spec("ok") };
         let parent = start_known(&mut world, N1, temporary).child;
-        let spec = ChildSpec { escalates: true, ..nested_spec(parent, "crash-after-50ms") };
+        let spec = ChildSpec {
+            escalates: true,
+            budget: Some(Budget::default()),
+            ..nested_spec(parent, "crash-after-50ms")
+        };
         let nested = world.start_child(N2, spec).unwrap().child;
         world.run_for(THREE_BUDGETS);
         assert_eq!(running_count(&world, &[parent, nested]), 0);

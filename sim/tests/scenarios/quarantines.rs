@@ -8,6 +8,10 @@ use super::*;
 /// Time in which three nodes use up their restart budgets.
 const THREE_BUDGETS: Duration = secs(30);
 
+fn with_budget(spec: ChildSpec) -> ChildSpec {
+    ChildSpec { budget: Some(Budget::default()), ..spec }
+}
+
 const FORGET_AFTER: Duration = secs(60);
 
 /// Returns five worlds, each with a child that three nodes have given up. The child starts once, is
@@ -45,7 +49,7 @@ fn given_up_by(world: &World, host: Host, child: ChildId) -> Vec<NodeId> {
 fn crashing_child_is_quarantined_after_three_nodes() {
     for mut world in clusters(5, 4) {
         let healthy = start_children(&mut world, "ok", 20);
-        let child = world.start_child(N1, spec("crash-after-50ms")).unwrap().child;
+        let child = world.start_child(N1, with_budget(spec("crash-after-50ms"))).unwrap().child;
         world.run_for(THREE_BUDGETS);
 
         let runs = world.runs_of(child);
@@ -71,7 +75,7 @@ fn crashing_child_is_quarantined_after_three_nodes() {
 /// Each node reports the last failure of the child, and the third also reports the quarantine.
 #[test]
 fn nodes_report_children_they_give_up() {
-    for (world, child) in quarantined(4, spec("spent")) {
+    for (world, child) in quarantined(4, with_budget(spec("spent"))) {
         let mut said = Vec::new();
         for (_, _, event) in world.events() {
             if let Event::ChildGivenUp { child: of, reason, given_up_by, quarantined } = event {
@@ -86,7 +90,7 @@ fn nodes_report_children_they_give_up() {
 /// B125. A released child starts again, and keeps running once it works.
 #[test]
 fn released_child_restarts_with_a_full_budget() {
-    for (mut world, child) in quarantined(3, spec("spent")) {
+    for (mut world, child) in quarantined(3, with_budget(spec("spent"))) {
         assert_eq!(given_up_by(&world, N2, child).len(), 3);
         let runs = world.runs_of(child).len();
 
@@ -106,9 +110,9 @@ fn released_child_restarts_with_a_full_budget() {
 /// The records of the quarantine are still in the journals when the child is created again.
 #[test]
 fn next_generation_is_not_quarantined() {
-    for (mut world, child) in quarantined(3, named("spent", "poison")) {
+    for (mut world, child) in quarantined(3, with_budget(named("spent", "poison"))) {
         world.request(N1, Command::Terminate { scope: scope(), child });
-        world.start_child(N1, named("spent", "poison")).unwrap();
+        world.start_child(N1, with_budget(named("spent", "poison"))).unwrap();
         assert_eq!(world.explain(N1, child).unwrap().given_up, []);
         world.run_until_converged(CONVERGENCE);
     }
@@ -119,7 +123,7 @@ fn next_generation_is_not_quarantined() {
 #[test]
 fn quarantine_ends_with_the_incarnations_that_gave_the_child_up() {
     for end in ["restart", "leave", "kill"] {
-        for (mut world, child) in quarantined(4, spec("spent")) {
+        for (mut world, child) in quarantined(4, with_budget(spec("spent"))) {
             let by = given_up_by(&world, N1, child);
             let hosts = Vec::from_iter(by.iter().filter_map(Host::of));
             match end {
@@ -145,7 +149,7 @@ fn quarantine_ends_with_the_incarnations_that_gave_the_child_up() {
 #[test]
 fn member_that_returns_has_still_given_the_child_up() {
     for is_released in [false, true] {
-        for (mut world, child) in quarantined(3, spec("spent")) {
+        for (mut world, child) in quarantined(3, with_budget(spec("spent"))) {
             world.pause(N3);
             world.run_for(LONG);
             assert_eq!(given_up_by(&world, N1, child), [N1.id(), N2.id()]);
@@ -165,7 +169,7 @@ fn member_that_returns_has_still_given_the_child_up() {
 fn delay_between_failed_starts_keeps_growing() {
     let fails = Behaviour::fails_on(&(2..2_000).collect::<Vec<u64>>());
     for mut world in clusters_with(3, 1, |builder| builder.kind("fails", fails.clone())) {
-        let started = world.start_child(N1, ChildSpec { budget: None, ..spec("fails") }).unwrap();
+        let started = world.start_child(N1, spec("fails")).unwrap();
         world.run_for(secs(60));
         world.end_process(&started.process, Some("killed"));
         world.run_for(secs(120));
@@ -179,7 +183,7 @@ fn delay_between_failed_starts_keeps_growing() {
 fn new_member_tries_child_others_gave_up() {
     for seed in seeds(5) {
         let (mut world, child) =
-            spend_budgets(World::builder(seed, 3).absent(N3), 12, spec("spent"));
+            spend_budgets(World::builder(seed, 3).absent(N3), 12, with_budget(spec("spent")));
         assert_eq!(given_up_by(&world, N1, child), [N1.id(), N2.id()]);
         world.assert_converged();
 
@@ -193,7 +197,7 @@ fn new_member_tries_child_others_gave_up() {
 #[test]
 fn each_child_has_its_own_budget() {
     for mut world in clusters(5, 3) {
-        let patient = ChildSpec { budget: None, ..spec("crash-after-50ms") };
+        let patient = spec("crash-after-50ms");
         let patient = world.start_child(N1, patient).unwrap().child;
         let once = Budget { failures: 0, within: secs(1), nodes: 1 };
         let fragile = ChildSpec { budget: Some(once), ..spec("crash-after-50ms") };
@@ -213,7 +217,7 @@ fn each_child_has_its_own_budget() {
 fn rare_failures_do_not_cause_quarantine() {
     let slow = Behaviour::crashes_after(secs(7));
     for mut world in clusters_with(3, 3, |builder| builder.kind("fails-at-times", slow.clone())) {
-        let child = world.start_child(N1, spec("fails-at-times")).unwrap().child;
+        let child = world.start_child(N1, with_budget(spec("fails-at-times"))).unwrap().child;
         world.run_for(secs(600));
         assert!(12 < world.runs_of(child).len());
         assert_eq!(world.quarantined(N1), []);
@@ -225,7 +229,7 @@ fn rare_failures_do_not_cause_quarantine() {
 fn failures_on_both_partition_sides_add_up() {
     let failing = Behaviour::fails_on(&Vec::from_iter(3..63));
     for mut world in clusters_with(5, 4, |builder| builder.kind("works-once", failing.clone())) {
-        let started = start_known(&mut world, N1, spec("works-once"));
+        let started = start_known(&mut world, N1, with_budget(spec("works-once")));
         let home = home(&world, started.child);
         let near = others(&world, home)[0];
         let far: Vec<Host> = others(&world, home)[1..].to_vec();

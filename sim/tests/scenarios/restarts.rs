@@ -30,7 +30,8 @@ fn restart_skips_the_backoff() {
     for seed in seeds(5) {
         let fails = Behaviour::fails_on(&[2, 3, 4, 5, 6]);
         let mut world = World::builder(seed, 2).kind("fails", fails).configure(slow).joined();
-        let started = world.start_child(N1, spec("fails")).unwrap();
+        let spec = ChildSpec { budget: Some(ordu_core::Budget::default()), ..spec("fails") };
+        let started = world.start_child(N1, spec).unwrap();
         let at = home(&world, started.child);
         world.run_until_converged(CONVERGENCE);
         world.end_process(&started.process, Some("killed"));

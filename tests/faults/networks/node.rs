@@ -121,7 +121,7 @@ async fn status(node: &Node) -> Status {
 async fn answer(node: &Node, request: Request) -> Result<Value, Box<dyn Error>> {
     Ok(match request {
         Request::Start => {
-            node.supervisor("payments").ensure_fn("ledger", "ledger", ()).budget(None).await?;
+            node.supervisor("payments").ensure_fn("ledger", "ledger", ()).await?;
             node.supervisor("default").ensure::<Cart>("cart", ()).await?;
             Value::Null
         }

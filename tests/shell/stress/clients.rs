@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use madsim::time::Instant;
 use ordu::placement::Placement;
-use ordu::{CallError, ChildId, Handle, ProcessId, Replicas, Restart, StartChildError};
+use ordu::{Budget, CallError, ChildId, Handle, ProcessId, Replicas, Restart, StartChildError};
 use ordu_sim::kit::Client;
 
 use super::history::{AcceptedChild, SharedHistory};
-use super::worker::{Add, AnyWorker, Counter, End, KINDS};
+use super::worker::{Add, AnyWorker, Counter, End, KINDS, SlowWork};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time by which a reply may miss its deadline.
@@ -22,7 +22,7 @@ pub(super) async fn request(client: Client) -> Result<(), Box<dyn Error>> {
     let node = client.node();
     let supervisor = node.supervisor("default");
     let is_crowded = client.below(CHILDREN_MAX) < supervisor.count() as u64;
-    match (client.below(30), any_child(client)) {
+    match (client.below(32), any_child(client)) {
         (0..8, Some(child)) if is_crowded => terminate(client, child).await,
         (0..8, _) | (_, None) => in_time(client, "a start", start(client)).await,
         (8, Some(child)) => terminate(client, child).await,
@@ -50,6 +50,11 @@ pub(super) async fn request(client: Client) -> Result<(), Box<dyn Error>> {
         (22..25, _) => call(client, supervisor.get::<AnyWorker>(name(client, "name"))).await,
         (25..27, _) => {
             call(client, node.registry("default").get::<AnyWorker>(name(client, "alias"))).await;
+        }
+        (27..29, Some(child)) => {
+            let work =
+                worker(client, child).call(SlowWork(one_of(client, &[None, Some(End::Finish)])));
+            in_time(client, "a slow call", work.timeout(TIMEOUT)).await;
         }
         (_, Some(child)) => call(client, worker(client, child)).await,
     }
@@ -93,7 +98,7 @@ async fn start(client: &Client) {
         0 | 1 => {
             // Another start of the name can replace this specification, so nothing is promised.
             let start = supervisor.ensure_fn(name(client, "name"), kind.name, ());
-            return drop(start.restart(restart).timeout(TIMEOUT).await);
+            return drop(start.movable().restart(restart).timeout(TIMEOUT).await);
         }
         2 => return start_shared(client).await,
         3 => supervisor.ensure_fn(client.id(), kind.name, ()),
@@ -117,14 +122,15 @@ async fn start(client: &Client) {
         }
         _ => unnamed(),
     };
-    accept(client, start.restart(restart).timeout(TIMEOUT).await, restart, parent);
+    let start = if client.below(2) == 0 { start.budget(Budget::default()) } else { start };
+    accept(client, start.movable().restart(restart).timeout(TIMEOUT).await, restart, parent);
 }
 
 /// Starts a child that other clients start too, with the same specification.
 async fn start_shared(client: &Client) {
     let start =
         client.node().supervisor("default").ensure_fn(name(client, "shared"), "counter", ());
-    let result = start.restart(Restart::Permanent).timeout(TIMEOUT).await;
+    let result = start.movable().restart(Restart::Permanent).timeout(TIMEOUT).await;
     accept(client, result, Restart::Permanent, None);
 }
 

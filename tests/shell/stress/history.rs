@@ -29,7 +29,7 @@ pub(super) struct History {
 
     /// The processes in memory.
     runs: BTreeMap<ProcessId, Run>,
-    all_processes: BTreeSet<ProcessId>,
+    all_processes: BTreeMap<ProcessId, Option<ChildId>>,
     unsupervised: Vec<ProcessId>,
     starts: BTreeMap<ChildId, u64>,
 
@@ -126,7 +126,9 @@ impl History {
         reason: StartReason,
     ) -> u64 {
         // A loser resumes under its old id if its winner disappears.
-        if !self.all_processes.insert(process.clone()) && reason != StartReason::Resumed {
+        if self.all_processes.insert(process.clone(), child).is_some()
+            && reason != StartReason::Resumed
+        {
             self.violate(format!("S17: {process} starts twice"));
         }
         let has_twin = self
@@ -255,7 +257,12 @@ impl History {
         for ((name, process), registration) in &self.registrations {
             let holder = node.registry("default").lookup(name);
             let holds = holder.is_some_and(|holder| holder.process == *process);
-            if holds && !self.is_running(process) {
+            // A moving child keeps its names while it waits for a node.
+            let is_waiting = |child| {
+                let children = node.supervisor("default").children();
+                children.iter().any(|shown| Some(shown.id) == child && shown.process.is_none())
+            };
+            if holds && !self.is_running(process) && !is_waiting(self.all_processes[process]) {
                 return Err(format!("L4: {process} holds {name}, but does not run"));
             }
             if !holds && registration.is_promised && self.is_running(process) {

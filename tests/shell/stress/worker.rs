@@ -88,8 +88,12 @@ impl Drop for Presence {
 impl<const KIND: usize> Actor for Worker<KIND> {
     const KIND: &'static str = if KIND < KINDS.len() { KINDS[KIND].name } else { "" };
     const STATE: Option<State<Self>> = Some(State::new().with_merge(Self::merge));
-    const METHODS: &'static [Handler<Self>] =
-        &[Handler::of::<Add>(), Handler::of::<Publication>(), Handler::of::<End>()];
+    const METHODS: &'static [Handler<Self>] = &[
+        Handler::of::<Add>(),
+        Handler::of::<Publication>(),
+        Handler::of::<End>(),
+        Handler::of::<SlowWork>(),
+    ];
     type Env = Arc<SharedHistory>;
     type Args = ();
     type Context = Context<Self>;
@@ -162,6 +166,23 @@ impl<const KIND: usize> Method<Worker<KIND>> for Publication {
 
     async fn run(self, worker: &mut Worker<KIND>, cx: &mut Context<Worker<KIND>>) -> Later<u64> {
         self.0.run(worker, cx).await
+    }
+}
+
+/// A method that outlasts the grace period of 5 s, and may then finish the child.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SlowWork(pub(super) Option<End>);
+
+impl<const KIND: usize> Method<Worker<KIND>> for SlowWork {
+    const NAME: &'static str = "slow_work";
+    type Reply = ();
+
+    async fn run(self, worker: &mut Worker<KIND>, cx: &mut Context<Worker<KIND>>) -> Later<()> {
+        cx.sleep(Duration::from_secs(8)).await;
+        match self.0 {
+            Some(end) => end.run(worker, cx).await,
+            None => Later::now(()),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::error::RequestError;
 use crate::api::explain::GivenUp;
+use crate::quorum::Mode;
 use crate::spec::{Exclusion, Outcome};
 use crate::types::{ChildId, NodeId};
 
@@ -25,6 +26,18 @@ pub enum StartChildError {
         kind: String,
         /// The requested kind.
         expected: String,
+    },
+    /// A child with this name exists, but was created while its supervisor had another mode than
+    /// this node declares. Nothing was started.
+    #[error(
+        "child {child} was created in the mode {mode:?}, but this node declares another mode for \
+         its supervisor; terminate the child, and start it again"
+    )]
+    OtherMode {
+        /// The id of the existing child.
+        child: ChildId,
+        /// The mode in which the existing child runs.
+        mode: Mode,
     },
     /// The start function returned an error, panicked or timed out. The child has ended.
     #[error("the child did not start: {reason}")]

@@ -36,8 +36,11 @@ pub enum LeaveError {
     /// The node has left, but the remaining members did not receive the states of some children.
     /// [`Event::StateLost`](crate::Event::StateLost) gives the reason for each child. The last
     /// member of a cluster also returns this error, if one of its children has a state. Unread
-    /// messages count as a part of the state.
-    #[error("the node has left, but {children} children lost their state or messages; see the log")]
+    /// messages count as a part of the state, and so does work that the deadline has cut off.
+    #[error(
+        "the node has left, but {children} children lost their state, messages or unfinished \
+         work; see the log"
+    )]
     StateLost {
         /// Number of children that lost their state.
         children: usize,

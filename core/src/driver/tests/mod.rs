@@ -148,7 +148,8 @@ fn child(key: &str) -> ChildId {
 
 impl Cluster {
     fn write_spec(&mut self, key: &str, spec: ChildSpec) {
-        let entry = SpecEntry { spec, parent_generation: None };
+        let entry =
+            SpecEntry { mode: self.node("a").quorum_of(scope()).mode, ..SpecEntry::new(spec) };
         self.write(&Key::Spec(scope(), child(key), Generation::default()), entry.encode());
     }
 

@@ -43,8 +43,7 @@ fn assert_refused(c: &Cluster, part: &str) {
 
 const CROWDS: &[Row] = &[
     ("R-5", "5,000 generations of one child", Bounded, |c| {
-        let entry =
-            SpecEntry { spec: ChildSpec::new("cart", ""), parent_generation: None }.encode();
+        let entry = SpecEntry::new(ChildSpec::new("cart", "")).encode();
         let generation = |creator| Generation::new(MemberKey(creator), Stamp::default());
         write_all(
             c,
@@ -142,11 +141,8 @@ const CHURN: &[Row] = &[
         c.write_spec("first", spec.clone());
         assert_no_leak(c, |c, number| {
             let key = Key::Spec(scope(), child(&format!("{number}")), Generation::default());
-            write_and_delete(
-                c,
-                &key,
-                SpecEntry { spec: spec.clone(), parent_generation: None }.encode(),
-            );
+            let entry = SpecEntry { mode: Mode::Exclusive, ..SpecEntry::new(spec.clone()) };
+            write_and_delete(c, &key, entry.encode());
         });
     }),
     ("R-5", "ever new incarnations, while the table of journals is full", Bounded, |c| {

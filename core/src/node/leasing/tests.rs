@@ -195,7 +195,7 @@ fn claim_that_waits_in_the_backlog_is_not_granted() {
     let mut fixture = Fixture::new(&[0]);
     let changes = alloc::vec![fixture.copy_claim(1, claim(10)); STEPS_MAX + 1];
     let output = ReplicationOutput::Changed { member_id: member(1, 1), changes };
-    assert_eq!(fixture.node.view.backlog_mut().defer(output, None), None);
+    assert_eq!(fixture.node.view.backlog_mut().defer(output, None, STEPS_MAX), None);
     assert!(!fixture.grants(1, 1));
 }
 

@@ -287,7 +287,7 @@ impl Placer {
             !child.is_in_quarantine(key.1, context.candidate_set) && self.stranded.insert(key);
         let first = context.candidate_set.ring.owner(&child.placement_key(key.1));
         if is_new && first == Some(context.me.node()) {
-            let obstacle = context.candidate_set.obstacle(spec);
+            let obstacle = context.candidate_set.obstacle(spec, creation.supervisor());
             let event = Event::ChildStranded { child: key.1, kind: spec.kind.clone(), obstacle };
             context.effects.push_back(Effect::event(event));
         }

@@ -34,13 +34,14 @@ use alloc::vec::Vec;
 
 use crate::api::{Event, Output, StateLoss};
 use crate::effect::Effect;
+use crate::spec::Restart;
 use crate::supervisor::child::Child;
 use crate::supervisor::fetches::{Abort, abort, must_take_over};
 use crate::supervisor::instances::{Instance, RunPhase};
 use crate::supervisor::runs::Runs;
 use crate::supervisor::{Children, Context};
 use crate::types::{Blob, ChildKey, MemberId, Time};
-use crate::wire::entry::{AssignedEntry, HandoverEntry, Key};
+use crate::wire::entry::{AssignedEntry, DeletionReason, HandoverEntry, Key};
 use crate::wire::message::{ChunkId, StateChunk, StateId};
 
 impl Runs {
@@ -55,6 +56,14 @@ impl Runs {
         if let Some(state) = self.instances.edit(number).own_state.take() {
             self.keep_state(context, number, state);
         }
+    }
+
+    /// Offers the names and groups of the ended process `number` to the next process of its child.
+    /// Call this before deleting the claim, so that the next node sees the offer when it starts.
+    pub(super) fn keep_names(&self, context: &mut Context<'_>, number: u64) {
+        let instance = &self.instances[number];
+        let generation = instance.claim.generation();
+        context.effects.push_back(Effect::KeepNames { key: instance.key, number, generation });
     }
 
     /// Reports all states that this node has not handed over, because its incarnation ends. A
@@ -97,6 +106,13 @@ impl Runs {
         instance.initial_state = None;
         if instance.state.is_none() && self.fetches.fetch_latest(context, instance) {
             self.instances.set_phase(number, RunPhase::Fetching);
+        } else if instance.spec.restart == Restart::Temporary
+            && 0 < instance.failures
+            && instance.state.is_none()
+        {
+            // The child was only retried for its moved state, and that state is gone.
+            context.end_if_temporary(instance.key);
+            self.drop_instance(context, number, DeletionReason::Ended);
         } else {
             self.emit_start(context, number, until);
         }

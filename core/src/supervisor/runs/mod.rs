@@ -16,12 +16,14 @@ use crate::api::{
 use crate::effect::Effect;
 use crate::quorum::Quorums;
 use crate::resolution::Origin;
-use crate::spec::{FencingToken, Outcome, Restart};
-use crate::supervisor::Context;
+use crate::spec::{Exclusion, FencingToken, Outcome};
 use crate::supervisor::fetches::Fetches;
-use crate::supervisor::instances::{AfterStop, Instance, Instances, RunPhase};
+use crate::supervisor::instances::{
+    AfterStop, FAILING_MIN, Instance, Instances, RunPhase, StopLimit,
+};
 use crate::supervisor::kept_states::KeptStates;
 use crate::supervisor::leave_timer::LeaveTimer;
+use crate::supervisor::{Child, Context};
 use crate::types::{Backoff, ChildKey, Map, ThinList, Time};
 use crate::wire::entry::{ClaimEntry, DeletionReason, Key, RankInputs};
 
@@ -116,6 +118,8 @@ impl Runs {
             last_failure: None,
             failed_at: VecDeque::new(),
             has_run: reason != StartReason::Fresh,
+            has_started: false,
+            stop_limit: StopLimit::Grace,
             since: context.now,
             deferred_stop: None,
         };
@@ -153,6 +157,12 @@ impl Runs {
     fn emit_start(&mut self, context: &mut Context<'_>, number: u64, until: Option<Time>) {
         let instance = self.instances.edit(number);
         let rank_inputs = instance.claim.rank_inputs.clone();
+        // A release may have replaced the arguments since this node claimed the child.
+        let child = context.children.child(&instance.key);
+        let creation = child.and_then(|child| child.generations.get(instance.claim.generation()));
+        if let Some(creation) = creation.filter(|creation| creation.is_revised()) {
+            instance.spec.args = creation.args();
+        }
         let token = rank_inputs.ballot.map(FencingToken::from_u64);
         let start = Start {
             number,
@@ -166,6 +176,8 @@ impl Runs {
             reason: instance.reason,
             state: instance.state.take(),
             timeout: context.config.start_timeout,
+            restart: instance.spec.restart,
+            grace: instance.spec.grace,
             lease: token.zip(until).map(|(token, until)| Lease { token, until }),
         };
         context.effects.push_back(Effect::Starting { number, rank_inputs });
@@ -181,7 +193,9 @@ impl Runs {
         let instance = &self.instances[number];
         match (instance.phase, event) {
             // The process started just before it was told to stop.
-            (RunPhase::Stopping { .. }, ProcessEvent::Started) => {}
+            (RunPhase::Stopping { .. }, ProcessEvent::Started) => {
+                self.instances.edit(number).has_started = true;
+            }
             (RunPhase::Stopping { then: AfterStop::Removed(reason) }, event) => {
                 self.handle_stopped(context, number, reason, event);
             }
@@ -242,6 +256,7 @@ impl Runs {
         self.instances.change(number, |instance| {
             instance.phase = RunPhase::Running;
             instance.has_run = true;
+            instance.has_started = true;
             instance.own_state = None;
             instance.claim.failure = None;
             instance.since = context.now;
@@ -255,12 +270,7 @@ impl Runs {
         let instance = &self.instances[number];
         let key = instance.key;
         let is_stopping = instance.deferred_stop.is_some();
-        let has_failed = matches!(end, Outcome::StartFailed { .. } | Outcome::Failed { .. });
-        let is_last = match instance.spec.restart {
-            Restart::Permanent => end == Outcome::Ignored,
-            Restart::Transient => !has_failed,
-            Restart::Temporary => true,
-        };
+        let is_last = instance.ends_with(&end);
         // Do not restart a process that this node had already decided to stop. That stop was
         // deferred until the nested children had stopped.
         if !is_last && !is_stopping {
@@ -303,11 +313,19 @@ impl Runs {
         };
         instance.last_failure = Some(Box::new((context.now, reason.clone())));
         let is_over_budget = instance.record_failure(context.now);
-        let failures = u32::try_from(instance.failed_at.len()).unwrap_or(u32::MAX);
+        let gives_up = is_over_budget || has_move_failed(context, instance);
+        let failures = match instance.spec.budget {
+            Some(_) => u32::try_from(instance.failed_at.len()).unwrap_or(u32::MAX),
+            None => instance.failures,
+        };
+        if instance.phase == RunPhase::Starting {
+            // The next attempt needs the names that this one has inherited.
+            self.keep_names(context, number);
+        }
         self.await_restart(context, number, context.now + backoff);
         let event = Event::ChildFailed { child, reason: reason.clone(), backoff };
         context.effects.push_back(Effect::event(event));
-        if is_over_budget {
+        if gives_up {
             context.effects.push_back(Effect::GiveUp { number, failures, reason });
         }
     }
@@ -388,6 +406,26 @@ impl Runs {
         self.kept.visit_payloads(&mut visit);
         self.fetches.visit_payloads(visit);
     }
+}
+
+/// Returns whether a planned move has brought a child without a budget to a node where it cannot
+/// start, and its previous node can take it back.
+///
+/// Such a child is normally retried where it is. But if a node with a bad release joins, for
+/// example, rebalancing must not take healthy children out of service.
+fn has_move_failed(context: &Context<'_>, instance: &Instance) -> bool {
+    let can_return = |child: &Child| {
+        child.source_of_move().is_some_and(|source| {
+            source != context.me.node()
+                && !child.is_given_up_by(source)
+                // A rollout gives way once no member with the new version can run the child.
+&& matches!(child.exclusion(source, context.candidate_set), None | Some(Exclusion::Version))
+        })
+    };
+    instance.spec.budget.is_none()
+        && !instance.has_started
+        && FAILING_MIN <= instance.failures
+        && context.children.child(&instance.key).is_some_and(can_return)
 }
 
 /// Returns the outcome of a run, if `event` reports that the process ended by itself. `has_run`

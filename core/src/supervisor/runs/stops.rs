@@ -1,15 +1,20 @@
 //! Stops processes on this node, and releases their children.
+//!
+//! A planned move has no grace period, because nothing is wrong: the process finishes its work
+//! first. The wait ends early only if the process must also stop for another reason, or if a leave
+//! reaches its deadline. A child that finishes meanwhile ends, and does not start anywhere else.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use crate::api::{Event, NameConflict, Output, ProcessEvent, StateLoss, StopReason};
 use crate::effect::Effect;
 use crate::supervisor::Context;
 use crate::supervisor::fetches::Fetches;
-use crate::supervisor::instances::{AfterStop, Instance, RunPhase};
-use crate::supervisor::runs::Runs;
+use crate::supervisor::instances::{AfterStop, Instance, RunPhase, StopLimit};
+use crate::supervisor::runs::{Runs, end_of_run};
 use crate::types::limits::STATE_BYTES_MAX;
 use crate::types::{Blob, ChildKey, Scope, Time};
 use crate::wire::entry::{DeletionReason, Key};
@@ -22,12 +27,18 @@ impl Runs {
         reason: StopReason,
         then: AfterStop,
     ) {
+        if !reason.is_planned_move() {
+            self.limit_stop(context, number, reason.clone());
+        }
         let Some(instance) = self.instances.get(number) else { return };
-        let grace = instance.spec.grace;
+        let grace = (!reason.is_planned_move()).then_some(instance.spec.grace);
         match (instance.phase, then) {
             // The process was already told to stop immediately, because its lease has expired.
             (RunPhase::Stopping { then: AfterStop::Removed(DeletionReason::LeaseExpired) }, _) => {}
             (RunPhase::Starting | RunPhase::Running, _) => {
+                if grace.is_none() {
+                    self.instances.edit(number).stop_limit = StopLimit::Unlimited;
+                }
                 self.instances.set_phase(number, RunPhase::Stopping { then });
                 context.effects.push_back(Effect::Emit(Output::Stop { number, reason, grace }));
             }
@@ -59,6 +70,55 @@ impl Runs {
             // The process is already stopping, has stopped, or has not started yet.
             (_, AfterStop::Frozen | AfterStop::Restarted | AfterStop::Failed) => (),
         }
+    }
+
+    /// Starts the grace period of the process `number` if a planned move is waiting for it. Called
+    /// when the process must also stop for `reason`, which cannot wait.
+    pub(crate) fn limit_stop(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        reason: StopReason,
+    ) {
+        if self.is_awaited(number) {
+            let instance = self.instances.edit(number);
+            instance.stop_limit = StopLimit::Grace;
+            let grace = Some(instance.spec.grace);
+            context.effects.push_back(Effect::Emit(Output::Stop { number, reason, grace }));
+        }
+    }
+
+    /// Repeats the request to stop for the processes that a planned move waits for, if the move has
+    /// become urgent: `is_leave_pressing` is set, or a duplicate waits to be merged. A process may
+    /// still finish its work, but must take no more. At the deadline of a leave it is cut off.
+    pub(in crate::supervisor) fn repeat_urgent_stops(
+        &mut self,
+        context: &mut Context<'_>,
+        is_leave_pressing: bool,
+    ) {
+        let contested = context.claim_index.contested();
+        if !is_leave_pressing && contested.is_empty() {
+            return;
+        }
+        let is_overdue = is_leave_pressing && self.leave_timer.is_overdue(context.now);
+        let reason = if context.is_leaving { StopReason::Leaving } else { StopReason::Moving };
+        for number in self.instances.not_running().clone() {
+            let is_contested =
+                || self.instances.claim_key(number).is_some_and(|key| contested.contains(&key));
+            if !self.is_awaited(number) || !(is_leave_pressing || is_contested()) {
+                continue;
+            }
+            if is_overdue {
+                self.instances.edit(number).stop_limit = StopLimit::CutOff;
+            }
+            let grace = is_overdue.then_some(Duration::ZERO);
+            let stop = Output::Stop { number, reason: reason.clone(), grace };
+            context.effects.push_back(Effect::Emit(stop));
+        }
+    }
+
+    fn is_awaited(&self, number: u64) -> bool {
+        self.instances.get(number).is_some_and(|own| own.stop_limit == StopLimit::Unlimited)
     }
 
     /// Stops the process `number`, which has lost a conflict. Keeps its state for the winner.
@@ -93,7 +153,13 @@ impl Runs {
         let Some(instance) = self.instances.get(number) else { return };
         if instance.deferred_stop.is_none() {
             let grace = context.children.grace_of_nested(instance.key);
-            let at = context.now + context.config.failure_timeout.saturating_add(grace);
+            let mut wait = context.config.failure_timeout.saturating_add(grace);
+            if reason == StopReason::Leaving {
+                // The parent has already waited for half of the leave's timeout. A busy nested
+                // child must not make it miss the deadline, and lose its own state.
+                wait = wait.min(self.leave_timer.timeout() / 5);
+            }
+            let at = context.now + wait;
             self.instances.change(number, |instance| instance.deferred_stop = Some((at, reason)));
         }
         self.check_deferred_stop(context, number);
@@ -165,6 +231,10 @@ impl Runs {
         let instance = self.instances.edit(number);
         instance.failures = 0;
         instance.failed_at = VecDeque::new();
+        if self.is_awaited(number) {
+            // The restart replaces the move, which would keep the state.
+            self.instances.set_phase(number, RunPhase::Stopping { then: AfterStop::Restarted });
+        }
         self.stop(context, number, StopReason::Restarting, AfterStop::Restarted);
         true
     }
@@ -173,11 +243,12 @@ impl Runs {
         let Some(instance) = self.instances.get(number) else { return };
         let (_, child) = instance.key;
         if instance.phase.has_process() {
+            self.instances.edit(number).stop_limit = StopLimit::Grace;
             // Keep the claim until the process has stopped.
             let then = AfterStop::Removed(DeletionReason::LeaseExpired);
             self.instances.set_phase(number, RunPhase::Stopping { then });
             let reason = StopReason::LeaseExpired;
-            let grace = Duration::ZERO;
+            let grace = Some(Duration::ZERO);
             context.effects.push_back(Effect::Emit(Output::Stop { number, reason, grace }));
             context.effects.push_back(Effect::event(Event::LeaseExpired(child)));
         } else if instance.phase == RunPhase::Fetching {
@@ -275,15 +346,9 @@ impl Runs {
         let is_active = loss.is_none();
         if matches!(reason, DeletionReason::Moved | DeletionReason::Left | DeletionReason::NoQuorum)
         {
-            let may_stay = reason == DeletionReason::Moved && !context.is_leaving && is_active;
-            match self.take_final_state(context, number, event) {
-                Some(state) if may_stay && STATE_BYTES_MAX < state.len() => {
-                    return self.undo_move(context, number, state);
-                }
-                Some(state) => self.keep_state(context, number, state),
-                None => (),
-            }
-        } else if reason == DeletionReason::LeaseExpired {
+            return self.hand_over(context, number, reason, event);
+        }
+        if reason == DeletionReason::LeaseExpired {
             if is_active {
                 self.kept.report_loss(context, key, number, StateLoss::Interrupted);
             }
@@ -291,6 +356,53 @@ impl Runs {
             && self.take_final_state(context, number, event).is_some()
         {
             self.kept.report_loss(context, key, number, StateLoss::Superseded);
+        }
+        self.drop_instance(context, number, reason);
+    }
+
+    /// Passes the state, names and groups of the stopped process `number` on to its successor, or
+    /// ends the child if a successor would repeat its work.
+    fn hand_over(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        reason: DeletionReason,
+        event: ProcessEvent,
+    ) {
+        let instance = self.instances.edit(number);
+        let key = instance.key;
+        let has_started = instance.has_started;
+        let is_active = instance.runs_active_generation(context.children);
+        let limit = mem::replace(&mut instance.stop_limit, StopLimit::Grace);
+        let end = end_of_run(event.clone(), instance.has_run);
+        if let Some(end) = end.filter(|end| is_active && instance.ends_with(end)) {
+            context.end(key, &end);
+            return self.drop_instance(context, number, DeletionReason::Ended);
+        }
+        self.keep_names(context, number);
+        let has_state = matches!(event, ProcessEvent::Stopped { state: Some(_), .. });
+        if limit == StopLimit::CutOff && has_state {
+            // The process has saved a state before it got stuck, which needs time to move.
+            self.leave_timer.record_progress(context.now);
+        } else if limit == StopLimit::CutOff && is_active {
+            self.instances.edit(number).own_state = None;
+            self.kept.report_loss(context, key, number, StateLoss::TimedOut);
+            context.end_if_temporary(key);
+            return self.drop_instance(context, number, reason);
+        }
+        let is_reported = matches!(event, ProcessEvent::Stopped { is_state_lost: true, .. });
+        let may_stay = reason == DeletionReason::Moved && !context.is_leaving && is_active;
+        match self.take_final_state(context, number, event) {
+            Some(state) if may_stay && STATE_BYTES_MAX < state.len() => {
+                return self.undo_move(context, number, state);
+            }
+            Some(state) => self.keep_state(context, number, state),
+            None => {
+                let has_ended = has_started && is_active && context.end_if_temporary(key);
+                if has_ended && !is_reported {
+                    self.kept.report_loss(context, key, number, StateLoss::Interrupted);
+                }
+            }
         }
         self.drop_instance(context, number, reason);
     }
@@ -332,7 +444,7 @@ impl Runs {
         self.discard_states(context);
         self.oversized.clear();
         self.fetches = Fetches::default();
-        let instances = core::mem::take(&mut self.instances);
+        let instances = mem::take(&mut self.instances);
         let living = instances.iter().filter(|(_, instance)| instance.phase.has_process());
         self.previous_processes.extend(living.map(|(number, instance)| (instance.key, number)));
         instances.iter().map(|(number, _)| number).collect()

@@ -30,6 +30,7 @@ impl MemberEntry {
             weight: Weight::DEFAULT,
             can_lease: false,
             fitness: vec![],
+            settings: SharedSettings::default(),
         }
     }
 }
@@ -65,6 +66,11 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         is_full: true,
         strategies: vec!["near".into()],
         fitness: vec![("cart/2".into(), Fitness::Unfit)],
+        settings: SharedSettings {
+            voter_set: None,
+            digest: 7,
+            modes: vec![(scope(), Mode::Exclusive)],
+        },
         ..MemberEntry::of_worker(Address::new("h:1").unwrap())
     };
     let rank_inputs = RankInputs {
@@ -96,6 +102,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         includes,
         taken_over,
     };
+    let kept = KeptNameEntry { generation: GENERATION, stamp: STAMP };
     vec![
         sample(Key::Member, member),
         sample(Key::Group(scope(), name(), 4), value.clone()),
@@ -105,6 +112,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: Ok(node()) }),
         sample(Key::Assigned(scope(), CHILD), AssignedEntry { stamp: STAMP, to: Err(failure) }),
         sample(Key::Handover(scope(), CHILD, 4), handover),
+        sample(Key::KeptName(scope(), CHILD, Key::Name(scope(), name()).encode()), kept),
         sample(Key::LostStates, 3_usize),
     ]
 }
@@ -142,7 +150,12 @@ fn shared_entries() -> Vec<(Key, Blob)> {
     vec![
         sample(
             Key::Spec(scope(), CHILD, GENERATION),
-            SpecEntry { spec, parent_generation: Some(GENERATION) },
+            SpecEntry {
+                revision: STAMP,
+                spec,
+                parent_generation: Some(GENERATION),
+                mode: Mode::Exclusive,
+            },
         ),
         sample(
             Key::Ended(scope(), CHILD, GENERATION),

@@ -38,8 +38,10 @@ use crate::util::locks::lock;
 /// duplicate keys. A group exists while it has members. Groups have no conflicts: after a partition
 /// heals, a group contains the members of both sides.
 ///
-/// A membership ends when the process ends, and is hidden while the node of the process is down. A
-/// restarted child is a new process and must join again, preferably in its start function.
+/// A membership follows a child through a planned move. The old process stays listed until the new
+/// one runs, and the hook `#[ordu(gap)]` then tells the child that it may have missed values.
+/// Otherwise a membership ends with its process, and is hidden while that node is down. A child
+/// must join again after a crash, so the best place to join is its start hook.
 ///
 /// Reads use the node's local copy and do not wait for other nodes. A node always sees its own
 /// writes.
@@ -94,10 +96,15 @@ impl Groups {
         let process = process.into();
         JoinGroup::new(Blob::default(), TIMEOUT, |metadata, timeout| async move {
             let (scope, group) = key?;
-            let process = process.process(&node)?;
             let replicas = Replicas::One;
-            let command = Command::JoinGroup { scope, group, process, metadata, replicas };
-            node.requests().send(command, timeout).await
+            let command = |process| Command::JoinGroup {
+                scope,
+                group: group.clone(),
+                process,
+                metadata: metadata.clone(),
+                replicas,
+            };
+            process.write(&node, timeout, &command).await
         })
     }
 
@@ -115,8 +122,8 @@ impl Groups {
         let process = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let (scope, group) = key?;
-            let process = process.process(&node)?;
-            node.requests().send(Command::LeaveGroup { scope, group, process }, timeout).await
+            let command = |process| Command::LeaveGroup { scope, group: group.clone(), process };
+            process.write(&node, timeout, &command).await
         })
     }
 

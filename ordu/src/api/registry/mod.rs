@@ -14,7 +14,7 @@ mod subscription;
 use std::collections::BTreeMap;
 
 use ordu_core::{
-    Blob, CausalToken, Command, Name, ProcessId, Replicas, RequestError, Scope, WriteError,
+    Blob, CausalToken, Command, Name, ProcessId, Replicas, RequestError, Scope, Time, WriteError,
 };
 
 use crate::call::recipient::{Recipient, To};
@@ -87,9 +87,9 @@ impl Registry {
     /// Returns a causal token, with which another node can [wait](Node::wait_for) until it sees the
     /// name.
     ///
-    /// If `process` is the address of a name or child, `name` is registered for the process that
-    /// the address currently refers to. The registration does not change if the address later
-    /// refers to another process.
+    /// The name follows a child through a planned move, and no other process can take it meanwhile.
+    /// It becomes free when the process ends in any other way, such as a crash. A child that must
+    /// always have the name registers it in its start hook, which also succeeds after a move.
     pub fn register(
         &self,
         name: impl TryInto<Name, Error: Into<NameError>>,
@@ -102,9 +102,14 @@ impl Registry {
         Register::new(settings, TIMEOUT, |settings, timeout| async move {
             let RegisterSettings { value, replicas } = settings;
             let (scope, name) = key?;
-            let process = process.process(&node)?;
-            let command = Command::Register { scope, name, process, value, replicas };
-            node.requests().send(command, timeout).await
+            let command = |process| Command::Register {
+                scope,
+                name: name.clone(),
+                process,
+                value: value.clone(),
+                replicas,
+            };
+            process.write(&node, timeout, &command).await
         })
     }
 
@@ -122,8 +127,8 @@ impl Registry {
         let process = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let (scope, name) = key?;
-            let process = process.process(&node)?;
-            node.requests().send(Command::Unregister { scope, name, process }, timeout).await
+            let command = |process| Command::Unregister { scope, name: name.clone(), process };
+            process.write(&node, timeout, &command).await
         })
     }
 
@@ -139,18 +144,28 @@ impl Registry {
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let node = &registry.node;
             registry.scope.clone().map_err(RequestError::from)?;
-            let deadline = node.runtime().now() + timeout;
+            let began = node.runtime().now();
+            let deadline = began + timeout;
             node.lifecycle().ready_by(deadline).await.ok_or(RequestError::NotReady)?;
-            let process = process.process(node)?;
+            let recipient = process;
+            let process = loop {
+                match recipient.process(node) {
+                    Ok(process) => break process,
+                    Err(error) => recipient.back_off(node, error, began, deadline).await?,
+                }
+            };
+            // A child takes its names along if it moves during this operation.
+            let holder = if recipient.0.child().is_some() { recipient } else { (&process).into() };
             let mut freed = Vec::new();
-            for name in registry.names_of(&process) {
-                let is_own = |found: &Holder| found.process == process;
-                let Some(found) = registry.lookup(&name).filter(is_own) else { continue };
+            let names = registry.names_of(&process).into_iter();
+            let held = names.filter_map(|name| Some((registry.lookup(&name)?, name)));
+            for (found, name) in Vec::from_iter(held.filter(|(found, _)| found.process == process))
+            {
                 if !matches(&name, &found) {
                     continue;
                 }
                 let left = deadline.since(node.runtime().now());
-                match registry.unregister(&name, &process).timeout(left).await {
+                match registry.unregister(&name, &holder).timeout(left).await {
                     Ok(_) => freed.push(name),
                     // Another caller removed the name first, or the process has ended.
                     Err(WriteError::NotHolder { .. } | WriteError::NoProcess { .. }) => (),
@@ -181,31 +196,14 @@ impl Registry {
         let process = process.into();
         Operation::new((), TIMEOUT, |(), timeout| async move {
             let (scope, name) = key?;
-            let deadline = node.runtime().now() + timeout;
+            let began = node.runtime().now();
+            let deadline = began + timeout;
             node.lifecycle().ready_by(deadline).await.ok_or(RequestError::NotReady)?;
-            let process = process.process(&node)?;
-
-            let holder = node.view().holder(scope, name.as_bytes());
-            let Some(holder) = holder.filter(|holder| holder.process == process) else {
-                return Err(WriteError::NotHolder { name, process });
-            };
-            let mut old = holder.value;
+            let mut change = move |old: &Blob| change(old).into();
             loop {
-                let new: Blob = change(&old).into();
-                let timeout = deadline.since(node.runtime().now());
-                if timeout.is_zero() {
-                    return Err(WriteError::TimedOut { wanted: 1 });
-                }
-                let name = name.clone();
-                let process = process.clone();
-                let expected = old.clone();
-                let value = new.clone();
-                let command = Command::Update { scope, name, process, expected, value };
-                let updated: Result<_, WriteError> = node.requests().send(command, timeout).await;
-                match updated {
-                    Ok(causal_token) => return Ok(ValueChange { new, old, causal_token }),
-                    Err(WriteError::Changed { value }) => old = value,
-                    Err(error) => return Err(error),
+                match update_value(&node, (scope, &name), &process, &mut change, deadline).await {
+                    Ok(changed) => return Ok(changed),
+                    Err(error) => process.back_off(&node, error, began, deadline).await?,
                 }
             }
         })
@@ -213,6 +211,40 @@ impl Registry {
 
     fn key(&self, name: Result<Name, NameError>) -> Result<(Scope, Name), RequestError> {
         Ok((self.scope.clone()?, name?))
+    }
+}
+
+/// Applies `change` to the value of a name of the current process of `holder`, by compare-and-set.
+async fn update_value(
+    node: &Node,
+    (scope, name): (Scope, &Name),
+    holder: &Recipient,
+    change: &mut (dyn FnMut(&Blob) -> Blob + Send),
+    deadline: Time,
+) -> Result<ValueChange, WriteError> {
+    let process = holder.process(node)?;
+    let holder = node.view().holder(scope, name.as_bytes());
+    let Some(holder) = holder.filter(|holder| holder.process == process) else {
+        return Err(WriteError::NotHolder { name: name.clone(), process });
+    };
+    let mut old = holder.value;
+    loop {
+        let new = change(&old);
+        let timeout = deadline.since(node.runtime().now());
+        if timeout.is_zero() {
+            return Err(WriteError::TimedOut { wanted: 1 });
+        }
+        let name = name.clone();
+        let process = process.clone();
+        let expected = old.clone();
+        let value = new.clone();
+        let command = Command::Update { scope, name, process, expected, value };
+        let updated: Result<_, WriteError> = node.requests().send(command, timeout).await;
+        match updated {
+            Ok(causal_token) => return Ok(ValueChange { new, old, causal_token }),
+            Err(WriteError::Changed { value }) => old = value,
+            Err(error) => return Err(error),
+        }
     }
 }
 

@@ -129,7 +129,7 @@ impl Effects {
             Output::Stop { number, reason, grace } => {
                 if let Some(instance) = self.node.processes().get(number) {
                     self.record_move(&instance, &reason);
-                    instance.stop(reason, now + grace);
+                    instance.stop(reason, grace.map(|grace| now + grace));
                 }
             }
             Output::Renew { until, except } => self.renew(until, except),
@@ -285,7 +285,7 @@ impl Effects {
             for instance in level {
                 let is_awaited = 0 < above && instance.parent().is_some();
                 let stop_by = if is_awaited { level_end } else { stop_by };
-                instance.stop(StopReason::NodeDown, stop_by);
+                instance.stop(StopReason::NodeDown, Some(stop_by));
                 let waiting = if is_awaited { &mut awaited } else { &mut rest };
                 waiting.push(instance);
             }
@@ -313,7 +313,7 @@ impl Effects {
         self.node.links().close();
         let processes = self.node.processes();
         for instance in processes.all() {
-            instance.stop(StopReason::NodeDown, Time::ZERO);
+            instance.stop(StopReason::NodeDown, Some(Time::ZERO));
         }
         processes.clear();
         self.pending.clear();

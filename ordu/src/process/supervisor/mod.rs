@@ -1,5 +1,6 @@
 //! Supervisors: starting, finding and terminating children.
 
+mod arguments;
 mod start;
 
 use ordu_core::placement::MovePlan;
@@ -38,8 +39,11 @@ impl Supervisor {
     /// child succeeds however soon its process then finishes or fails.
     ///
     /// The name is the child. Any number of nodes can do this at the same moment, or repeat it
-    /// after an error. An existing child keeps its arguments and settings. If it is of another
-    /// kind, the operation fails.
+    /// after an error. If the existing child is of another kind, the operation fails.
+    ///
+    /// An existing child keeps its settings. It also keeps its arguments, unless you ask for
+    /// [`replace_args`](StartChild::replace_args). If they differ from `args`, the node logs a
+    /// warning and shows it in its health, and [`Handle::has_other_args`] returns `true`.
     ///
     /// If the child has ended, a call by the returned handle creates it again.
     pub fn ensure<P: Process>(
@@ -66,8 +70,11 @@ impl Supervisor {
     }
 
     /// Like [`start`](Self::start), for a [function](crate::NodeBuilder::kind_fn).
+    ///
+    /// Rebalancing leaves a function on its node, because a function cannot continue elsewhere from
+    /// where it was. [`StartChild::movable`] changes that.
     pub fn start_fn(&self, kind: &str, args: impl Serialize) -> StartChild<Handle> {
-        StartChild::new::<()>(self.clone(), kind, &args)
+        StartChild::new::<()>(self.clone(), kind, &args).pinned()
     }
 
     /// Returns a handle to the child `name`, and creates no child. A call fails with

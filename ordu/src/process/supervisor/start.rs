@@ -20,7 +20,7 @@ use crate::call::route::Route;
 use crate::encoding::encode;
 use crate::node::operation::CHILD_TIMEOUT;
 use crate::process::handle::Handle;
-use crate::process::supervisor::Supervisor;
+use crate::process::supervisor::{Supervisor, arguments};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -32,6 +32,7 @@ pub struct StartChild<H> {
     spec: Result<ChildSpec, RequestError>,
     timeout: Duration,
     keeps_trying: bool,
+    replaces_args: bool,
     handle: fn(Arc<Route>, Option<StartedChild>) -> H,
 }
 
@@ -42,7 +43,14 @@ impl<H> StartChild<H> {
     {
         let spec = encode(args).map(|args| ChildSpec::new(kind, args)).map_err(RequestError::from);
         let handle = |route, started| Handle::new(route, started).into();
-        Self { supervisor, spec, timeout: CHILD_TIMEOUT, keeps_trying: false, handle }
+        Self {
+            supervisor,
+            spec,
+            timeout: CHILD_TIMEOUT,
+            keeps_trying: false,
+            replaces_args: false,
+            handle,
+        }
     }
 
     pub(super) fn named(self, name: Result<Name, NameError>) -> Self {
@@ -70,13 +78,27 @@ impl<H> StartChild<H> {
         Self { keeps_trying: true, ..self }
     }
 
+    /// If the child exists, replaces its arguments with the given ones, for example after a release
+    /// has changed a host name. This also works for a child that keeps failing.
+    ///
+    /// The running process is not affected. The new arguments apply whenever the child next starts
+    /// from its arguments, on any node; [`Handle::restart`] makes that happen now. A process that
+    /// moves with its state does not read its arguments again.
+    ///
+    /// The operation waits until all members that are up have the new arguments. If several nodes
+    /// replace them, the last one wins, so a rollback restores the old ones in the same way.
+    pub fn replace_args(self) -> Self {
+        Self { replaces_args: true, ..self }
+    }
+
     /// Sets the restart policy. Default: [`Restart::Permanent`], which always restarts the child.
     pub fn restart(self, restart: Restart) -> Self {
         self.with(|spec| spec.restart = restart)
     }
 
     /// Sets the grace period: how long the child may take to stop before it is stopped by force.
-    /// Default: 5 s.
+    /// Default: 5 s. A planned move first waits for the current method, or for a function that is
+    /// not permanent, however long that takes. Only the timeout of a leave limits that wait.
     pub fn grace(self, grace: Duration) -> Self {
         self.with(|spec| spec.grace = grace)
     }
@@ -143,11 +165,19 @@ impl<H> StartChild<H> {
         self.with(|spec| spec.pinned = true)
     }
 
+    /// Lets rebalancing move a function, which is [pinned](Self::pinned) by default. Use it for a
+    /// function that returns after [`Context::stopped`](crate::Context::stopped), or that is
+    /// permanent and may be dropped at any `await`. It starts from its arguments on the next node.
+    pub fn movable(self) -> Self {
+        self.with(|spec| spec.pinned = false)
+    }
+
     /// Sets the restart budget: how often the child may fail before a node gives up the child, and
-    /// how many nodes may give up the child before it is quarantined. Default: 5 failures in 30 s,
-    /// and 3 nodes. `None` means no limit.
-    pub fn budget(self, budget: impl Into<Option<Budget>>) -> Self {
-        self.with(|spec| spec.budget = budget.into())
+    /// how many nodes may give up the child before it is quarantined. A quarantine lasts until an
+    /// operator ends it. By default a child has no budget: it is retried forever with a backoff of
+    /// up to [`max_backoff`](crate::Config::max_backoff), and its node's health shows it.
+    pub fn budget(self, budget: Budget) -> Self {
+        self.with(|spec| spec.budget = Some(budget))
     }
 
     /// Makes the child a nested child of `parent`, which must have the same supervisor. The nested
@@ -164,8 +194,13 @@ impl<H> StartChild<H> {
     /// Treats the quarantine of the child as a failure of its parent. The parent is stopped
     /// ([`StopReason::Escalated`](crate::StopReason::Escalated)). Parent and child are then
     /// restarted, within the restart budget of the parent. By default, the parent is not affected.
+    ///
+    /// A child without a [budget](Self::budget) gets [`Budget::default`].
     pub fn escalates(self) -> Self {
-        self.with(|spec| spec.escalates = true)
+        self.with(|spec| {
+            spec.escalates = true;
+            spec.budget.get_or_insert_default();
+        })
     }
 
     fn with(mut self, change: impl FnOnce(&mut ChildSpec)) -> Self {
@@ -181,11 +216,11 @@ impl<H: 'static> IntoFuture for StartChild<H> {
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { supervisor, spec, timeout, keeps_trying, handle } = self;
+        let Self { supervisor, spec, timeout, keeps_trying, replaces_args, handle } = self;
         let started = if keeps_trying {
-            start_with_retries(supervisor, spec, timeout)
+            start_with_retries(supervisor, spec, timeout, replaces_args)
         } else {
-            start(supervisor, spec, timeout)
+            start(supervisor, spec, timeout, replaces_args)
         };
         Box::pin(started.map_ok(move |(route, started)| handle(route, started)))
     }
@@ -195,12 +230,20 @@ impl<H: 'static> IntoFuture for StartChild<H> {
 type Reached = (Arc<Route>, Option<StartedChild>);
 
 fn start(
-    Supervisor { node, scope }: Supervisor,
+    supervisor: Supervisor,
     spec: Result<ChildSpec, RequestError>,
     timeout: Duration,
+    replaces_args: bool,
 ) -> BoxFuture<Result<Reached, StartChildError>> {
     Box::pin(async move {
         let spec = spec?;
+        let Supervisor { node, scope } = supervisor.clone();
+        let deadline = node.runtime().now() + timeout;
+        // This comes first, because the child may be unable to start from its old arguments.
+        if replaces_args {
+            arguments::replace(&supervisor, &spec, deadline).await?;
+        }
+        let timeout = deadline.since(node.runtime().now());
         let named = spec.name.clone().map(|name| (name, Arc::new(spec.clone())));
         let started: Result<StartedChild, StartChildError> =
             node.requests().send(Command::Start { scope, spec }, timeout).await;
@@ -208,13 +251,23 @@ fn start(
             let started = started?;
             return Ok((Route::new(node, To::Child(scope, started.child), None), Some(started)));
         };
-        let started = match started {
+        let mut started = match started {
             // The same end could come a moment later. A call creates the child again.
             Err(StartChildError::Ended { outcome: Outcome::Finished | Outcome::Terminated }) => {
                 None
             }
             started => Some(started?),
         };
+        if let Some(started) = started.as_mut().filter(|started| started.found) {
+            if replaces_args {
+                // Another node may have created the child in the meantime.
+                arguments::replace(&supervisor, &spec, deadline).await?;
+                started.has_other_args = false;
+            } else if started.has_other_args {
+                started.has_other_args =
+                    arguments::report_difference(&supervisor, started.child, &spec).await;
+            }
+        }
         Ok((Route::new(node, To::NamedChild(scope, name), Some(spec)), started))
     })
 }
@@ -223,12 +276,13 @@ fn start_with_retries(
     supervisor: Supervisor,
     spec: Result<ChildSpec, RequestError>,
     timeout: Duration,
+    replaces_args: bool,
 ) -> BoxFuture<Result<Reached, StartChildError>> {
     Box::pin(async move {
         let spec = spec?;
         let node = &supervisor.node;
         loop {
-            match start(supervisor.clone(), Ok(spec.clone()), timeout).await {
+            match start(supervisor.clone(), Ok(spec.clone()), timeout, replaces_args).await {
                 Err(error) if may_retry(&error, &spec) => {}
                 result => return result,
             }

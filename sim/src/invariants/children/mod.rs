@@ -8,3 +8,4 @@ pub(crate) mod s39_restart_budgets_are_kept;
 pub(crate) mod s40_max_children_is_respected;
 pub(crate) mod s48_moved_states_arrive;
 pub(crate) mod s51_generations_stay_apart;
+pub(crate) mod s54_planned_moves_are_invisible;

@@ -62,7 +62,9 @@ impl Invariant for RestartsFollowThePolicy {
             None | Some(Restart::Permanent) => true,
             Some(Restart::Transient) => !has_succeeded,
             Some(Restart::Temporary) => {
-                !is_again && !has_succeeded && !node.failed.contains(&generation)
+                // To try a moved state again after a failed start is no restart.
+                let has_failed = is_again || node.failed.contains(&generation);
+                !has_succeeded && (!has_failed || start.state.is_some())
             }
         };
         if !node.restarting.remove(&generation) && !may_start {

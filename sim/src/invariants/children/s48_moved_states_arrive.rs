@@ -162,9 +162,10 @@ impl Invariant for MovedStatesArrive {
         } else if let Output::Stop { number, reason, .. } = output
             && let Some(run) = node.processes.get_mut(number)
         {
-            // A new incarnation is a crash of the old one.
+            // A new incarnation is a crash of the old one, and a restart discards the state.
             run.is_moving = matches!(reason, StopReason::Moving | StopReason::Leaving)
-                || run.is_moving && *reason != StopReason::NodeDown;
+                || run.is_moving
+                    && !matches!(reason, StopReason::NodeDown | StopReason::Restarting);
         } else if let Output::Merge { number, state } = output
             && let Some(run) = node.processes.get(number)
         {

@@ -99,14 +99,29 @@ fn views_are_equal(world: &WorldState, core: &Core) -> CheckResult {
     Ok(())
 }
 
-/// L4. Every visible name has a running holder.
+/// L4. Every visible name has a running holder, or is reserved for a child that has yet to arrive
+/// from a planned move.
 fn names_have_running_holders(world: &WorldState, core: &Core) -> CheckResult {
     let Some(first) = core.first() else { return Ok(()) };
     for ((_, name), holder) in &world.view(first).names {
         let process = &holder.process;
+        if is_between_processes(world, first, process) {
+            continue;
+        }
         check_process(world, core, process).map_err(|wrong| format!("name {name}: {wrong}"))?;
     }
     Ok(())
+}
+
+/// Returns whether `process` has run a child that `host` still knows, but shows without a process.
+/// The first condition skips the search for most holders.
+fn is_between_processes(world: &WorldState, host: Host, process: &ProcessId) -> bool {
+    !world.runs_process(process)
+        && Host::of(process.node()).and_then(|home| world.node(home)).is_some_and(|node| {
+            let child = node.kept_names().find(|(_, number)| *number == process.number);
+            let view = child.and_then(|(key, _)| world.view(host).children.get(&key));
+            view.is_some_and(|view| view.process.is_none())
+        })
 }
 
 /// L18. Connected nodes agree on whether they have a quorum. Without one nothing runs.

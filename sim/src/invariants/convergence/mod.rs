@@ -47,7 +47,7 @@ impl Core {
                 && config.kinds.contains(&spec.kind)
                 && spec.needs.iter().all(|need| need.is_met_by(&config.id, &config.labels))
                 && config.max_children.is_none_or(|most| world.load(*host) < most)
-                && !gave_up.contains(&&config.id)
+                && (spec.budget.is_none() || !gave_up.contains(&&config.id))
         };
         self.may_run(world) && gave_up.len() < nodes && self.hosts.iter().any(can)
     }

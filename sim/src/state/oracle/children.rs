@@ -129,7 +129,13 @@ impl ChildOracle {
 
     pub(crate) fn handle_stop(&mut self, child: Option<ChildId>, reason: &StopReason) {
         self.homes.extend(child.map(|child| (child, None)));
-        if matches!(reason, StopReason::LeaseExpired | StopReason::Escalated) {
+        // A temporary child that must leave its node ends unless its state arrives elsewhere.
+        if reason.is_planned_move()
+            || matches!(
+                reason,
+                StopReason::LeaseExpired | StopReason::Escalated | StopReason::NoQuorum
+            )
+        {
             self.failed.extend(child);
         }
     }

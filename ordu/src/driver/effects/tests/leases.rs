@@ -39,13 +39,17 @@ async fn process_with_expired_lease_is_dropped_at_once() {
     let mut harness = Harness::new();
     let grace = 60 * SECOND;
     harness.run(leased(1, OnStart::Succeed)).await;
-    harness.output(Output::Stop { number: 1, reason: StopReason::LeaseExpired, grace });
+    harness.output(Output::Stop {
+        number: 1,
+        reason: StopReason::LeaseExpired,
+        grace: Some(grace),
+    });
     harness.output(Output::Renew { until: at(6), except: Vec::new() });
     assert_eq!(harness.event().await, expired());
     harness.assert_at(0);
 
     harness.run(leased(2, OnStart::Succeed)).await;
-    harness.output(Output::Stop { number: 2, reason: StopReason::Leaving, grace });
+    harness.output(Output::Stop { number: 2, reason: StopReason::Leaving, grace: Some(grace) });
     assert_eq!(harness.next_event().await, (2, expired()));
     harness.assert_at(5);
     assert_eq!(*harness.stops.lock().unwrap(), [(2, "stops")]);

@@ -84,7 +84,7 @@ impl Puppet {
             Do::Hang => pending().await,
             Do::Stop => cx.stop(),
             Do::Fail => cx.fail("bored"),
-            Do::LoseLease => instance_of(cx).stop(StopReason::LeaseExpired, Time::ZERO),
+            Do::LoseLease => instance_of(cx).stop(StopReason::LeaseExpired, Some(Time::ZERO)),
         }
         self.total
     }
@@ -188,9 +188,10 @@ impl Harness {
         assert_eq!(self.next_event().await, (number, ProcessEvent::Started));
     }
 
-    /// Tells process 1 to stop within 5 s, and returns its last event.
+    /// Tells process 1 to stop as a node would, with a grace of 5 s, and returns its last event.
     async fn stop(&mut self, reason: StopReason) -> ProcessEvent {
-        self.output(Output::Stop { number: 1, reason, grace: 5 * SECOND });
+        let grace = (!reason.is_planned_move()).then_some(5 * SECOND);
+        self.output(Output::Stop { number: 1, reason, grace });
         self.event().await
     }
 

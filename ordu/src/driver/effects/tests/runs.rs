@@ -61,7 +61,11 @@ async fn later_stop_can_only_shorten_grace_period() {
     harness.send(Do::Hang);
     sleep(SECOND).await;
     for grace in [5 * SECOND, SECOND, 100 * SECOND] {
-        harness.output(Output::Stop { number: 1, reason: StopReason::NodeDown, grace });
+        harness.output(Output::Stop {
+            number: 1,
+            reason: StopReason::NodeDown,
+            grace: Some(grace),
+        });
     }
     assert_eq!(harness.event().await, STATE_LOST);
     harness.assert_at(2);

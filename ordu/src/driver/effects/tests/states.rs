@@ -42,8 +42,6 @@ async fn only_a_move_saves_the_state_from_a_stop_that_panics_or_hangs() {
         (Do::Add(6), StopReason::Terminated, STATE_LOST),
         (Do::Add(6), StopReason::Moving, stopped(state(13))),
         (Do::Add(92), StopReason::Moving, stopped(state(99))),
-        // The received state is outdated once a method has begun.
-        (Do::Hang, StopReason::Moving, STATE_LOST),
     ] {
         let mut harness = Harness::running(state(7)).await;
         harness.send(command);
@@ -62,12 +60,31 @@ async fn process_takes_a_state_that_exceeds_a_frame() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn grace_period_of_a_move_begins_with_the_next_poll() {
-    let mut harness = Harness::running(state(40)).await;
-    harness.output(Output::Stop { number: 1, reason: StopReason::Moving, grace: SECOND });
-    // The clock advances before any task runs, as if other tasks occupied all threads.
-    tokio::time::advance(2 * SECOND).await;
-    assert_eq!(harness.event().await, stopped(state(40)));
+async fn grace_period_of_a_move_or_a_conflict_begins_with_the_next_poll() {
+    let claim_key = ClaimKey::Child(start().scope, start().child);
+    let conflict = NameConflict { claim_key, winner: process(2) };
+    for (reason, grace) in
+        [(StopReason::Moving, None), (StopReason::Conflict(conflict), Some(SECOND))]
+    {
+        let mut harness = Harness::running(state(40)).await;
+        harness.output(Output::Stop { number: 1, reason, grace });
+        // The clock advances before any task runs, as if other tasks occupied all threads.
+        tokio::time::advance(10 * SECOND).await;
+        assert_eq!(harness.event().await, stopped(state(40)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_waits_for_a_method_until_a_second_stop_cuts_it_off() {
+    let mut harness = Harness::running(state(7)).await;
+    harness.send(Do::Hang);
+    sleep(SECOND).await;
+    harness.output(Output::Stop { number: 1, reason: StopReason::Moving, grace: None });
+    sleep(600 * SECOND).await;
+    harness.assert_silent().await;
+    harness.output(Output::Stop { number: 1, reason: StopReason::Leaving, grace: Some(SECOND) });
+    // The received state is outdated once a method has begun.
+    assert_eq!(harness.event().await, STATE_LOST);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,60 @@
+//! Keeps the modes of supervisors consistent while only some members declare them, as during a
+//! rolling deploy.
+
+use alloc::format;
+use alloc::string::String;
+
+use crate::node::cluster::Cluster;
+use crate::quorum::{Mode, SharedSettings};
+use crate::types::{NodeId, Scope};
+
+/// Returns the mode for a new child of the supervisor `scope`. A node that does not declare the
+/// supervisor follows the members that do, so that it cannot create an exclusive child without a
+/// lease, for example.
+pub(super) fn mode_of_new_child(cluster: &Cluster<'_>, scope: Scope) -> Mode {
+    let own = cluster.config.declared_mode(scope);
+    own.or_else(|| mode_of_others(cluster, scope)).unwrap_or_default()
+}
+
+/// Returns why this node must not become active in the cluster whose state it has just copied.
+///
+/// The handshake is not enough for this. A seed without a declaration admits nodes that disagree
+/// with each other, and children can exist under a supervisor that no member declares. If a deploy
+/// went on in that case, no node could run these children at its end.
+pub(super) fn disagreement(cluster: &Cluster<'_>) -> Option<String> {
+    let config = cluster.config;
+    let own = config.shared_settings();
+    let epoch = |settings: &SharedSettings| settings.voter_set.as_ref().map(|set| set.epoch);
+    for (node, theirs) in settings_of_others(cluster) {
+        if let Some((scope, mode)) = own.other_mode(theirs) {
+            let declaration = config.describe_mode(scope);
+            return Some(format!("node {node} has the mode {mode:?} where {declaration}"));
+        }
+        // The entry of a member does not follow later changes of the voters.
+        if epoch(&own) == epoch(theirs) && !own.agree_on_voters(theirs) {
+            return Some(format!("node {node} has other voters or leases than this node"));
+        }
+    }
+    let mut added = own.modes.iter().filter(|(scope, _)| mode_of_others(cluster, *scope).is_none());
+    added.find_map(|&(scope, declared)| {
+        let children = cluster.children.active().filter(|(key, _)| key.0 == scope);
+        let mut modes = children.filter_map(|(_, child)| Some(child.generations.current()?.mode()));
+        let mode = modes.find(|mode| *mode != declared)?;
+        Some(format!(
+            "{}, but it has children in the mode {mode:?}; terminate them first, or give the \
+             supervisor a new name",
+            config.describe_mode(scope)
+        ))
+    })
+}
+
+fn mode_of_others(cluster: &Cluster<'_>, scope: Scope) -> Option<Mode> {
+    settings_of_others(cluster).find_map(|(_, settings)| settings.declared_mode(scope))
+}
+
+fn settings_of_others<'a>(
+    cluster: &Cluster<'a>,
+) -> impl Iterator<Item = (&'a NodeId, &'a SharedSettings)> {
+    let others = cluster.membership.live().filter(|(node, _)| **node != cluster.config.id);
+    others.map(|(node, entry)| (node, &entry.settings))
+}

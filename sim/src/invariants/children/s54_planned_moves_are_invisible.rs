@@ -1,0 +1,110 @@
+//! S54. A planned move cuts off no work before the deadline of a leave, repeats no finished work,
+//! restarts no temporary child, and frees no name.
+
+use std::collections::BTreeMap;
+
+use ordu_core::{
+    Command, DeletionReason, Input, Output, ProcessEvent, Restart, Start, StopReason, Time,
+    ViewChange,
+};
+
+use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
+
+/// Follows each process from its start to its end.
+#[derive(Default)]
+pub(crate) struct PlannedMovesAreInvisible {
+    nodes: PerIncarnation<NodeRecord>,
+}
+
+#[derive(Default)]
+struct NodeRecord {
+    processes: BTreeMap<u64, ProcessRecord>,
+    /// The earliest time at which a requested leave may cut off work.
+    leave_deadline: Option<Time>,
+}
+
+struct ProcessRecord {
+    start: Start,
+    has_started: bool,
+    /// The reason of the last request to stop.
+    stop: Option<StopReason>,
+}
+
+impl ProcessRecord {
+    /// Returns whether the process was told to move, and its child has not ended.
+    fn is_moving(&self, context: &NodeContext<'_>) -> bool {
+        let Start { scope, child, generation, .. } = self.start;
+        self.stop.as_ref().is_some_and(StopReason::is_planned_move)
+            && context.node.generations(scope, child).iter().any(|active| active.0 == generation)
+    }
+
+    /// Returns whether the next process would repeat the work of this one, which ended by `event`.
+    fn is_last(&self, context: &NodeContext<'_>, event: &ProcessEvent) -> bool {
+        let Start { scope, child, restart, .. } = self.start;
+        let has_finished = *event == ProcessEvent::Exited { failure: None };
+        let has_state = matches!(event, ProcessEvent::Stopped { state: Some(_), .. });
+        // Concurrent starts of one name share the policy of one of them.
+        let is_temporary =
+            context.node.spec(scope, child).is_some_and(|spec| spec.restart == Restart::Temporary);
+        let shown = context.view.children.get(&(scope, child));
+        let has_duplicate = shown.is_some_and(|view| view.process.is_some());
+        has_finished && restart != Restart::Permanent
+            || is_temporary && self.has_started && !has_state && !has_duplicate
+    }
+}
+
+impl Invariant for PlannedMovesAreInvisible {
+    fn handle_input(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
+        if let Input::Request { command: Command::Leave, timeout, .. } = input {
+            // A node waits for nine tenths of the timeout, but its clock may run fast.
+            let deadline = context.now + *timeout / 10 * 8;
+            let earliest = self.nodes.of(context).leave_deadline.get_or_insert(deadline);
+            *earliest = deadline.min(*earliest);
+        }
+        Ok(())
+    }
+
+    fn handle_output(&mut self, context: &NodeContext<'_>, output: &Output) -> CheckResult {
+        let processes = &mut self.nodes.of(context).processes;
+        if let Output::Start(start) = output {
+            let start = Start { state: None, ..start.clone() };
+            processes.insert(start.number, ProcessRecord { start, has_started: false, stop: None });
+        } else if let Output::Stop { number, reason, .. } = output
+            && let Some(process) = processes.get_mut(number)
+        {
+            process.stop = Some(reason.clone());
+        } else if let Output::View(ViewChange::Name { scope, name, holder: None, loss }) = output
+            && *loss == Some(DeletionReason::Ended)
+            && let Some(holder) = context.view.names.get(&(*scope, name.clone()))
+            && context.node.member_id() == Some(&holder.process.member_id)
+            && let Some(process) = processes.get(&holder.process.number)
+            && process.has_started
+            && process.is_moving(context)
+        {
+            return Err(format!("{} frees the name {name} of a moving child", context.host));
+        }
+        Ok(())
+    }
+
+    fn handle_step(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
+        let Input::Process { number, event } = input else { return Ok(()) };
+        let node = self.nodes.of(context);
+        if *event == ProcessEvent::Started {
+            node.processes.entry(*number).and_modify(|process| process.has_started = true);
+            return Ok(());
+        }
+        let process = node.processes.remove(number).filter(|process| process.is_moving(context));
+        let Some(process) = process else { return Ok(()) };
+        let host = context.host;
+        let child = process.start.child;
+        let may_cut_off = process.stop == Some(StopReason::Leaving)
+            && node.leave_deadline.is_none_or(|deadline| deadline <= context.now);
+        if matches!(event, ProcessEvent::Stopped { is_state_lost: true, .. }) && !may_cut_off {
+            return Err(format!("{host} kills the busy child {child} for a planned move"));
+        }
+        if process.is_last(context, event) {
+            return Err(format!("{host} lets another node repeat child {child} after {event:?}"));
+        }
+        Ok(())
+    }
+}
