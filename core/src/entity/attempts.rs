@@ -9,9 +9,6 @@ use crate::entity::jobs::{AttemptId, JobRun};
 use crate::entity::store_client::EpochId;
 use crate::types::{Map, Set};
 
-/// How many attempts ask their entities in one period of housekeeping.
-const CHECKS_MAX: usize = 512;
-
 #[derive(Default)]
 pub(super) struct Attempts {
     /// The member that this node is; `None` until the shell has said it.
@@ -89,13 +86,17 @@ impl Attempts {
 
     /// Returns the attempts that must ask their entities now. Only their own epoch can tell them
     /// that their jobs have changed, so those that have outlived it take turns to ask.
-    pub(super) fn take_checks(&mut self, is_current: impl Fn(EpochId) -> bool) -> Vec<AttemptId> {
+    pub(super) fn take_checks(
+        &mut self,
+        limit: usize,
+        is_current: impl Fn(EpochId) -> bool,
+    ) -> Vec<AttemptId> {
         let start = self.checked.map_or(Unbounded, Excluded);
         let later = self.local.range((start, Unbounded));
         let must_ask = |attempt: &LocalAttempt| attempt.is_running && !is_current(attempt.epoch);
         let asking = later.filter(|(_, attempt)| must_ask(attempt)).map(|(id, _)| *id);
-        let checks = Vec::from_iter(asking.take(CHECKS_MAX));
-        self.checked = checks.get(CHECKS_MAX - 1).copied();
+        let checks = Vec::from_iter(asking.take(limit));
+        self.checked = checks.get(limit - 1).copied();
         checks
     }
 }

@@ -16,9 +16,6 @@ use crate::entity::rows::{Generation, Rows, idempotency_rows};
 use crate::entity::store::{Row, RowRange, Selection};
 use crate::types::{Blob, WallTime};
 
-/// The most rows in one step.
-const PAGE: usize = 1_000;
-
 /// With so many ranges of garbage, an entity refuses the turns that add one.
 pub(super) const GARBAGE_MAX: usize = 1_024;
 
@@ -111,6 +108,7 @@ impl Cleanup {
         now: Clocks,
         current: Generation,
         retention: Duration,
+        limit: usize,
     ) -> Option<Selection> {
         if let Some((_, mark)) = self.next_mark.take_if(|(at, _)| *at <= now.wall) {
             self.first_kept = mark;
@@ -132,7 +130,7 @@ impl Cleanup {
         let garbage = self.garbage.first();
         let range =
             if self.has_scanned_last { garbage.or(keys) } else { keys.or(garbage) }?.clone();
-        Some(Selection::Range { range, is_reversed: false, limit: PAGE })
+        Some(Selection::Range { range, is_reversed: false, limit })
     }
 
     /// Takes what the step has read of `range`, and returns its writes.

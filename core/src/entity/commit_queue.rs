@@ -8,16 +8,13 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Included};
 use core::time::Duration;
 
+use crate::entity::bounds::Bounds;
 use crate::entity::rows::WRITE_BYTES;
 use crate::entity::store::{Key, Row, RowId, Selection, Shard};
 use crate::messages::shedding::ServiceTime;
 use crate::types::{Blob, Map, Time};
 
-/// A batch of this size takes no further turn.
-pub(super) const BATCH_BYTES: usize = 2 << 20;
-
-/// The queue is congested with so many batches, or once the first has waited so long.
-const BATCHES_MAX: usize = 3;
+/// The queue is congested once its first batch has waited so long.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The batches of one epoch, each with the outputs `T` that it holds back.
@@ -28,6 +25,7 @@ pub(super) struct CommitQueue<T> {
     confirmed: u64,
     /// How long a batch is the first one.
     latency: ServiceTime,
+    bounds: Bounds,
 }
 
 struct Batch<T> {
@@ -67,19 +65,20 @@ enum Progress {
 }
 
 impl<T> CommitQueue<T> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(bounds: Bounds) -> Self {
         Self {
             batches: VecDeque::new(),
             first: Progress::Unannounced,
             confirmed: 0,
             latency: ServiceTime::default(),
+            bounds,
         }
     }
 
     /// Stages `changes`, and returns the sequence of their commit.
     pub(super) fn write(&mut self, changes: impl Into<Changes>) -> u64 {
         let Changes { writes, messages } = changes.into();
-        if BATCH_BYTES <= self.open_batch().bytes {
+        if self.bounds.batch_bytes <= self.open_batch().bytes {
             self.push_batch();
         }
         let batch = self.open_batch();
@@ -189,7 +188,7 @@ impl<T> CommitQueue<T> {
 
     /// Returns whether the store falls behind, so that a new turn could not commit soon.
     pub(super) fn is_congested(&self, now: Time) -> bool {
-        BATCHES_MAX <= self.batches.len() || WAIT_MAX <= self.waited(now)
+        self.bounds.batches <= self.batches.len() || WAIT_MAX <= self.waited(now)
     }
 
     /// Returns how long the first batch has been the first.

@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::entity::due_index::{Band, PAGE, is_entity_of};
+use crate::entity::due_index::{Band, is_entity_of};
 use crate::entity::jobs::runner_of;
 use crate::entity::store::{DueQuery, DueRow, Key, Shard};
 use crate::types::Time;
@@ -22,11 +22,12 @@ pub(super) struct CrashScan {
     is_reading: bool,
     /// The entities of the last page that have not looked at their jobs yet.
     unfinished: usize,
+    page_rows: usize,
 }
 
 impl CrashScan {
-    pub(super) fn new() -> Self {
-        Self { next: Some(Time::ZERO), after: None, is_reading: false, unfinished: 0 }
+    pub(super) fn new(page_rows: usize) -> Self {
+        Self { next: Some(Time::ZERO), after: None, is_reading: false, unfinished: 0, page_rows }
     }
 
     pub(super) fn repeat(&mut self) {
@@ -46,7 +47,7 @@ impl CrashScan {
             self.next.take_if(|at| *at <= now)?;
         }
         self.is_reading = true;
-        Some(Band::Attempts.query_all(shard, self.after.clone()))
+        Some(Band::Attempts.query_all(shard, self.after.clone(), self.page_rows))
     }
 
     /// Returns the entities that must look at their jobs, and then [finish](Self::finish).
@@ -57,7 +58,7 @@ impl CrashScan {
         is_gone: impl Fn(u64) -> bool,
     ) -> Vec<Key> {
         self.is_reading = false;
-        self.after = page.get(PAGE - 1).cloned();
+        self.after = page.get(self.page_rows - 1).cloned();
         let lost = page.into_iter().filter(|found| runner_of(&found.row).is_some_and(&is_gone));
         let mut keys = Vec::from_iter(lost.map(|found| found.key));
         keys.retain(|key| is_entity_of(shard, key));

@@ -5,17 +5,14 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::entity::bounds::Bounds;
 use crate::entity::protocol::CallId;
 use crate::entity::rows::Generation;
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, WallTime};
 
-/// How many calling nodes an entity remembers, and for how long after their last call.
-const ORIGINS_MAX: usize = 32;
+/// For how long after its last call an entity remembers a calling node.
 const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
-
-/// How many unacknowledged calls of one node an entity remembers.
-const CALLS_MAX: usize = 1_024;
 
 /// The calls that have taken effect. To forget a call raises a low watermark, below which the
 /// entity refuses all calls. So the clock decides only how long a call can be repeated.
@@ -76,6 +73,7 @@ impl DedupTable {
         id: CallId,
         generation: Generation,
         reply: Option<Blob>,
+        bounds: &Bounds,
     ) {
         assert_eq!(self.recall(id), Recall::New, "rule 4: a call takes effect once");
         let known = self.origins.extract_if(.., |known| known.origin == id.origin).next();
@@ -85,27 +83,33 @@ impl DedupTable {
             low_watermark: self.low_watermark,
             calls: Vec::new(),
         });
-        origin.insert(now, id, HandledCall { number: id.number, generation, reply });
+        origin.insert(now, id, HandledCall { number: id.number, generation, reply }, bounds);
         // Most entities have one caller, and a node can have a million of them in memory.
         self.origins.reserve_exact(1);
         self.origins.push(origin);
-        self.forget(now);
+        self.forget(now, bounds);
     }
 
     /// Returns whether remembering the call `id` would raise a low watermark above `running`.
-    pub(super) fn would_pass(&self, now: WallTime, id: CallId, running: CallId) -> bool {
+    pub(super) fn would_pass(
+        &self,
+        now: WallTime,
+        id: CallId,
+        running: CallId,
+        bounds: &Bounds,
+    ) -> bool {
         if self.recall(id) != Recall::New {
             return false;
         }
         // A trial on a copy covers every reason to forget, and costs less than the write would.
         let mut trial = self.clone();
-        trial.insert(now, id, Generation::default(), None);
+        trial.insert(now, id, Generation::default(), None, bounds);
         trial.recall(running) != Recall::New
     }
 
-    fn forget(&mut self, now: WallTime) {
+    fn forget(&mut self, now: WallTime, bounds: &Bounds) {
         while self.origins.first().is_some_and(|origin| origin.expiry <= now)
-            || ORIGINS_MAX < self.origins.len()
+            || bounds.dedup_origins < self.origins.len()
         {
             self.low_watermark = self.low_watermark.max(self.origins.remove(0).high_watermark());
         }
@@ -135,12 +139,12 @@ impl DedupTable {
 }
 
 impl CallsOfOrigin {
-    fn insert(&mut self, now: WallTime, id: CallId, call: HandledCall) {
+    fn insert(&mut self, now: WallTime, id: CallId, call: HandledCall, bounds: &Bounds) {
         self.expiry = now.saturating_add(ORIGIN_WINDOW);
         let index = self.calls.partition_point(|call| call.number < id.number);
         self.calls.reserve_exact(1);
         self.calls.insert(index, call);
-        let excess = self.calls.iter().rev().nth(CALLS_MAX);
+        let excess = self.calls.iter().rev().nth(bounds.dedup_calls);
         let above_excess = excess.map_or(0, |call| call.number.saturating_add(1));
         self.low_watermark = self.low_watermark.max(id.oldest).max(above_excess);
         self.calls.retain(|call| self.low_watermark <= call.number);

@@ -17,9 +17,6 @@ use crate::types::{Blob, WallTime};
 /// The width of each band. It ends in the year 4199.
 const WIDTH_MS: u64 = 1 << 46;
 
-/// The most rows in one page of a band.
-pub(super) const PAGE: usize = 128;
-
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Band {
     Timers,
@@ -44,15 +41,21 @@ impl Band {
     }
 
     /// Asks for a page of the rows that stand for a time before `until`.
-    pub(super) fn query(self, shard: &Shard, after: Option<DueRow>, until: WallTime) -> DueQuery {
+    pub(super) fn query(
+        self,
+        shard: &Shard,
+        after: Option<DueRow>,
+        until: WallTime,
+        limit: usize,
+    ) -> DueQuery {
         let start = || DueRow { due: self.start(), key: lowest_key(), row: Blob::default() };
         let after = after.or_else(|| (self != Self::Timers).then(start));
-        DueQuery { shard: shard.clone(), after, until: self.due(until), limit: PAGE }
+        DueQuery { shard: shard.clone(), after, until: self.due(until), limit }
     }
 
     /// Asks for a page of a band in which all rows have the same time.
-    pub(super) fn query_all(self, shard: &Shard, after: Option<DueRow>) -> DueQuery {
-        self.query(shard, after, WallTime::from_millis(1))
+    pub(super) fn query_all(self, shard: &Shard, after: Option<DueRow>, limit: usize) -> DueQuery {
+        self.query(shard, after, WallTime::from_millis(1), limit)
     }
 }
 
@@ -70,10 +73,10 @@ impl Pending {
     #[doc(hidden)]
     pub fn query(self, shard: &Shard, limit: usize) -> DueQuery {
         match self {
-            Self::Messages => DueQuery { limit, ..Band::Messages.query_all(shard, None) },
+            Self::Messages => Band::Messages.query_all(shard, None, limit),
             Self::Jobs => {
                 let until = Band::Messages.start();
-                DueQuery { limit, until, ..Band::Jobs.query_all(shard, None) }
+                DueQuery { until, ..Band::Jobs.query_all(shard, None, limit) }
             }
         }
     }

@@ -12,6 +12,7 @@ use core::mem;
 use core::ops::Bound::{Excluded, Unbounded};
 use core::time::Duration;
 
+use crate::entity::bounds::Bounds;
 use crate::entity::message::{Envelope, Lane, inbox_rows};
 use crate::entity::rows::Rows;
 use crate::entity::store::{RowRange, Selection};
@@ -20,11 +21,7 @@ use crate::types::{Blob, Map, Time, WallTime};
 /// The number of rows in a read. It adapts, so that its turns take about [`PAGE_TIME`].
 const LIMIT_MIN: usize = 2;
 const LIMIT_FIRST: usize = 32;
-const LIMIT_MAX: usize = 512;
 const PAGE_TIME: Duration = Duration::from_millis(200);
-
-/// How many lanes have a cursor.
-const CURSORS_MAX: usize = 256;
 
 /// What a message costs in memory beside its row.
 const MESSAGE_BYTES: usize = 512;
@@ -38,6 +35,8 @@ pub(super) struct Inbox {
     /// Whether another sweep must follow.
     has_more: bool,
     limit: usize,
+    limit_max: usize,
+    cursors_max: usize,
     /// The messages of the last read that may run, with the keys of their rows.
     page: VecDeque<(Blob, Envelope)>,
     page_bytes: usize,
@@ -56,12 +55,14 @@ pub(super) struct Obstacle {
 }
 
 impl Inbox {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(bounds: &Bounds) -> Self {
         Self {
             position: inbox_rows().start,
             cursors: Map::new(),
             has_more: false,
-            limit: LIMIT_FIRST,
+            limit: LIMIT_FIRST.min(bounds.inbox_page),
+            limit_max: bounds.inbox_page,
+            cursors_max: bounds.inbox_cursors,
             page: VecDeque::new(),
             page_bytes: 0,
             page_length: 0,
@@ -167,7 +168,7 @@ impl Inbox {
     fn come_back_to(&mut self, lane: Lane<'_>) {
         self.has_more = true;
         let fills_page = self.page.front().is_some_and(|(row, _)| Lane::of(row) == lane);
-        if fills_page && self.cursors.len() < CURSORS_MAX {
+        if fills_page && self.cursors.len() < self.cursors_max {
             self.cursors.get_or_insert_with(lane.start(), || lane.start());
         }
     }
@@ -207,9 +208,9 @@ impl Inbox {
     pub(super) fn end_page(&mut self) -> usize {
         let took = mem::take(&mut self.page_work);
         if PAGE_TIME < took {
-            self.limit = LIMIT_MIN.max(self.limit / 4);
+            self.limit = LIMIT_MIN.max(self.limit / 4).min(self.limit_max);
         } else if self.limit / 2 < self.page_length && took < PAGE_TIME / 2 {
-            self.limit = LIMIT_MAX.min(self.limit.saturating_mul(2));
+            self.limit = self.limit_max.min(self.limit.saturating_mul(2));
         }
         self.page.clear();
         mem::take(&mut self.page_bytes)

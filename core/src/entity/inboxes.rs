@@ -9,28 +9,19 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::entity::due_index::{Band, PAGE, is_entity_of};
+use crate::entity::bounds::Bounds;
+use crate::entity::due_index::{Band, is_entity_of};
 use crate::entity::inbox::{Inbox, Obstacle};
 use crate::entity::message::{Envelope, FailedMessage, inbox_rows};
 use crate::entity::rows::Rows;
 use crate::entity::store::{DueQuery, DueRow, Key, RowRange, Selection, Shard};
 use crate::types::{Blob, Map, Time, WallTime};
 
-/// How many inboxes read or handle a page at once. Those that wait for a slow turn do not count.
-const ACTIVE_MAX: usize = 32;
-
-/// How many inboxes hints can open, and how many the poll can. Neither crowds the other out.
-const HINTED_MAX: usize = 768;
-const POLLED_MAX: usize = 256;
-
 /// A page that takes so long waits for a slow turn.
 const SLOW: Duration = Duration::from_millis(500);
 
 /// How many failed messages a shard describes.
 const FAILED_MAX: usize = 64;
-
-/// How many repairs wait for one inbox.
-const REPAIRS_MAX: usize = 16;
 
 /// A poll can pass dead rows, or find thousands of failed messages. It then rests for up to so many
 /// periods of housekeeping, one for each hundred entities.
@@ -47,6 +38,7 @@ pub(super) struct Inboxes<W> {
     poll: Poll,
     /// By the entity and the key of the row.
     failed: Map<(Key, Blob), FailedMessage>,
+    bounds: Bounds,
 }
 
 struct OpenInbox<W> {
@@ -89,7 +81,7 @@ struct Poll {
 }
 
 impl<W> Inboxes<W> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(bounds: Bounds) -> Self {
         Self {
             open: Map::new(),
             queued: VecDeque::new(),
@@ -97,6 +89,7 @@ impl<W> Inboxes<W> {
             polled: 0,
             poll: Poll::default(),
             failed: Map::new(),
+            bounds,
         }
     }
 
@@ -108,7 +101,8 @@ impl<W> Inboxes<W> {
 
     /// Returns the repair if the shard has no room for it.
     pub(super) fn push_repair(&mut self, key: &Key, repair: Repair<W>) -> Option<Repair<W>> {
-        match self.open_hinted(key).filter(|open| open.repairs.len() < REPAIRS_MAX) {
+        let repairs_max = self.bounds.repairs;
+        match self.open_hinted(key).filter(|open| open.repairs.len() < repairs_max) {
             Some(open) => open.repairs.push_back(repair),
             None => return Some(repair),
         }
@@ -116,7 +110,7 @@ impl<W> Inboxes<W> {
     }
 
     fn open_hinted(&mut self, key: &Key) -> Option<&mut OpenInbox<W>> {
-        let has_room = self.open.len() - self.polled < HINTED_MAX;
+        let has_room = self.open.len() - self.polled < self.bounds.hinted_inboxes;
         let open =
             (has_room || self.open.contains_key(key)).then(|| self.open_inbox(key, false))?;
         open.inbox.hint();
@@ -128,7 +122,7 @@ impl<W> Inboxes<W> {
             self.queued.push_back(key.clone());
             self.polled += usize::from(is_polled);
             let repairs = VecDeque::new();
-            OpenInbox { inbox: Inbox::new(), stage: Stage::Queued, is_polled, repairs }
+            OpenInbox { inbox: Inbox::new(&self.bounds), stage: Stage::Queued, is_polled, repairs }
         })
     }
 
@@ -136,21 +130,22 @@ impl<W> Inboxes<W> {
     pub(super) fn poll_query(&mut self, shard: &Shard) -> Option<DueQuery> {
         let poll = &mut self.poll;
         let rests = 0 < poll.rest && !poll.is_wanted;
-        if poll.is_reading || rests || POLLED_MAX < self.polled + PAGE {
+        // The poll keeps at most two pages of inboxes open, including the page that it reads now.
+        if poll.is_reading || rests || self.bounds.due_page < self.polled {
             return None;
         }
         if poll.after.is_none() {
             *poll = Poll::default();
         }
         poll.is_reading = true;
-        Some(Band::Messages.query_all(shard, poll.after.clone()))
+        Some(Band::Messages.query_all(shard, poll.after.clone(), self.bounds.due_page))
     }
 
     pub(super) fn handle_page(&mut self, mut page: Vec<DueRow>, shard: &Shard) {
         self.poll.is_reading = false;
         // The inbox of the last entity reads the rest of its rows.
         let skip = |last: &DueRow| DueRow { row: inbox_rows().end, ..last.clone() };
-        self.poll.after = page.get(PAGE - 1).map(skip);
+        self.poll.after = page.get(self.bounds.due_page - 1).map(skip);
         page.dedup_by(|next, first| next.key == first.key);
         self.poll.found += page.len();
         // An open inbox gets no hint. In a crowd, it would then want the next round at once.
@@ -166,7 +161,7 @@ impl<W> Inboxes<W> {
 
     /// Returns an entity that must read now, and its rows: a range, or the one row of a repair.
     pub(super) fn poll_read(&mut self) -> Option<(Key, Selection)> {
-        if ACTIVE_MAX <= self.active {
+        if self.bounds.active_inboxes <= self.active {
             return None;
         }
         let key = self.queued.pop_front()?;
@@ -238,7 +233,7 @@ impl<W> Inboxes<W> {
 
     /// Lets an inbox without a message read again, or closes it.
     fn settle(&mut self, key: &Key, free_bytes: &mut usize) {
-        let is_crowded = POLLED_MAX <= self.open.len() + PAGE;
+        let is_crowded = self.bounds.due_page <= self.open.len();
         let open = self.open.get_mut(key).expect("the inbox is open");
         if open.inbox.first().is_some() {
             return;

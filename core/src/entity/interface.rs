@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::DiscardCause;
+use crate::entity::bounds::Bounds;
 use crate::entity::event::Event;
 use crate::entity::jobs::{AttemptId, JobOrder, JobRun};
 use crate::entity::message::{Delivery, Message};
@@ -58,6 +59,9 @@ pub struct Config {
     pub max_inbox_bytes: usize,
     /// Whether each open, turn and commit is an [`Event`]. Default: only what goes wrong is.
     pub reports_steps: bool,
+    /// Not a part of the stable API.
+    #[doc(hidden)]
+    pub bounds: Bounds,
 }
 
 impl Config {
@@ -70,6 +74,7 @@ impl Config {
             max_awake_bytes: 256 << 20,
             max_inbox_bytes: 64 << 20,
             reports_steps: false,
+            bounds: Bounds::default(),
         }
     }
 }

@@ -77,6 +77,7 @@
 
 mod activation;
 mod attempts;
+mod bounds;
 mod caller;
 mod cleanup;
 mod cluster_clock;
@@ -121,6 +122,8 @@ mod timer_queue;
 mod timers;
 
 pub use crate::driver::Now;
+#[doc(hidden)]
+pub use crate::entity::bounds::Bounds;
 pub use crate::entity::caller::{CallIds, Correction, Next, Retries};
 pub use crate::entity::cluster_clock::{ClockReading, ClusterClock};
 pub use crate::entity::due_index::Pending;

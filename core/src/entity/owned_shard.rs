@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use crate::entity::bounds::Bounds;
 use crate::entity::context::Context;
 use crate::entity::epoch::ShardEpoch;
 use crate::entity::event::Loss;
@@ -37,8 +38,15 @@ pub(super) struct OwnedShard<S: Shell> {
 }
 
 impl<S: Shell> OwnedShard<S> {
-    pub(super) fn new(now: Time, id: EpochId, shard: Shard, kind: usize, store_id: u64) -> Self {
-        let epoch = ShardEpoch::new(id, shard, now, Evidence::default());
+    pub(super) fn new(
+        now: Time,
+        id: EpochId,
+        shard: Shard,
+        kind: usize,
+        store_id: u64,
+        bounds: Bounds,
+    ) -> Self {
+        let epoch = ShardEpoch::new(id, shard, now, Evidence::default(), bounds);
         Self {
             epoch,
             kind,
@@ -111,7 +119,13 @@ impl<S: Shell> OwnedShard<S> {
         self.epoch_began = cx.now + BACKOFF.pause(self.disputes, cx.random);
         let id = EpochId { shard: self.epoch.id().shard, ticket: cx.tickets.next() };
         let evidence = self.epoch.take_evidence();
-        let next = ShardEpoch::new(id, self.epoch.shard().clone(), self.epoch_began, evidence);
+        let next = ShardEpoch::new(
+            id,
+            self.epoch.shard().clone(),
+            self.epoch_began,
+            evidence,
+            cx.config.bounds,
+        );
         mem::replace(&mut self.epoch, next).end(cx, loss)
     }
 }

@@ -51,6 +51,8 @@ pub(super) struct RequestQueue<T> {
     repetitions: Pace,
     /// The timeout of a first attempt.
     timeout: Duration,
+    /// The most requests in a batch, whatever their weight.
+    requests_max: usize,
 }
 
 struct RequestBatch<T> {
@@ -83,7 +85,7 @@ struct Pace {
 }
 
 impl<T: Batched> RequestQueue<T> {
-    pub(super) fn new(random: &mut Random) -> Self {
+    pub(super) fn new(requests_max: usize, random: &mut Random) -> Self {
         Self {
             new: VecDeque::new(),
             failed: VecDeque::new(),
@@ -91,6 +93,7 @@ impl<T: Batched> RequestQueue<T> {
             first_attempts: Pace::new(random.draw()),
             repetitions: Pace::new(random.draw()),
             timeout: TIMEOUT_MIN,
+            requests_max,
         }
     }
 
@@ -143,6 +146,7 @@ impl<T: Batched> RequestQueue<T> {
         let mut requests = Vec::new();
         let mut weight = 0;
         while weight < T::BATCH_WEIGHT
+            && requests.len() < self.requests_max
             && let Some(request) = self.new.pop_front().or_else(&mut more)
         {
             weight += request.weight();

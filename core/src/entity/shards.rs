@@ -40,8 +40,7 @@ use crate::types::{Map, Random, Set, Sort as _, Time, hash64};
 /// How often idle shards check their epochs, all in one operation.
 const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
 
-/// How many idle entities of a kind go to sleep at once, and the pause before the next ones.
-const SLEEPS_MAX: usize = 1_024;
+/// The pause between two batches of idle entities that go to sleep.
 const SLEEP_PAUSE: Duration = Duration::from_millis(10);
 
 /// The state machine of the shards that one node owns. [The module](super) says why it is safe.
@@ -94,7 +93,7 @@ impl<S: Shell> Shards<S> {
             budget: MailboxBudget::new(&config),
             inbox_bytes: config.max_inbox_bytes,
             totals: Totals::default(),
-            store: StoreClient::new(hash64(&encode(&(seed, now.wall())))),
+            store: StoreClient::new(hash64(&encode(&(seed, now.wall()))), &config.bounds),
             tickets: Tickets::default(),
             outputs: Outputs::new(),
             config,
@@ -244,7 +243,8 @@ impl<S: Shell> Shards<S> {
         let kind = kind.expect("the configuration has the kind of each shard");
         let epoch = EpochId { shard: id, ticket: self.tickets.next() };
         self.ids.insert(shard.clone(), id);
-        let owned = OwnedShard::new(self.now.time(), epoch, shard, kind, store_id);
+        let owned =
+            OwnedShard::new(self.now.time(), epoch, shard, kind, store_id, self.config.bounds);
         self.owned.insert(id, Box::new(owned));
         self.follow_up(id);
     }
@@ -345,7 +345,9 @@ impl<S: Shell> Shards<S> {
                 current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
             });
             let is_current = |id| current(&self.owned, id).is_some();
-            for id in self.outputs.attempts_mut().take_checks(is_current) {
+            for id in
+                self.outputs.attempts_mut().take_checks(self.config.bounds.job_checks, is_current)
+            {
                 self.outputs.push(Output::Job(id, JobStep::Check));
             }
         }
@@ -411,7 +413,7 @@ impl<S: Shell> Shards<S> {
             kind.idle().next_to_evict().filter(is_old).cloned()
         };
         for index in 0..self.kinds.len() {
-            for _ in self.kinds[index].stopping()..SLEEPS_MAX {
+            for _ in self.kinds[index].stopping()..self.config.bounds.sleeps {
                 let Some(entity) = next_of(&self.kinds[index]) else { break };
                 self.evict(entity);
             }

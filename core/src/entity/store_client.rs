@@ -4,7 +4,8 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::entity::commit_queue::{BATCH_BYTES, bytes_of};
+use crate::entity::bounds::{BATCH_BYTES, Bounds, SHARDS_MAX};
+use crate::entity::commit_queue::bytes_of;
 use crate::entity::due_index::Band;
 use crate::entity::history;
 use crate::entity::interface::{ShardId, TurnId};
@@ -14,10 +15,7 @@ use crate::entity::store::{
 };
 use crate::types::{Blob, Random, Time};
 
-/// How many shards share an operation.
-const SHARDS_MAX: usize = 4_096;
-
-/// How many other reads share an operation. Each can return megabytes.
+/// How many reads of entities share an operation. Each can return megabytes.
 const READS_MAX: usize = 128;
 
 /// Identifies one epoch on this node, also before the store has given it a number.
@@ -97,13 +95,13 @@ struct Pending<R> {
 }
 
 impl StoreClient {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, bounds: &Bounds) -> Self {
         let mut random = Random::new(seed);
         Self {
-            opens: RequestQueue::new(&mut random),
-            reads: RequestQueue::new(&mut random),
-            commits: RequestQueue::new(&mut random),
-            due: RequestQueue::new(&mut random),
+            opens: RequestQueue::new(bounds.store_requests, &mut random),
+            reads: RequestQueue::new(bounds.store_requests, &mut random),
+            commits: RequestQueue::new(bounds.store_requests, &mut random),
+            due: RequestQueue::new(bounds.store_requests, &mut random),
             announced: VecDeque::new(),
             random,
         }

@@ -10,12 +10,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::entity::due_index::{Band, PAGE, is_entity_of, lowest_key};
+use crate::entity::due_index::{Band, is_entity_of, lowest_key};
 use crate::entity::store::{DueQuery, DueRow, Key, Shard};
 use crate::types::{Blob, Map, Set, WallTime};
 
-/// With more entries, the queue drops the last ones, and draws its horizon in.
-const ENTRIES_MAX: usize = 256;
+/// For how many entities the queue remembers why their timers have failed.
+const FAILURES_MAX: usize = 256;
 
 /// All shards read at multiples of this period, so that they share one query. They read two ahead.
 const READ_PERIOD_MS: u64 = 30_000;
@@ -33,6 +33,7 @@ pub(super) struct TimerQueue {
     band: Band,
     /// The key of the row that each entity has in that band.
     row: Blob,
+    page_rows: usize,
     by_time: BTreeSet<Position>,
     by_key: Map<Key, WallTime>,
     /// `None` before the first page, which sorts before all positions.
@@ -48,10 +49,11 @@ pub(super) struct TimerQueue {
 }
 
 impl TimerQueue {
-    pub(super) fn new(band: Band, row: Blob) -> Self {
+    pub(super) fn new(band: Band, row: Blob, page_rows: usize) -> Self {
         Self {
             band,
             row,
+            page_rows,
             by_time: BTreeSet::new(),
             by_key: Map::new(),
             horizon: None,
@@ -75,18 +77,18 @@ impl TimerQueue {
         let period = (now.as_millis() / READ_PERIOD_MS).saturating_add(2);
         let until = WallTime::from_millis(period.saturating_mul(READ_PERIOD_MS));
         let is_complete = self.horizon.as_ref().is_some_and(|(time, _)| until <= *time);
-        if is_complete || ENTRIES_MAX < self.by_time.len() + PAGE {
+        if is_complete || self.capacity() < self.by_time.len() + self.page_rows {
             return None;
         }
         self.next_horizon = Some((until, lowest_key()));
         let row = |(time, key)| DueRow { due: self.band.due(time), key, row: self.row.clone() };
-        Some(self.band.query(shard, self.horizon.clone().map(row), until))
+        Some(self.band.query(shard, self.horizon.clone().map(row), until, self.page_rows))
     }
 
     pub(super) fn handle_page(&mut self, page: Vec<DueRow>, shard: &Shard) {
         let page = Vec::from_iter(page.into_iter().map(|row| (self.band.time(row.due), row.key)));
         let reach = self.next_horizon.take().expect("a page follows its query");
-        self.horizon = Some(match page.get(PAGE - 1) {
+        self.horizon = Some(match page.get(self.page_rows - 1) {
             Some(last) => reach.min(last.clone()),
             None => reach,
         });
@@ -122,12 +124,17 @@ impl TimerQueue {
         while self.next_horizon.as_ref().or(self.horizon.as_ref()) < self.by_time.last() {
             self.drop_last();
         }
-        if ENTRIES_MAX < self.by_time.len() {
+        if self.capacity() < self.by_time.len() {
             self.drop_last();
             let last = self.by_time.last().cloned();
             self.horizon = self.horizon.take().min(last.clone());
             self.next_horizon = self.next_horizon.take().min(last);
         }
+    }
+
+    /// With more entries, the queue drops the last ones, and draws its horizon in.
+    fn capacity(&self) -> usize {
+        2 * self.page_rows
     }
 
     fn drop_last(&mut self) {
@@ -164,7 +171,7 @@ impl TimerQueue {
 
     pub(super) fn record_failure(&mut self, key: &Key, reason: String) {
         self.failures.insert(key.clone(), reason);
-        if ENTRIES_MAX < self.failures.len() {
+        if FAILURES_MAX < self.failures.len() {
             self.failures.pop_first();
         }
     }

@@ -291,11 +291,16 @@ impl<S: Shell> ShardEpoch<S> {
             return true;
         }
         let calls = self.activations[key].record().calls();
-        calls.would_pass(cx.wall, request.id.keeping_open(running.id), running.id)
+        calls.would_pass(
+            cx.wall,
+            request.id.keeping_open(running.id),
+            running.id,
+            &cx.config.bounds,
+        )
     }
 
     /// Returns the call for which the entity `key` is running a turn.
-    fn running_call(&self, key: &Key) -> Option<&RunningCall<S>> {
+    pub(super) fn running_call(&self, key: &Key) -> Option<&RunningCall<S>> {
         if !self.activations[key].is_running() {
             return None;
         }
@@ -406,7 +411,6 @@ impl<S: Shell> ShardEpoch<S> {
             Action::Send { call, .. } => {
                 // The outcome of a job follows what the job has sent, so both have one sender.
                 let sender = request.attempt.map(|_| self.name_of(key));
-                let id = self.running_call(key).map_or(id, |running| id.keeping_open(running.id));
                 let request = RunningCall { waiter, routine, id, idempotency_key };
                 return self.store_message(cx, key, request, sender, call);
             }
@@ -464,7 +468,7 @@ impl<S: Shell> ShardEpoch<S> {
         let generation = record.generation();
         let existed = record.delete(cx.wall);
         let reply = if existed { Blob::from(EXISTED) } else { Blob::default() };
-        record.calls_mut().insert(cx.wall, call, generation, Some(reply));
+        record.calls_mut().insert(cx.wall, call, generation, Some(reply), &cx.config.bounds);
         record.plan_reply_removal(cx.wall);
         let sequence = self.write(cx, key, Changes::default());
         for reply in self.followers.handle_change(key, |_| true) {

@@ -14,6 +14,7 @@ use core::mem;
 use core::time::Duration;
 
 use crate::entity::activation::Activation;
+use crate::entity::bounds::Bounds;
 use crate::entity::commit_queue::CommitQueue;
 use crate::entity::context::Context;
 use crate::entity::crash_scan::CrashScan;
@@ -43,9 +44,6 @@ use crate::types::{Blob, Map, Set, Time, WallTime};
 
 /// How often [`ShardEpoch::keep_house`] runs.
 pub(super) const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);
-
-/// A closing shard begins no further stop hook beside so many turns.
-const STOP_HOOKS_MAX: usize = 256;
 
 /// How long a released shard waits for one operation of the store. Another node may reach it.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -153,7 +151,13 @@ impl<S: Shell> Purpose<S> {
 }
 
 impl<S: Shell> ShardEpoch<S> {
-    pub(super) fn new(id: EpochId, shard: Shard, opens_at: Time, evidence: Evidence) -> Self {
+    pub(super) fn new(
+        id: EpochId,
+        shard: Shard,
+        opens_at: Time,
+        evidence: Evidence,
+        bounds: Bounds,
+    ) -> Self {
         Self {
             id,
             shard,
@@ -167,11 +171,11 @@ impl<S: Shell> ShardEpoch<S> {
             replying: Map::new(),
             followers: Followers::new(),
             blocked: Set::new(),
-            commits: CommitQueue::new(),
-            timers: TimerQueue::new(Band::Timers, Blob::default()),
-            jobs: TimerQueue::new(Band::Jobs, [WAITING_JOBS].into()),
-            crashes: CrashScan::new(),
-            inboxes: Inboxes::new(),
+            commits: CommitQueue::new(bounds),
+            timers: TimerQueue::new(Band::Timers, Blob::default(), bounds.due_page),
+            jobs: TimerQueue::new(Band::Jobs, [WAITING_JOBS].into(), bounds.due_page),
+            crashes: CrashScan::new(bounds.due_page),
+            inboxes: Inboxes::new(bounds),
             release: None,
             unstopped: Vec::new(),
             largest: Largest::default(),
@@ -621,7 +625,7 @@ impl<S: Shell> ShardEpoch<S> {
         if release.poll_close(cx.now, !self.running.is_empty()) && cx.kind.config().has_stop_hook {
             self.unstopped = self.activations.keys().cloned().collect();
         }
-        while self.running.len() < STOP_HOOKS_MAX
+        while self.running.len() < cx.config.bounds.stop_hooks
             && let Some(key) = self.unstopped.pop()
         {
             self.advance(cx, &key);

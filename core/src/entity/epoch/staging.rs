@@ -246,7 +246,7 @@ impl<S: Shell> ShardEpoch<S> {
         changes: &mut Changes,
     ) {
         let calls = self.activation(key).record_mut().calls_mut();
-        calls.insert(cx.wall, call.id, generation, reply.clone());
+        calls.insert(cx.wall, call.id, generation, reply.clone(), &cx.config.bounds);
         if let Some(own) = &call.idempotency_key {
             changes.writes.push(self.keep_key(cx, key, own, generation, reply));
         }
@@ -422,10 +422,13 @@ impl<S: Shell> ShardEpoch<S> {
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
-        request: RunningCall<S>,
+        mut request: RunningCall<S>,
         sender: Option<EntityName>,
         call: StoredCall,
     ) {
+        if let Some(running) = self.running_call(key) {
+            request.id = request.id.keeping_open(running.id);
+        }
         let mut changes = Changes::default();
         let envelope = Envelope::new(sender, cx.wall, call, Role::Send);
         self.post(cx, self.name_of(key), &envelope, &mut changes);
@@ -655,7 +658,8 @@ impl<S: Shell> ShardEpoch<S> {
         let record = entity.record_mut();
         let current = record.generation();
         let retention = cx.kind.config().idempotency_retention;
-        let rows = record.cleanup_mut().begin_step(now, current, retention);
+        let rows =
+            record.cleanup_mut().begin_step(now, current, retention, cx.config.bounds.cleanup_page);
         let first_kept = record.cleanup().first_kept();
         record.calls_mut().forget_replies(first_kept);
         let Some(rows) = rows else { return self.end_cleanup(cx, key, Vec::new()) };

@@ -1,5 +1,6 @@
 //! Three nodes take two shards from each other, on a store that delays, repeats and fails. They
-//! crash, suspect each other, and lose hints.
+//! crash, suspect each other, and lose hints. Callers give up at any moment, and half of the runs
+//! have tiny internal bounds.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -9,6 +10,7 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
+use crate::entity::bounds::Bounds;
 use crate::entity::store::Shard;
 use crate::entity::tests::model::{Do, JobCode, Transition, ask, carry, code, push, read, tell};
 use crate::entity::tests::world::{Fate, World, action, config, keyed, ms};
@@ -18,6 +20,7 @@ use crate::types::{Backoff, Random, WallTime};
 const NODES: usize = 3;
 const SHARDS: u32 = 2;
 const KEYS: u64 = 3;
+const TIMEOUT_MS: u64 = 3_000;
 
 /// What a timer adds to the token of the call that has set it.
 const FIRED: u64 = 1 << 32;
@@ -37,10 +40,11 @@ const PLACES: usize = 2;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Call {
+    /// One calling node makes a series of calls to one entity.
+    Calls {
         key: u64,
-        method: Method,
-        takes_ms: u64,
+        origin: u64,
+        calls: Vec<Call>,
     },
     Pass(u64),
     Own {
@@ -68,6 +72,24 @@ enum Step {
         node: usize,
         discards: bool,
     },
+}
+
+#[derive(Clone, Debug)]
+struct Call {
+    method: Method,
+    takes_ms: u64,
+    patience: Patience,
+}
+
+/// How long a caller waits for its response, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+enum Patience {
+    /// The next step does not wait for this call.
+    Unlimited,
+    /// The shard knows this deadline.
+    TimesOut(u64),
+    /// The call is dropped without notice, as when an HTTP client disconnects.
+    Cancels(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -144,13 +166,22 @@ fn step() -> impl Strategy<Value = Step> {
         4 => Just(Method::Keyed),
         8 => prop::sample::subsequence(extras.to_vec(), 0..=2).prop_map(Method::Write),
         2 => prop_oneof![duration(), 0..90_000_u64].prop_map(|delay| Method::Arm { delay }),
+        3 => Just(Method::Write(vec![Do::ReadRows, Do::Count])),
         1 => Just(Method::DeleteItself),
-        3 => any::<bool>().prop_map(|has_key| Method::SendFromOutside { has_key }),
+        6 => any::<bool>().prop_map(|has_key| Method::SendFromOutside { has_key }),
         10 => orders.prop_map(|(orders, has_key)| Method::Store { orders, has_key }),
         1 => (0..3_u64).prop_map(|name| Method::Other(Action::CancelJob(name.to_string()))),
         2 => prop::sample::select(others.to_vec()).prop_map(Method::Other),
     ];
-    let call = (0..KEYS, method, duration());
+    let patience = prop_oneof![
+        4 => Just(Patience::Unlimited),
+        1 => duration().prop_map(Patience::TimesOut),
+        1 => duration().prop_map(Patience::Cancels),
+    ];
+    let origin = prop_oneof![2 => Just(1), 1 => 2..5_u64];
+    let call = (method, duration(), patience);
+    let call = call.prop_map(|(method, takes_ms, patience)| Call { method, takes_ms, patience });
+    let calls = (0..KEYS, origin, prop::collection::vec(call, 1..4));
     let incident = prop_oneof![
         2 => (0..NODES).prop_map(Step::Crash),
         1 => (0..NODES).prop_map(Step::Leave),
@@ -161,7 +192,7 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     let release = (0..NODES, 0..SHARDS, duration());
     prop_oneof![
-        12 => call.prop_map(|(key, method, takes_ms)| Step::Call { key, method, takes_ms }),
+        8 => calls.prop_map(|(key, origin, calls)| Step::Calls { key, origin, calls }),
         8 => duration().prop_map(Step::Pass),
         2 => (0..NODES, 0..SHARDS).prop_map(|(node, shard)| Step::Own { node, shard }),
         1 => release.prop_map(|(node, shard, grace)| Step::Release { node, shard, grace }),
@@ -197,6 +228,19 @@ fn set_faults(world: &mut World, faults: u64) {
         (0..random.below(3)).map(|_| random.below(3_000)).collect()
     });
     world.loses_verdicts = 0 < faults;
+}
+
+/// An impatient caller returns when it has given up, so that its next call follows at once.
+fn make_call(world: &mut World, key: u64, call: &Call) {
+    if let Patience::TimesOut(millis) = call.patience {
+        world.timeout = millis;
+    }
+    begin_call(world, key, &call.method, call.takes_ms);
+    world.timeout = TIMEOUT_MS;
+    if let Patience::TimesOut(millis) | Patience::Cancels(millis) = call.patience {
+        world.pass(millis);
+        world.give_up(world.calls.len() - 1);
+    }
 }
 
 /// Each call has its index as its token.
@@ -313,15 +357,35 @@ fn check_calls(world: &World, methods: &[Method]) {
     assert_eq!(BTreeSet::from_iter(&world.sent).len(), world.sent.len(), "a send repeats");
 }
 
+/// Deletes all entities and stops all nodes.
+fn check_nothing_is_left(world: &mut World) {
+    for key in 0..KEYS {
+        assert!(matches!(world.call(key, &push(0)), Response::Reply(_)));
+    }
+    for key in 0..KEYS {
+        world.ask(key, Action::Delete);
+    }
+    world.pass(1_000);
+    let mut rows = world.store.rows.keys();
+    assert!(rows.all(|(_, row)| row[0] == 1), "only keys outlast a deletion");
+    (0..NODES).for_each(|node| world.input(node, Input::Stop));
+    world.pass(2_000);
+    assert_eq!(world.alive, 0, "a value or an effect was dropped within the machine");
+    let report = world.report();
+    assert_eq!(report, Report { totals: report.totals, ..Report::default() });
+}
+
 proptest! {
     #[test]
     fn calls_are_linearizable_and_take_effect_once(
         steps in prop::collection::vec(step(), 1..120),
         seed: u64,
         has_stop_hook: bool,
+        bounds in prop::option::of(any::<u64>().no_shrink().prop_map(Bounds::tiny)),
         max_awake_bytes in prop::sample::select(&[0, 2_000, 1 << 20][..]),
     ) {
         let mut config = config(1);
+        config.bounds = bounds.unwrap_or_default();
         config.max_awake_bytes = max_awake_bytes;
         config.mailbox_capacity = 6;
         config.kinds[0].has_stop_hook = has_stop_hook;
@@ -331,7 +395,7 @@ proptest! {
         config.max_inbox_bytes = INBOX_BYTES;
         let mut world = World::new(&config, NODES, SHARDS);
         world.random = Random::new(seed);
-        world.timeout = 3_000;
+        world.timeout = TIMEOUT_MS;
         world.send_ms = 20;
         world.stop_hook = push(u64::MAX).taking(3);
         set_faults(&mut world, 1);
@@ -339,9 +403,12 @@ proptest! {
         let mut leaving = Vec::new();
         for step in steps {
             match step {
-                Step::Call { key, method, takes_ms } => {
-                    begin_call(&mut world, key, &method, takes_ms);
-                    methods.push(method);
+                Step::Calls { key, origin, calls } => {
+                    world.origin = origin;
+                    for call in calls {
+                        make_call(&mut world, key, &call);
+                        methods.push(call.method);
+                    }
                 }
                 Step::Pass(millis) => world.pass(millis),
                 Step::Own { node, shard: number } => world.own(node, &shard(number)),
@@ -371,19 +438,6 @@ proptest! {
         let report = world.report();
         assert_eq!((report.failed_messages, report.failing_jobs), (Vec::new(), 0));
         (0..NODES).rev().for_each(|node| check_budgets(&mut world, node));
-        for key in 0..KEYS {
-            assert!(matches!(world.call(key, &push(0)), Response::Reply(_)));
-        }
-        for key in 0..KEYS {
-            world.ask(key, Action::Delete);
-        }
-        world.pass(1_000);
-        let mut rows = world.store.rows.keys();
-        assert!(rows.all(|(_, row)| row[0] == 1), "only keys outlast a deletion");
-        (0..NODES).for_each(|node| world.input(node, Input::Stop));
-        world.pass(2_000);
-        assert_eq!(world.alive, 0, "a value or an effect was dropped within the machine");
-        let report = world.report();
-        assert_eq!(report, Report { totals: report.totals, ..Report::default() });
+        check_nothing_is_left(&mut world);
     }
 }

@@ -390,7 +390,7 @@ fn send_overtakes_a_call_whose_caller_has_given_up() {
     let mut world = World::simple();
     let slow = world.begin(0, &push(1).taking(500));
     world.pass(100);
-    world.call_ids.close(&world.entity(0).key, world.calls[slow].request.id);
+    world.give_up(slow);
 
     let send = world.sending(&push(2), None);
     assert_eq!(world.ask(0, send), Response::Reply(Blob::default()));
@@ -403,18 +403,20 @@ fn send_overtakes_a_call_whose_caller_has_given_up() {
 /// The table fills up either with the calls of one node, or with calling nodes.
 #[test]
 fn send_waits_for_the_running_call_once_the_dedup_table_is_full() {
-    for (room, has_many_origins) in [(1_024, false), (32, true)] {
-        let mut world = World::simple();
+    for has_many_origins in [false, true] {
+        let room = 3;
+        let mut world = World::with(|config| {
+            config.bounds.dedup_calls = room;
+            config.bounds.dedup_origins = room;
+        });
         let slow = world.begin(0, &push(1).taking(500));
         world.pass(100);
         for index in 0..=room {
             let send = world.sending(&read(), None);
-            let send = world.prepare(0, send, 0);
-            if has_many_origins {
-                world.calls[send].request.id.origin = 2 + index;
-            }
-            assert_eq!(world.repeat(send), Response::Reply(Blob::default()));
-            assert_eq!(world.millis(), if index < room { 100 } else { 500 });
+            world.origin += u64::from(has_many_origins);
+            assert_eq!(world.ask(0, send), Response::Reply(Blob::default()));
+            assert_eq!(world.millis() < 500, index < room);
+            world.pass(1);
         }
         assert_eq!(world.wait(slow), reply(&[1]));
     }

@@ -25,6 +25,8 @@ use crate::wire::message::CallFailure;
 
 pub(super) type Tokens = Vec<u64>;
 
+pub(super) const COUNTER: u64 = 1 << 40;
+
 pub(super) struct Model;
 
 /// Has the index of a call, or of an attempt.
@@ -77,6 +79,8 @@ pub(super) struct Code {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Do {
     Push(u64),
+    /// Increments the token that began as [`COUNTER`], or adds it. So it overwrites a row.
+    Count,
     /// Leaves the state with so many further bytes.
     Pad(usize),
     PadReply(usize),
@@ -199,12 +203,10 @@ impl Code {
         };
         for step in &self.steps {
             match step {
-                Do::Push(token) => {
-                    let row = mirror(generation).row(&tokens.len().to_be_bytes());
-                    turn.rows.writes.push((row, Some(encode(token).into())));
-                    tokens.push(*token);
-                    turn.change = Change::State(pack(tokens, 0));
-                    turn.reply = Reply::Now(pack(tokens, 0));
+                Do::Push(token) => set_token(&mut turn, generation, tokens, tokens.len(), *token),
+                Do::Count => {
+                    let (index, count) = next_count(tokens);
+                    set_token(&mut turn, generation, tokens, index, count);
                 }
                 Do::Pad(bytes) => turn.change = Change::State(pack(tokens, *bytes)),
                 Do::PadReply(bytes) => turn.reply = Reply::Now(vec![0; *bytes].into()),
@@ -264,6 +266,30 @@ impl Code {
         }
         Outcome::Finished(turn)
     }
+}
+
+/// Replaces or appends a token, both in the state and in its row.
+fn set_token(
+    turn: &mut Finished<Model>,
+    generation: Generation,
+    tokens: &mut Tokens,
+    index: usize,
+    token: u64,
+) {
+    let row = mirror(generation).row(&index.to_be_bytes());
+    turn.rows.writes.push((row, Some(encode(&token).into())));
+    match tokens.get_mut(index) {
+        Some(old) => *old = token,
+        None => tokens.push(token),
+    }
+    turn.change = Change::State(pack(tokens, 0));
+    turn.reply = Reply::Now(pack(tokens, 0));
+}
+
+/// Returns the index of the counter among `tokens`, and its next value.
+fn next_count(tokens: &[u64]) -> (usize, u64) {
+    let index = tokens.iter().position(|token| token / COUNTER == 1);
+    index.map_or((tokens.len(), COUNTER), |index| (index, tokens[index] + 1))
 }
 
 pub(super) fn failure() -> DiscardCause {

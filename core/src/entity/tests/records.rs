@@ -4,6 +4,7 @@ use alloc::vec;
 use core::time::Duration;
 
 use crate::api::DiscardCause;
+use crate::entity::bounds::Bounds;
 use crate::entity::dedup::{DedupTable, Recall};
 use crate::entity::idempotency::IdempotencyKey;
 use crate::entity::shard_record::LiveShardRecord;
@@ -41,9 +42,15 @@ fn state_and_timers_share_their_limit() {
 fn table_keeps_the_last_replies_that_fit_into_a_message() {
     let mut calls = DedupTable::new(0);
     let reply = Some(Blob::from(vec![7; PAYLOAD_BYTES_MAX]));
-    calls.insert(at(0), id(1), Generation::default(), reply.clone());
+    calls.insert(at(0), id(1), Generation::default(), reply.clone(), &Bounds::default());
     assert!(calls.recall(id(1)) == Recall::Handled(reply));
-    calls.insert(at(0), CallId { oldest: 1, ..id(2) }, Generation::default(), Some("x".into()));
+    calls.insert(
+        at(0),
+        CallId { oldest: 1, ..id(2) },
+        Generation::default(),
+        Some("x".into()),
+        &Bounds::default(),
+    );
     assert!(calls.recall(id(1)) == Recall::Handled(None));
 }
 
@@ -61,7 +68,13 @@ fn forgotten_call_is_never_new_again() {
         let numbers = 1..remembered + 9;
         let mut calls = DedupTable::new(0);
         for number in numbers.clone() {
-            calls.insert(at(number * pause_ms), id(number), Generation::default(), None);
+            calls.insert(
+                at(number * pause_ms),
+                id(number),
+                Generation::default(),
+                None,
+                &Bounds::default(),
+            );
         }
         let replacement = DedupTable::new(calls.high_watermark());
         for number in numbers.clone() {

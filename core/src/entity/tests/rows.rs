@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::api::DiscardCause;
 use crate::entity::store::{Operation, RowRange, Selection};
-use crate::entity::tests::model::{Do, Tokens, code, push, read, tokens_in, unpack};
+use crate::entity::tests::model::{COUNTER, Do, Tokens, code, push, read, tokens_in, unpack};
 use crate::entity::tests::world::{Fate, World, action, config, reply};
 use crate::entity::{
     CallId, ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, EventKind, FeedReply, Generation, Response, Rows,
@@ -264,4 +264,19 @@ proptest! {
         }
         assert_eq!(found, in_order(&expected, &all));
     }
+}
+
+/// One write is in the commit that is on its way, and the other waits for the next commit. The
+/// world compares what the turn reads with its state.
+#[test]
+fn turn_reads_the_later_of_two_unconfirmed_writes() {
+    let mut world = World::simple();
+    world.call(0, &code([Do::Count]));
+    world.set_fate(Fate::Answer(100, 0));
+    for _ in 0..2 {
+        world.begin(0, &code([Do::Count]));
+        world.pass(10);
+    }
+    assert_eq!(world.tokens(0), [COUNTER]);
+    assert_eq!(world.call(0, &code([Do::ReadRows])), reply(&[COUNTER + 2]));
 }

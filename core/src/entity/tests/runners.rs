@@ -135,8 +135,10 @@ impl World {
             return self.handle_verdict(index, is_last, &Response::NotOwner);
         }
         let (node, shard) = owners[self.random.below(owners.len() as u64) as usize];
-        let id = self.call_ids.open(1, &entity.key, self.clock(0).wall(), low_watermark);
-        self.call_ids.close(&entity.key, id);
+        let wall = self.clock(0).wall();
+        let call_ids = self.call_ids.entry(1).or_default();
+        let id = call_ids.open(1, &entity.key, wall, low_watermark);
+        call_ids.close(&entity.key, id);
         let key = Name::new(Blob::clone(entity.key.bytes())).unwrap();
         let action = Action::Report(attempt, report);
         let arrival = Arrival {

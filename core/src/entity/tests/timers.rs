@@ -162,7 +162,7 @@ fn schedule_keeps_its_time_and_its_pause_until_its_rule_changes() {
 }
 
 fn timer_queue() -> TimerQueue {
-    TimerQueue::new(Band::Timers, Blob::default())
+    TimerQueue::new(Band::Timers, Blob::default(), 128)
 }
 
 #[test]

@@ -63,6 +63,8 @@ pub(super) struct Call {
     turns_before: usize,
     /// With these, the call repeats itself on random nodes.
     retries: Option<Retries>,
+    /// Whether its caller has a result, or has stopped waiting for one.
+    is_over: bool,
     /// The node that owes a response.
     pub(super) waits_on: Option<usize>,
     pub(super) response: Option<Response>,
@@ -101,7 +103,9 @@ pub(super) struct World {
     running: BTreeMap<(usize, TurnId), Box<Turn<Model>>>,
     /// The turns that have ended, by their node and their number.
     ended: BTreeMap<(usize, u64), Transition>,
-    pub(super) call_ids: CallIds,
+    /// The ids of each calling node, and the node that makes the next calls.
+    pub(super) call_ids: BTreeMap<u64, CallIds>,
+    pub(super) origin: u64,
     pub(super) store: ModelStore,
     /// The highest commit that any node has seen. After a loss, each request names it.
     pub(super) seen: BTreeMap<Shard, CommitId>,
@@ -171,7 +175,8 @@ impl World {
             last_number: 0,
             running: BTreeMap::new(),
             ended: BTreeMap::new(),
-            call_ids: CallIds::default(),
+            call_ids: BTreeMap::new(),
+            origin: 1,
             store: ModelStore::default(),
             seen: BTreeMap::new(),
             has_lost_commits: false,
@@ -348,7 +353,9 @@ impl World {
     /// Returns the index of a new call, which has no attempt yet.
     pub(super) fn prepare(&mut self, key: u64, action: Action, method: u16) -> usize {
         let entity = self.entity(key);
-        let id = self.call_ids.open(1, &entity.key, self.clock(0).wall(), 0);
+        let wall = self.clock(0).wall();
+        let id =
+            self.call_ids.entry(self.origin).or_default().open(self.origin, &entity.key, wall, 0);
         let key = Name::new(key.to_string()).unwrap();
         if let Action::Repair { message, discards: true } = &action {
             self.store.calls.allow_loss(&entity.shard.row_id(entity.key.clone(), message.clone()));
@@ -367,6 +374,7 @@ impl World {
             turns_before: self.store.history(&entity).len(),
             entity,
             retries: None,
+            is_over: false,
             waits_on: None,
             response: None,
             answered_at: 0,
@@ -389,6 +397,18 @@ impl World {
         let key = call.request.key.clone();
         call.retries = Some(Retries::new("k0".into(), key, self.now, call.deadline, 0));
         self.schedule(0, Step::Attempt(index));
+    }
+
+    /// Stops waiting for a call. The shard is not told, so a turn for it runs on, and an attempt
+    /// that is already scheduled still arrives, like a request that the network has delayed.
+    pub(super) fn give_up(&mut self, index: usize) {
+        let call = &mut self.calls[index];
+        if !call.is_over {
+            call.is_over = true;
+            call.error = Some(CallError::InDoubt { reason: "its caller has given up".into() });
+            let id = call.request.id;
+            self.call_ids.entry(id.origin).or_default().close(&call.entity.key, id);
+        }
     }
 
     pub(super) fn call(&mut self, key: u64, code: &Code) -> Response {
@@ -471,8 +491,8 @@ impl World {
             }
             Step::EndTurn(node, turn) => self.end_turn(node, turn),
             Step::Attempt(call) => {
-                let node = self.random.below(self.machines.len() as u64);
-                self.attempt(node as usize, call);
+                let node = self.route(call);
+                self.attempt(node, call);
             }
             Step::Hint(shard, keys) => {
                 for (node, id) in self.owners(&shard) {
@@ -483,6 +503,15 @@ impl World {
             Step::Report(attempt, report) => self.send_report(attempt, report),
         }
         true
+    }
+
+    /// Draws the node for an attempt. Callers often know an owner, but their view can be stale.
+    fn route(&mut self, call: usize) -> usize {
+        let owners = self.owners(&self.calls[call].entity.shard);
+        if owners.is_empty() || self.random.below(2) == 0 {
+            return self.random.below(self.machines.len() as u64) as usize;
+        }
+        owners[self.random.below(owners.len() as u64) as usize].0
     }
 
     pub(super) fn schedule(&mut self, delay: u64, step: Step) {
@@ -592,7 +621,7 @@ impl World {
 
     fn call_of(&self, work: &Work) -> Option<usize> {
         let Work::Call { id, .. } = work else { return None };
-        self.calls.iter().rposition(|call| call.request.id.number == id.number)
+        self.calls.iter().rposition(|call| call.request.id == *id)
     }
 
     fn end_turn(&mut self, node: usize, id: TurnId) {
@@ -705,8 +734,10 @@ impl World {
         {
             assert!(self.store.calls.is_stored(number_of(call)), "message {index} is not durable");
         }
+        let origin = call.request.id.origin;
+        let call_ids = self.call_ids.entry(origin).or_default();
         let Some(retries) = &mut call.retries else {
-            return self.call_ids.close(&call.entity.key, call.request.id);
+            return call_ids.close(&call.entity.key, call.request.id);
         };
         let has_key = matches!(call.request.action, Action::Call { idempotency_key: Some(_), .. });
         if let Response::Reply(reply) = &response
@@ -718,18 +749,22 @@ impl World {
             let is_current = self.store.has_had(&call.entity, turns_before, &tokens);
             assert!(is_current, "call {index} gets {tokens:?}, which is stale or not durable");
         }
+        if call.is_over {
+            return;
+        }
         // The network loses some responses.
         let response = if self.random.below(8) == 0 { Response::Interrupted } else { response };
         let next = retries.handle(self.now, Ok(response));
         if !matches!(next, Next::Repeat { correction: None, .. }) {
-            self.call_ids.close(&call.entity.key, call.request.id);
+            call_ids.close(&call.entity.key, call.request.id);
         }
+        call.is_over = !matches!(next, Next::Repeat { .. });
         match next {
             Next::Reply(_) | Next::Exists(_) => (),
             Next::Fail(error) => call.error = Some(error),
             Next::Repeat { at, correction } => {
                 if let Some(Correction::Renumber(min)) = correction {
-                    call.request.id = self.call_ids.open(1, &call.entity.key, wall, min);
+                    call.request.id = call_ids.open(origin, &call.entity.key, wall, min);
                 }
                 self.schedule(self.until(at), Step::Attempt(index));
             }
