@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu_core::entity::Bounds;
 use ordu_core::placement::{PlacementStrategy, Rebalance};
 use ordu_core::relay::Relay;
 use ordu_core::resolution::Rule;
@@ -437,6 +438,13 @@ impl NodeBuilder {
     /// tokio runtime. The transport must use the same runtime.
     pub fn runtime(mut self, runtime: Arc<dyn Runtime>) -> Self {
         self.runtime = Some(runtime);
+        self
+    }
+
+    /// Lets a simulation shrink the internal bounds of the shards.
+    #[doc(hidden)]
+    pub fn shard_bounds(mut self, bounds: Bounds) -> Self {
+        self.entities.settings.bounds = bounds;
         self
     }
 

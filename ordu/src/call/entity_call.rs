@@ -120,14 +120,16 @@ impl<E, R> EntityCall<E, R> {
     /// exactly once**, as a message of [`Turn::send`](crate::Turn::send) does. All code outside
     /// entities counts as one sender, so a message follows all that had returned `Ok` before it.
     ///
-    /// This waits for one commit, and for no turn of the entity. It fails as an awaited call does,
-    /// and an [idempotency key](Self::idempotency_key) lets you repeat it.
+    /// This waits for one commit, and normally for no turn of the entity. It fails as an awaited
+    /// call does, and an [idempotency key](Self::idempotency_key) lets you repeat it.
     pub fn send(self) -> BoxFuture<Result<(), CallError>> {
-        let call = self.untyped;
+        let mut call = self.untyped;
         if !call.node.runtime().is_simulated() {
             return Box::pin(call.store());
         }
-        Box::pin(simulate(call.node.clone(), call.watch(true), Box::pin(call.store())))
+        let watch = call.watch(true);
+        call.timeout = watch.timeout(call.timeout);
+        Box::pin(simulate(call.node.clone(), watch, Box::pin(call.store())))
     }
 
     pub(crate) fn into_message(self) -> Message {
@@ -243,11 +245,13 @@ impl<E, R: Data> IntoFuture for EntityCall<E, R> {
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let call = self.untyped;
+        let mut call = self.untyped;
         if !call.node.runtime().is_simulated() {
             return Box::pin(call.reply());
         }
-        Box::pin(simulate(call.node.clone(), call.watch(false), Box::pin(call.reply())))
+        let watch = call.watch(false);
+        call.timeout = watch.timeout(call.timeout);
+        Box::pin(simulate(call.node.clone(), watch, Box::pin(call.reply())))
     }
 }
 

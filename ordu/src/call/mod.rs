@@ -223,7 +223,7 @@ impl Call<()> {
     }
 
     fn on_machine<T, F>(
-        self,
+        mut self,
         is_send: bool,
         run: impl FnOnce(Self) -> F,
     ) -> BoxFuture<Result<T, CallError>>
@@ -236,6 +236,7 @@ impl Call<()> {
         }
         let node = self.route.node().clone();
         let watch = self.watch(is_send);
+        self.timeout = watch.timeout(self.timeout);
         Box::pin(simulate(node, watch, Box::pin(run(self))))
     }
 

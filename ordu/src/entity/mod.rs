@@ -76,7 +76,7 @@ use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join, join3};
 use ordu_core::NodeId;
-use ordu_core::entity::{Config, Input};
+use ordu_core::entity::{Bounds, Config, Input};
 use ordu_core::transport::Runtime;
 use tokio::sync::SetOnce;
 
@@ -107,6 +107,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct EntitySettings {
     pub(crate) shards: u32,
     pub(crate) max_awake_bytes: usize,
+    pub(crate) bounds: Bounds,
 }
 
 /// The entities of a node that has not started yet.
@@ -122,7 +123,7 @@ pub(crate) struct EntitySetup {
 impl EntitySetup {
     pub(crate) fn new() -> Self {
         let max_awake_bytes = 256 << 20;
-        let settings = EntitySettings { shards: 64, max_awake_bytes };
+        let settings = EntitySettings { shards: 64, max_awake_bytes, bounds: Bounds::default() };
         Self {
             settings,
             store: None,
@@ -221,6 +222,7 @@ impl EntitySetup {
             Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
         config.mailbox_capacity = node.mailbox_capacity();
         config.max_awake_bytes = self.settings.max_awake_bytes;
+        config.bounds = self.settings.bounds;
         let driver = ShardDriver::new(node, store, &self.kinds, config, trace);
         self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
         node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);

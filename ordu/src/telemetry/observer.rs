@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ordu_core::entity::{JobId, JobReport};
@@ -24,6 +25,12 @@ pub trait Observer: Send + Sync + 'static {
 
     /// Returns the outcome that the call `activity` gets in place of being made.
     fn substitute(&self, _activity: usize) -> Option<BoxFuture<'static, Result<Blob, CallError>>> {
+        None
+    }
+
+    /// Returns a short timeout for the call that the current activity is making, to simulate an
+    /// impatient caller.
+    fn short_timeout(&self) -> Option<Duration> {
         None
     }
 
@@ -186,6 +193,12 @@ impl Watch {
 
     pub(crate) fn substitute(&self) -> Option<BoxFuture<'static, Result<Blob, CallError>>> {
         self.0.as_deref().and_then(|(observer, number)| observer.substitute(*number))
+    }
+
+    /// Returns the timeout of this call: the caller's `own`, unless the observer shortens it.
+    pub(crate) fn timeout(&self, own: Option<Duration>) -> Option<Duration> {
+        let short = self.0.as_deref().and_then(|(observer, _)| observer.short_timeout());
+        own.into_iter().chain(short).min()
     }
 
     /// Makes this activity the current one during each poll of `work`.

@@ -6,7 +6,8 @@ use crate::base::host::Host;
 use crate::base::network::topology::Topology;
 use crate::plan::dice::{host_below, log_uniform, one_of};
 use crate::plan::{
-    Action, ClientRequest, Episodes, Fault, FaultKind, Plan, ServiceCondition, Step, StoreCondition,
+    Action, ClientRequest, Episodes, Fault, FaultKind, Impatience, Plan, ServiceCondition, Step,
+    StoreCondition,
 };
 
 /// The longest time by which a fault follows the start of a client that it aims at. A call to an
@@ -17,6 +18,8 @@ const BURST_RUNS: (u64, u64) = (25, 200);
 const BURST_MS: u64 = 100;
 /// The longest outage, as a multiple of the duration of the run.
 const OUTAGE_FACTOR: u64 = 30;
+/// The shortest and the longest time after which an impatient client gives up.
+const PATIENCE_MS: (u64, u64) = (1, 1_000);
 const HOUR_MS: i64 = 3_600_000;
 
 /// A kind of fault that occurs at random places, for random durations.
@@ -49,6 +52,13 @@ pub enum RandomFault {
     /// In one run of ten, the fakes, the store or a node fail shortly before the last client. The
     /// repair comes up to 30 times the [duration](crate::kit::Simulation::duration) later.
     LongOutages,
+    /// In half of the runs, one client in four gives up after 1 ms to 1 s. Either one of its calls
+    /// times out, or the whole client is dropped, like an HTTP handler whose connection has closed.
+    ImpatientClients,
+    /// In one run of three, Ordu's internal tables, pages and batches hold only 1, 2 or 3 entries.
+    /// A few clients then cause what otherwise takes a heavy load: for example, an entity forgets a
+    /// call, so that its retry fails with `InDoubt`.
+    TinyBounds,
 }
 
 impl RandomFault {
@@ -66,6 +76,8 @@ impl RandomFault {
             Self::Overload,
             Self::SickNodes,
             Self::LongOutages,
+            Self::ImpatientClients,
+            Self::TinyBounds,
         ]
         .into_iter()
     }
@@ -85,7 +97,12 @@ impl RandomFault {
             ],
             Self::ClockErrors => &[FaultKind::WallDrift],
             Self::StoreFaults => &[FaultKind::Store],
-            Self::ServiceFaults | Self::Overload | Self::SickNodes | Self::LongOutages => &[],
+            Self::ServiceFaults
+            | Self::Overload
+            | Self::SickNodes
+            | Self::LongOutages
+            | Self::ImpatientClients
+            | Self::TinyBounds => &[],
         }
     }
 }
@@ -148,6 +165,12 @@ pub(super) fn add_scheduled(
     if occurs(RandomFault::LongOutages, 10, random) {
         schedule.add_outage(random);
     }
+    if occurs(RandomFault::ImpatientClients, 2, random) {
+        schedule.add_impatience(random);
+    }
+    if occurs(RandomFault::TinyBounds, 3, random) {
+        schedule.plan.setup.tuning.tiny_bounds = Some(random.draw());
+    }
     schedule.plan
 }
 
@@ -189,13 +212,31 @@ impl Schedule {
         let slow = StoreCondition::Slow(log_uniform((100, 1_400), random));
         self.plan.steps.push(Step::fault(at_ms, Fault::Store(None, slow)));
         for _ in 0..log_uniform(BURST_RUNS, random) {
-            let run =
-                ClientRequest::Client { client: one_of(&clients, random), seed: random.draw() };
+            let run = ClientRequest::Client {
+                client: one_of(&clients, random),
+                seed: random.draw(),
+                impatience: None,
+            };
             let host = host_below(self.plan.setup.hosts, random);
             self.plan.steps.push(Step::request(at_ms + random.below(BURST_MS), host, run));
         }
         let end_ms = at_ms + log_uniform((1_000, 15_000), random);
         self.plan.steps.push(Step::fault(end_ms, Fault::Store(None, StoreCondition::Fine)));
+    }
+
+    fn add_impatience(&mut self, random: &mut Random) {
+        for step in &mut self.plan.steps {
+            let Action::ClientRequest { client_request, .. } = &mut step.action else { continue };
+            let ClientRequest::Client { impatience, .. } = client_request else { continue };
+            let after_ms = log_uniform(PATIENCE_MS, random);
+            // Most clients make only one or two calls.
+            let earlier_calls = one_of(&[0, 0, 0, 1, 1, 2, 3], random);
+            *impatience = match random.below(8) {
+                0 => Some(Impatience::TimesOut { earlier_calls, after_ms }),
+                1 => Some(Impatience::Cancels { after_ms }),
+                _ => None,
+            };
+        }
     }
 
     fn add_sickness(&mut self, random: &mut Random) {

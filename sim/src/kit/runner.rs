@@ -10,6 +10,7 @@ use futures_util::future::LocalBoxFuture;
 use ordu::simulation::idle_node;
 use ordu::store::{self, MemoryStore};
 use ordu::{Node, NodeBuilder};
+use ordu_core::entity::Bounds;
 use ordu_core::{Random, Time};
 
 use crate::base::host::{Host, N1};
@@ -27,7 +28,9 @@ use crate::kit::release::Release;
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
 use crate::plan::shrink::FailedRun;
-use crate::plan::{ClientRequest, Fault, Plan, ServiceCondition, StoreCondition, zone_label};
+use crate::plan::{
+    ClientRequest, Fault, Impatience, Plan, ServiceCondition, StoreCondition, zone_label,
+};
 use crate::shell::simulation::simulate_quietly;
 use crate::shell::{Cluster, Log, MadsimRuntime, Medium};
 
@@ -169,10 +172,14 @@ impl<'a> KitRun<'a> {
         let shared = fixtures.clone();
         let releases = program.releases.clone();
         let tuning = program.has_stress.then_some(plan.setup.tuning);
+        let tiny_bounds = plan.setup.tuning.tiny_bounds;
         let describe = move |host, mut builder: NodeBuilder| {
             if let Some(tuning) = tuning {
                 let (key, zone) = zone_label(host);
                 builder = builder.label(key, zone).configure(|config| tuning.configure(config));
+            }
+            if let Some(seed) = tiny_bounds {
+                builder = with_tiny_bounds(builder, seed);
             }
             shared.install(&releases, host, builder)
         };
@@ -202,6 +209,9 @@ impl<'a> KitRun<'a> {
     async fn execute(&mut self, plan: &Plan) -> Result<(), Violation> {
         self.cluster.wait_converged(PATIENCE).await;
         self.fixtures.witness.set_zero(self.now());
+        if plan.setup.tuning.tiny_bounds.is_some() {
+            self.fixtures.witness.note("all nodes have tiny internal bounds".to_owned());
+        }
         let core = Vec::from_iter(Interpreter::run(plan, self).await?);
         // A node may still be leaving.
         self.returning.extend(&core);
@@ -358,7 +368,7 @@ impl<'a> KitRun<'a> {
         }
     }
 
-    fn run_client(&self, host: Host, number: usize, seed: u64) {
+    fn run_client(&self, host: Host, number: usize, seed: u64, impatience: Option<Impatience>) {
         let (since, code) = self.program.clients[number - 1].clone();
         let has_client = locked(&self.fixtures.conditions)
             .running
@@ -368,7 +378,8 @@ impl<'a> KitRun<'a> {
         let witness = self.fixtures.witness.clone();
         let running = self.machines[&host].begin_work();
         self.cluster.spawn_on(host, async move || {
-            let result = witness.follow(host, code(client)).await;
+            let run = with_impatience(code(client), impatience, &witness);
+            let result = witness.follow(host, run).await;
             // The story already shows each error of a call.
             if let Some(error) = result.err().filter(|error| !error.is::<ordu::CallError>()) {
                 witness.note(format!("client {number} on {host} ends with: {error}"));
@@ -376,6 +387,37 @@ impl<'a> KitRun<'a> {
             drop(running);
         });
     }
+}
+
+async fn with_impatience(
+    client: LocalBoxFuture<'static, Result<(), Box<dyn Error>>>,
+    impatience: Option<Impatience>,
+    witness: &Witness,
+) -> Result<(), Box<dyn Error>> {
+    match impatience {
+        None => client.await,
+        Some(Impatience::TimesOut { earlier_calls, after_ms }) => {
+            witness.shorten_timeout(earlier_calls, Duration::from_millis(after_ms));
+            client.await
+        }
+        Some(Impatience::Cancels { after_ms }) => {
+            let limited = madsim::time::timeout(Duration::from_millis(after_ms), client).await;
+            limited.map_err(|_| format!("the simulation drops it after {after_ms} ms"))?
+        }
+    }
+}
+
+/// Shrinks the bounds on which no correct program depends. `starts_at_once` is not among them,
+/// because a start hook may wait for another child to start.
+fn with_tiny_bounds(builder: NodeBuilder, seed: u64) -> NodeBuilder {
+    let mut random = Random::new(seed);
+    builder.shard_bounds(Bounds::tiny(random.draw())).configure(|config| {
+        for bound in [&mut config.tuning.delta_entries_max, &mut config.tuning.heartbeat_rows] {
+            if let tiny @ 1..=3 = random.below(6) {
+                *bound = tiny as usize;
+            }
+        }
+    })
 }
 
 fn evaluate(check: &mut MomentCheck, moment: &Moment<'_>) -> Result<(), String> {
@@ -437,8 +479,8 @@ impl Tier for KitRun<'_> {
     }
 
     fn request(&mut self, host: Host, request: &ClientRequest) {
-        if let ClientRequest::Client { client, seed } = *request {
-            return self.run_client(host, client, seed);
+        if let ClientRequest::Client { client, seed, impatience } = *request {
+            return self.run_client(host, client, seed, impatience);
         }
         self.fixtures.witness.note(format!("{host} leaves"));
         self.leave(host);

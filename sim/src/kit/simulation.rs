@@ -417,7 +417,8 @@ impl Simulation {
             let mut at_ms = gap(&mut random);
             while at_ms < plan.ends_ms {
                 let host = Host::new(1 + random.below(plan.setup.hosts.into()) as u16);
-                let client_request = ClientRequest::Client { client, seed: random.draw() };
+                let client_request =
+                    ClientRequest::Client { client, seed: random.draw(), impatience: None };
                 plan.steps.push(Step::request(at_ms, host, client_request));
                 at_ms += gap(&mut random);
             }

@@ -10,10 +10,12 @@
 //!
 //! Ordu tests its own shell with the kit, in `tests/shell/stress`.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use madsim::time::TimeHandle;
 use ordu::simulation::{Activity, Fact, Observer, Reading};
@@ -39,6 +41,8 @@ struct Testimony {
     /// The record of each activity.
     activities: Vec<Topic>,
     current: Option<usize>,
+    /// The impatient clients, by their activity.
+    short_timeouts: BTreeMap<usize, ShortTimeout>,
     /// The true time at which the plan begins.
     zero: Option<Time>,
     last: Tick,
@@ -47,6 +51,12 @@ struct Testimony {
     /// The inputs of each incarnation, if the run records them.
     #[cfg(feature = "console")]
     recorders: Option<Vec<Recorder>>,
+}
+
+/// The timeout of a call that a client has yet to make.
+struct ShortTimeout {
+    earlier_calls: u64,
+    timeout: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -109,6 +119,13 @@ impl Witness {
             poll
         })
         .await
+    }
+
+    /// Gives `timeout` to the call that the current client makes after so many `earlier_calls`.
+    pub(super) fn shorten_timeout(&self, earlier_calls: u64, timeout: Duration) {
+        let mut testimony = locked(&self.0);
+        let client = testimony.current.expect("the witness follows this client");
+        testimony.short_timeouts.insert(client, ShortTimeout { earlier_calls, timeout });
     }
 
     /// Records that the current activity sends a request to a fake.
@@ -448,6 +465,17 @@ impl Observer for NodeWitness {
             (Some(Topic::Process(process)), Fact::Ended) => processes[process].has_ended = true,
             (_, _) => {}
         }
+    }
+
+    fn short_timeout(&self) -> Option<Duration> {
+        let mut testimony = locked(&self.witness.0);
+        let client = testimony.current?;
+        let planned = testimony.short_timeouts.get_mut(&client)?;
+        if 0 < planned.earlier_calls {
+            planned.earlier_calls -= 1;
+            return None;
+        }
+        testimony.short_timeouts.remove(&client).map(|planned| planned.timeout)
     }
 
     fn read_clock(&self, reading: Reading) -> Reading {

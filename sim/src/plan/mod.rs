@@ -222,6 +222,26 @@ pub enum ClientRequest {
         client: usize,
         /// The seed of its random choices.
         seed: u64,
+        /// How this run gives up early, if it does.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        impatience: Option<Impatience>,
+    },
+}
+
+/// How a client of a user's simulation stops waiting, while its node and its calls run on.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Impatience {
+    /// One of its calls has a short timeout. The client gets the error, and can go on.
+    TimesOut {
+        /// How many calls of the client come before that one.
+        earlier_calls: u64,
+        /// The timeout in milliseconds.
+        after_ms: u64,
+    },
+    /// Its future is dropped, like an HTTP handler whose connection has closed.
+    Cancels {
+        /// The milliseconds since the start of the client.
+        after_ms: u64,
     },
 }
 

@@ -57,6 +57,9 @@ pub struct Tuning {
     /// are the voters, or all if there are fewer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<Quorum>,
+    /// The seed from which the kit draws tiny internal bounds for its nodes, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tiny_bounds: Option<u64>,
 }
 
 /// The leases that the children of a run need.
@@ -120,6 +123,7 @@ impl Tuning {
             moves: None,
             leases: None,
             quorum: None,
+            tiny_bounds: None,
         }
     }
 

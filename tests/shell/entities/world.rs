@@ -12,6 +12,7 @@ use ordu::config::{Role, Runtime};
 use ordu::store::{Fault, MemoryStore};
 use ordu::{Node, NodeBuilder};
 use ordu_core::Address;
+use ordu_core::entity::Bounds;
 use ordu_sim::Host;
 use ordu_sim::shell::{Lab, Log, MadsimRuntime, spawn};
 use ordu_store_raft::{Raft, SimulatedDisk};
@@ -262,6 +263,10 @@ where
             };
             if self.has_probes && index != client {
                 builder = builder.entity::<Tally>(()).kind::<Echo>(());
+            }
+            // Probes measure latencies, which hold only for the real bounds.
+            if !self.has_probes && below(3) == 0 {
+                builder = builder.shard_bounds(Bounds::tiny(below(u64::MAX)));
             }
             let Ok(node) = builder.start().await else { continue };
             self.machine(index).running = Some((node.clone(), Arc::clone(&load)));

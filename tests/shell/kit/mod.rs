@@ -2,6 +2,7 @@
 
 mod bugs;
 mod fakes;
+mod impatience;
 mod orders;
 mod ordinary;
 mod rooms;
