@@ -96,14 +96,14 @@ struct Pending<R> {
 
 impl StoreClient {
     pub(super) fn new(seed: u64, bounds: &Bounds) -> Self {
-        let mut random = Random::new(seed);
+        let mut jitter = Random::new(!seed);
         Self {
-            opens: RequestQueue::new(bounds.store_requests, &mut random),
-            reads: RequestQueue::new(bounds.store_requests, &mut random),
-            commits: RequestQueue::new(bounds.store_requests, &mut random),
-            due: RequestQueue::new(bounds.store_requests, &mut random),
+            opens: RequestQueue::new(bounds.store_requests, &mut jitter),
+            reads: RequestQueue::new(bounds.store_requests, &mut jitter),
+            commits: RequestQueue::new(bounds.store_requests, &mut jitter),
+            due: RequestQueue::new(bounds.store_requests, &mut jitter),
             announced: VecDeque::new(),
-            random,
+            random: Random::new(seed),
         }
     }
 

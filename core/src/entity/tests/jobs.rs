@@ -364,7 +364,9 @@ fn claim_in_doubt_is_withdrawn_and_counts_as_no_attempt() {
     world.release(0, &world.shard(), 0);
     assert_eq!(endings(&mut world), [Ending::Done]);
     assert_eq!(world.attempts[0].report, JobReport::Withdrawn);
-    assert_eq!(starts(&world), [(5, 1)]);
+    // The new owner starts the job after the first retry of the write, whose pause has a jitter.
+    let starts = starts(&world);
+    assert!(matches!(starts[..], [(3..=5, 1)]), "{starts:?}");
 }
 
 #[test]
