@@ -72,7 +72,7 @@ async fn golden_replica_and_backup_are_opened_and_written_again() {
     for name in ["store", "backup"] {
         if std::env::var_os("ORDU_BLESS").is_some() {
             if golden.join(name).exists() {
-                std::fs::remove_dir_all(golden.join(name)).unwrap();
+                fs::remove_dir_all(golden.join(name)).unwrap();
             }
             copy(&new.path().join(name), &golden.join(name));
         }
