@@ -362,6 +362,18 @@ mod tests {
     }
 
     #[test]
+    fn copy_in_another_stopped_journal_does_not_count() {
+        let child = child_entries("cart");
+        for entry in [child.spec, child.end].into_iter().chain(value_and_deletion()) {
+            let mut node = after_restart(core::slice::from_ref(&entry));
+            peers::put(&mut node, &member(2, 1), &entry);
+            peers::join(&mut node, &member(2, 2));
+            acknowledge_all(&mut node);
+            assert!(!deletes_journal(&mut node), "{:?} has no live copy", entry.0);
+        }
+    }
+
+    #[test]
     fn journal_stays_while_a_member_is_down() {
         let spec = child_entries("cart").spec;
         let mut node = after_restart(core::slice::from_ref(&spec));

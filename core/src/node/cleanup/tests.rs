@@ -5,7 +5,7 @@ use crate::node::Node;
 use crate::node::tests::peers::{self, child_entries, value_and_deletion};
 use crate::node::tests::{founder, member};
 use crate::replication::ReplicationOutput;
-use crate::wire::message::Message;
+use crate::wire::message::{Ack, Message};
 
 /// A node with one end record, two peers, and the journal of a stopped writer.
 struct Fixture {
@@ -122,6 +122,18 @@ fn end_stays_if_a_member_had_not_seen_it_in_the_first_survey() {
 #[test]
 fn end_stays_until_the_earlier_writes_of_each_member_have_arrived() {
     assert_eq!(Fixture::new().deletions(|reply| row(reply, &peer()).head += 1, |_| ()), []);
+}
+
+#[test]
+fn write_that_a_member_has_only_announced_has_not_arrived() {
+    let mut fixture = Fixture::new();
+    for writer in [peer(), bystander()] {
+        peers::acknowledge(&mut fixture.node, &writer);
+    }
+    let announced = fixture.node.replication.closed_head(&peer()) + 1;
+    let ack = Ack { heads: [(peer().key(), announced)].into() };
+    fixture.node.replication.handle_ack(fixture.node.now, &peer(), &ack);
+    assert_eq!(fixture.deletions(|reply| row(reply, &peer()).head = announced, |_| ()), []);
 }
 
 #[test]
