@@ -119,7 +119,7 @@ pub enum StartChildError {
         /// The parent that the specification names.
         parent: ChildId,
     },
-    /// The [`Mode`](crate::Mode) of the supervisor requires a quorum, and this node sees too few
+    /// The [`Mode`] of the supervisor requires a quorum, and this node sees too few
     /// members or voters. If the `child` field is `None`, nothing was started. Ask a node that sees
     /// more members, repair the network, or wait.
     #[error("no quorum: {up} of {of} are up, as seen by this node; {}", kept(*child))]
