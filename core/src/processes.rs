@@ -64,12 +64,11 @@ impl LocalProcess {
             return Ok(());
         }
         // The previous process holds an inherited name until this one runs.
-        let is_previous = |claimant: &Claimant| {
-            is_inherited && Some(claimant.rank.origin) == self.rank_inputs.origin
-        };
-        if let Some(holder) = claims.occupant(name.0, &name.1)
-            && !claims.claimants(&ClaimKey::Name(name.0, name.1.clone())).iter().all(is_previous)
-        {
+        let is_previous =
+            |claimant: &Claimant| Some(claimant.rank.origin) == self.rank_inputs.origin;
+        let takes_over = is_inherited
+            && claims.claimants(&ClaimKey::Name(name.0, name.1.clone())).iter().all(is_previous);
+        if !takes_over && let Some(holder) = claims.occupant(name.0, &name.1) {
             return Err(Refusal::NameTaken { holder });
         }
         let is_new = self.names.insert(name);
