@@ -2,6 +2,7 @@
 //! restarts no temporary child, and frees no name.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ordu_core::{
     Command, DeletionReason, Input, Output, ProcessEvent, Restart, Start, StopReason, Time,
@@ -9,6 +10,9 @@ use ordu_core::{
 };
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
+
+/// Eight tenths of the timeout of a leave that nobody has requested, as after an eviction.
+const UNREQUESTED_LEAVE_WAIT: Duration = Duration::from_secs(24);
 
 /// Follows each process from its start to its end.
 #[derive(Default)]
@@ -19,7 +23,7 @@ pub(crate) struct PlannedMovesAreInvisible {
 #[derive(Default)]
 struct NodeRecord {
     processes: BTreeMap<u64, ProcessRecord>,
-    /// The earliest time at which a requested leave may cut off work.
+    /// The earliest time at which a leave may cut off work.
     leave_deadline: Option<Time>,
 }
 
@@ -87,6 +91,12 @@ impl Invariant for PlannedMovesAreInvisible {
     }
 
     fn handle_step(&mut self, context: &NodeContext<'_>, input: &Input) -> CheckResult {
+        if context.node.leave_deadline().is_some() {
+            self.nodes
+                .of(context)
+                .leave_deadline
+                .get_or_insert(context.now + UNREQUESTED_LEAVE_WAIT);
+        }
         let Input::Process { number, event } = input else { return Ok(()) };
         let node = self.nodes.of(context);
         if *event == ProcessEvent::Started {
@@ -98,7 +108,7 @@ impl Invariant for PlannedMovesAreInvisible {
         let host = context.host;
         let child = process.start.child;
         let may_cut_off = process.stop == Some(StopReason::Leaving)
-            && node.leave_deadline.is_none_or(|deadline| deadline <= context.now);
+            && node.leave_deadline.is_some_and(|deadline| deadline <= context.now);
         if matches!(event, ProcessEvent::Stopped { is_state_lost: true, .. }) && !may_cut_off {
             return Err(format!("{host} kills the busy child {child} for a planned move"));
         }
