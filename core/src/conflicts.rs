@@ -344,7 +344,7 @@ impl Conflicts {
         let is_new = self.offers.get(&key).is_none_or(|(_, known)| known.round < offer.round);
         if is_new && bytes <= STATE_BYTES_MAX as u64 && self.rivals(own, from, &offer).is_some() {
             let source = (from.clone(), StateId::Lost(offer.loser, offer.round));
-            self.transfers.begin(own.now, key, source, bytes as usize, own.effects);
+            self.transfers.begin(own.now, key, source, bytes as usize, own.batch_max, own.effects);
             self.offers.insert(key, (from.clone(), offer));
         }
     }

@@ -9,6 +9,9 @@ use crate::types::Random;
 /// The size from which a commit, or an operation with several commits, takes no more.
 pub(super) const BATCH_BYTES: usize = 2 << 20;
 
+/// The default of [`Bounds::epoch_history`].
+pub(super) const EPOCHS_MAX: usize = 16;
+
 /// How many shards share an operation of the store.
 pub(super) const SHARDS_MAX: usize = 4_096;
 
@@ -45,12 +48,28 @@ pub struct Bounds {
     pub(super) stop_hooks: usize,
     /// How many idle entities of a kind go to sleep at once.
     pub(super) sleeps: usize,
+    /// How many calls wait for new log entries in one shard. The followers of a log on one node
+    /// share a call.
+    pub(super) followers: usize,
+    /// With so many ranges of garbage, an entity refuses the turns that add one.
+    pub(super) garbage_ranges: usize,
+    /// For how many of its last epochs with writes a shard can tell which commits it lacks.
+    pub(super) epoch_history: usize,
 }
 
 impl Bounds {
     /// Returns bounds of which about half are 1, 2 or 3. The others keep their defaults, because
     /// one tiny bound can keep the load from ever reaching the next.
+    ///
+    /// The limits that the guide promises keep their defaults too, because a correct program may
+    /// rely on them. For example, it may follow four logs of one shard.
     pub fn tiny(seed: u64) -> Self {
+        let Self { followers, garbage_ranges, epoch_history, .. } = Self::default();
+        Self { followers, garbage_ranges, epoch_history, ..Self::tiny_with_limits(seed) }
+    }
+
+    /// Like [`Self::tiny`], but shrinks the promised limits too, for callers that expect refusals.
+    pub(super) fn tiny_with_limits(seed: u64) -> Self {
         let mut random = Random::new(seed);
         Self::from_defaults(|default| match random.below(6) {
             tiny @ 1..=3 => tiny as usize,
@@ -75,6 +94,9 @@ impl Bounds {
             job_checks: choose(512),
             stop_hooks: choose(256),
             sleeps: choose(1_024),
+            followers: choose(4_096),
+            garbage_ranges: choose(1_024),
+            epoch_history: choose(EPOCHS_MAX),
         }
     }
 }

@@ -16,9 +16,6 @@ use crate::entity::rows::{Generation, Rows, idempotency_rows};
 use crate::entity::store::{Row, RowRange, Selection};
 use crate::types::{Blob, WallTime};
 
-/// With so many ranges of garbage, an entity refuses the turns that add one.
-pub(super) const GARBAGE_MAX: usize = 1_024;
-
 /// How long the replies of a deleted entity stay, for the calls that are being repeated.
 const REPLY_GRACE: Duration = Duration::from_secs(60);
 

@@ -4,15 +4,13 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use crate::entity::bounds::Bounds;
 use crate::entity::gate::{Held, Waiter};
 use crate::entity::interface::{Shell, TurnId};
 use crate::entity::protocol::Response;
 use crate::entity::rows::FeedReply;
 use crate::entity::store::{Key, RowRange};
 use crate::types::{Blob, Map, Time};
-
-/// How many calls wait in one shard. The followers of a log on one node share a call.
-const FOLLOWERS_MAX: usize = 4_096;
 
 /// A call gets its reply so long before its deadline, because the reply must still pass the gate.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
@@ -46,8 +44,8 @@ impl<S: Shell> Followers<S> {
         Self { waiting: Map::new(), reading: Map::new(), count: 0 }
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        FOLLOWERS_MAX <= self.count
+    pub(super) fn is_full(&self, bounds: &Bounds) -> bool {
+        bounds.followers <= self.count
     }
 
     pub(super) fn wait_for_write(&mut self, key: &Key, rows: RowRange, follower: Follower<S>) {

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::entity::bounds::{Bounds, EPOCHS_MAX};
 use crate::entity::store::CommitId;
 use crate::types::Map;
 
@@ -12,9 +13,6 @@ const STEP_MAX: u64 = 1 << 24;
 
 /// Passes the epochs of at least 256 lost opens.
 const LEAP: u64 = 1 << 32;
-
-/// For how many of its last epochs with writes a shard can tell which commits it lacks.
-pub(super) const EPOCHS_MAX: usize = 16;
 
 /// Returns the step of an open.
 pub(super) fn step(random: u64, leaps: bool) -> u64 {
@@ -39,10 +37,10 @@ struct Handover {
 
 impl History {
     /// Records that `epoch` continues from the commit `last`.
-    pub(super) fn begin(&mut self, last: CommitId, epoch: u64) {
+    pub(super) fn begin(&mut self, last: CommitId, epoch: u64, bounds: &Bounds) {
         // Rows that were moved without their fence tell of the epochs of another store.
         self.handovers.retain(|handover| handover.to <= last.epoch);
-        if EPOCHS_MAX <= self.handovers.len() {
+        if bounds.epoch_history <= self.handovers.len() {
             self.handovers.remove(0);
         }
         self.handovers.push(Handover { from: last, to: epoch });

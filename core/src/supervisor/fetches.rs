@@ -41,7 +41,14 @@ impl Fetches {
         };
         let from = latest.source(instance.key);
         let bytes = latest.entry.bytes as usize;
-        self.begin(context.now, instance.key, from, bytes, context.effects);
+        self.begin(
+            context.now,
+            instance.key,
+            from,
+            bytes,
+            context.config.tuning.batch_max,
+            context.effects,
+        );
         true
     }
 
@@ -97,7 +104,14 @@ impl Fetches {
             if self.get(&key).is_none_or(|own| !of.is_fetched_by(key, own)) {
                 let from = of.source(key);
                 let bytes = of.entry.bytes as usize;
-                self.begin(context.now, key, from, bytes, context.effects);
+                self.begin(
+                    context.now,
+                    key,
+                    from,
+                    bytes,
+                    context.config.tuning.batch_max,
+                    context.effects,
+                );
             }
         }
     }

@@ -53,6 +53,8 @@ pub(crate) struct Transfer {
 struct Window<K: Ord> {
     /// The bytes reserved for the transfers in progress: the sum of their [`Transfer::cost`].
     used: usize,
+    /// How many more transfers may be in progress, by `batch_max` of `Config::tuning`.
+    free_slots: usize,
     /// The transfers that wait for room in the window.
     queued: Set<K>,
     last_chunk_at: Time,
@@ -113,10 +115,16 @@ impl<K: Copy + Ord> Transfers<K> {
         key: K,
         (from, state): (MemberId, StateId),
         bytes: usize,
+        batch_max: usize,
         effects: &mut VecDeque<Effect>,
     ) {
         self.remove(&key, effects);
-        let empty = || Window { used: 0, queued: Set::new(), last_chunk_at: Time::ZERO };
+        let empty = || Window {
+            used: 0,
+            free_slots: batch_max,
+            queued: Set::new(),
+            last_chunk_at: Time::ZERO,
+        };
         self.windows.get_or_insert_with(from.clone(), empty).queued.insert(key);
         let transfer =
             Transfer { from: from.clone(), state, bytes, chunks: Vec::new(), active_at: now };
@@ -130,6 +138,7 @@ impl<K: Copy + Ord> Transfers<K> {
         let window = self.windows.get_mut(&transfer.from).expect("each transfer has a window");
         if !window.queued.remove(key) {
             window.used -= transfer.cost();
+            window.free_slots += 1;
         }
         self.fill_window(&transfer.from, effects);
         Some(transfer)
@@ -138,11 +147,13 @@ impl<K: Copy + Ord> Transfers<K> {
     fn fill_window(&mut self, from: &MemberId, effects: &mut VecDeque<Effect>) {
         let window = self.windows.get_mut(from).expect("each transfer has a window");
         while window.used < WINDOW_BYTES
+            && 0 < window.free_slots
             && let Some(key) = window.queued.pop_first()
         {
             let transfer = self.by_key.get_mut(&key).expect("queued transfers exist");
             transfer.active_at = transfer.active_at.max(window.last_chunk_at);
             window.used += transfer.cost();
+            window.free_slots -= 1;
             effects.push_back(transfer.request());
         }
         if window.used == 0 {
@@ -225,7 +236,14 @@ mod tests {
         let mut transfers = Transfers::default();
         let effects = &mut VecDeque::new();
         let a = member(0, 1);
-        transfers.begin(Time::ZERO, 1, (a.clone(), STATE), CHUNK_BYTES_MAX + 2, effects);
+        transfers.begin(
+            Time::ZERO,
+            1,
+            (a.clone(), STATE),
+            CHUNK_BYTES_MAX + 2,
+            usize::MAX,
+            effects,
+        );
         let mut receive =
             |from, chunk| transfers.handle_chunk(Time::ZERO, (from, 1), chunk, effects);
         let first = || chunk(0, CHUNK_BYTES_MAX);
@@ -247,9 +265,9 @@ mod tests {
         let mut transfers = Transfers::default();
         let effects = &mut VecDeque::new();
         let a = member(0, 1);
-        transfers.begin(Time::ZERO, 1, (a.clone(), STATE), 1, effects);
+        transfers.begin(Time::ZERO, 1, (a.clone(), STATE), 1, usize::MAX, effects);
         let now = Time::from_millis(400);
-        transfers.begin(now, 2, (a.clone(), STATE), 1, effects);
+        transfers.begin(now, 2, (a.clone(), STATE), 1, usize::MAX, effects);
         assert!(transfers.handle_chunk(now, (&a, 2), chunk(0, 1), effects).is_some());
         effects.clear();
         transfers.retry(now, Duration::from_millis(100), effects);
@@ -257,14 +275,33 @@ mod tests {
     }
 
     #[test]
+    fn tiny_batches_queue_small_states_too() {
+        let mut transfers = Transfers::default();
+        let effects = &mut VecDeque::new();
+        for child in 0..5 {
+            transfers.begin(Time::ZERO, child, (member(0, 1), STATE), 1, 2, effects);
+        }
+        assert_eq!(effects.len(), 2);
+        transfers.remove(&0, effects);
+        assert_eq!(effects.len(), 3);
+    }
+
+    #[test]
     fn each_member_has_its_own_window() {
         let mut transfers = Transfers::default();
         let effects = &mut VecDeque::new();
         for child in 0..10 {
-            transfers.begin(Time::ZERO, child, (member(0, 1), STATE), CHUNK_BYTES_MAX, effects);
+            transfers.begin(
+                Time::ZERO,
+                child,
+                (member(0, 1), STATE),
+                CHUNK_BYTES_MAX,
+                usize::MAX,
+                effects,
+            );
         }
         assert_eq!(effects.len(), 4);
-        transfers.begin(Time::ZERO, 10, (member(1, 1), STATE), 0, effects);
+        transfers.begin(Time::ZERO, 10, (member(1, 1), STATE), 0, usize::MAX, effects);
         assert_eq!(effects.len(), 5);
         transfers.remove(&9, effects);
         assert_eq!(effects.len(), 5, "a queued transfer frees no room");

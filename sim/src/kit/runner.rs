@@ -412,7 +412,10 @@ async fn with_impatience(
 fn with_tiny_bounds(builder: NodeBuilder, seed: u64) -> NodeBuilder {
     let mut random = Random::new(seed);
     builder.shard_bounds(Bounds::tiny(random.draw())).configure(|config| {
-        for bound in [&mut config.tuning.delta_entries_max, &mut config.tuning.heartbeat_rows] {
+        let tuning = &mut config.tuning;
+        for bound in
+            [&mut tuning.delta_entries_max, &mut tuning.heartbeat_rows, &mut tuning.batch_max]
+        {
             if let tiny @ 1..=3 = random.below(6) {
                 *bound = tiny as usize;
             }

@@ -394,7 +394,7 @@ impl<S: Shell> ShardEpoch<S> {
             Ok(record) => OwnRecord::Known(LiveShardRecord::new(cx.now, record)),
             Err(reason) => OwnRecord::Damaged(format!("the record of its shard: {reason}")),
         };
-        self.check_history();
+        self.check_history(&cx.config.bounds);
         if !self.is_open() {
             return;
         }
@@ -408,10 +408,10 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// Compares the history in the store with the commits that nodes have seen (rules 12 and 13).
-    fn check_history(&mut self) {
+    fn check_history(&mut self, bounds: &Bounds) {
         let end = self.end_of_history();
         let OwnRecord::Known(own) = &mut self.own else { return };
-        own.history_mut().begin(self.last, end.epoch);
+        own.history_mut().begin(self.last, end.epoch, bounds);
         match self.evidence.judge(own.history(), end) {
             Finding::Complete => (),
             Finding::Doubtful => self.phase = Phase::Fenced,

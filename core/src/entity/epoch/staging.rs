@@ -9,7 +9,8 @@ use core::mem;
 
 use crate::api::DiscardCause;
 use crate::codec::encode;
-use crate::entity::cleanup::{Clocks, GARBAGE_MAX};
+use crate::entity::bounds::Bounds;
+use crate::entity::cleanup::Clocks;
 use crate::entity::commit_queue::{Changes, Write};
 use crate::entity::context::Context;
 use crate::entity::epoch::{HOUSEKEEPING_PERIOD, Purpose, Running, RunningCall, ShardEpoch};
@@ -182,7 +183,7 @@ impl<S: Shell> ShardEpoch<S> {
         // Two runs of a node can have one seed, but never one epoch.
         let salt = hash64(&self.epoch().to_be_bytes());
         let entity = self.activation(key);
-        check_size(entity.record(), key, finished)?;
+        check_size(entity.record(), key, finished, &cx.config.bounds)?;
         let orders = mem::take(&mut finished.jobs);
         let has_orders = orders.iter().any(|order| entity.record().jobs().is_changed_by(order));
         let new_id = || JobId::new(cx.random.draw() ^ salt, cx.random.draw());
@@ -338,7 +339,7 @@ impl<S: Shell> ShardEpoch<S> {
                 self.replying.insert(turn, (key.clone(), waiter));
                 self.commits.hold(Held::LaterReply(turn));
             }
-            Reply::Feed(..) if self.followers.is_full() => {
+            Reply::Feed(..) if self.followers.is_full(&cx.config.bounds) => {
                 cx.outputs.respond(waiter.caller, Response::MailboxFull);
             }
             Reply::Feed(head, Feed::Watch(rows)) => {
@@ -723,9 +724,10 @@ fn check_size<S: Shell>(
     record: &EntityRecord,
     key: &Key,
     Finished { rows, messages, .. }: &Finished<S>,
+    bounds: &Bounds,
 ) -> Result<(), DiscardCause> {
     let ranges = record.cleanup().garbage_ranges();
-    if GARBAGE_MAX <= ranges && !rows.garbage.is_empty() {
+    if bounds.garbage_ranges <= ranges && !rows.garbage.is_empty() {
         return Err(DiscardCause::CleanupBehind { ranges });
     }
     let written = if rows.is_empty() { 0 } else { rows.check(record.generation())? };

@@ -95,6 +95,8 @@ enum Patience {
 #[derive(Clone, Debug)]
 enum Method {
     Read,
+    /// Waits for new rows, as the follower of a log does.
+    Follow,
     /// Like `Write` without extras. Neighbouring calls share their idempotency key.
     Keyed,
     /// Adds its token, and then does this.
@@ -163,6 +165,8 @@ fn step() -> impl Strategy<Value = Step> {
     let orders = (prop::collection::vec(order(1), 1..5), any::<bool>());
     let method = prop_oneof![
         6 => Just(Method::Read),
+        3 => Just(Method::Follow),
+        3 => (1..4_u64).prop_map(|id| Method::Write(vec![Do::Drop { id }])),
         4 => Just(Method::Keyed),
         8 => prop::sample::subsequence(extras.to_vec(), 0..=2).prop_map(Method::Write),
         2 => prop_oneof![duration(), 0..90_000_u64].prop_map(|delay| Method::Arm { delay }),
@@ -248,6 +252,9 @@ fn begin_call(world: &mut World, key: u64, method: &Method, takes_ms: u64) {
     let token = world.calls.len() as u64;
     let code = match method {
         Method::Read => read(),
+        Method::Follow => {
+            return world.follow_with_retries(key, action(&code([Do::Follow(1_000)])));
+        }
         Method::Keyed => {
             return world.begin_with_retries(key, keyed(&push(KEYED + token / 4), token / 4));
         }
@@ -339,7 +346,7 @@ fn check_calls(world: &World, methods: &[Method]) {
             effects = if call.error.is_some() && *has_key { 0 } else { all };
         }
         let runs_no_turn = matches!(method, Method::Other(action) if *action != Action::Delete);
-        let only_reads = runs_no_turn || matches!(method, Method::Read);
+        let only_reads = runs_no_turn || matches!(method, Method::Read | Method::Follow);
         let allowed = match &call.error {
             _ if only_reads => 0..=0,
             None => 1..=1,
@@ -381,7 +388,7 @@ proptest! {
         steps in prop::collection::vec(step(), 1..120),
         seed: u64,
         has_stop_hook: bool,
-        bounds in prop::option::of(any::<u64>().no_shrink().prop_map(Bounds::tiny)),
+        bounds in prop::option::of(any::<u64>().no_shrink().prop_map(Bounds::tiny_with_limits)),
         max_awake_bytes in prop::sample::select(&[0, 2_000, 1 << 20][..]),
     ) {
         let mut config = config(1);

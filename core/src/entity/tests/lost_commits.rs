@@ -2,7 +2,7 @@
 
 use alloc::string::ToString;
 
-use crate::entity::history::EPOCHS_MAX;
+use crate::entity::bounds::EPOCHS_MAX;
 use crate::entity::message::inbox_rows;
 use crate::entity::tests::model::{Caller, Do, code, push, read};
 use crate::entity::tests::world::{World, config, ms, reply};

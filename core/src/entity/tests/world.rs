@@ -17,9 +17,10 @@ use crate::entity::tests::model::{
 use crate::entity::tests::runners::JobAttempt;
 use crate::entity::tests::stored_calls::{Traffic, entity_of, number_of};
 use crate::entity::{
-    Action, Arrival, CallIds, Change, Config, Correction, Delivery, EntityId, Event, EventKind,
-    Finished, Input, JobOrder, JobReport, KindConfig, Next, Now, Outcome, Output, Receiver, Reply,
-    Report, Request, Response, Retries, ShardId, Shards, StoredCall, Turn, TurnId, Work,
+    Action, Arrival, CallId, CallIds, Change, Config, Correction, Delivery, EntityId, Event,
+    EventKind, FeedReply, Finished, Input, JobOrder, JobReport, KindConfig, Next, Now, Outcome,
+    Output, Receiver, Reply, Report, Request, Response, Retries, ShardId, Shards, StoredCall, Turn,
+    TurnId, Work,
 };
 use crate::types::{Name, Random, Time};
 
@@ -399,6 +400,14 @@ impl World {
         self.schedule(0, Step::Attempt(index));
     }
 
+    /// Like [`Self::begin_with_retries`], for a call that waits for rows. Such a call has no id.
+    pub(super) fn follow_with_retries(&mut self, key: u64, action: Action) {
+        self.begin_with_retries(key, action);
+        let call = self.calls.last_mut().unwrap();
+        self.call_ids.entry(self.origin).or_default().close(&call.entity.key, call.request.id);
+        call.request.id = CallId::FOLLOWER;
+    }
+
     /// Stops waiting for a call. The shard is not told, so a turn for it runs on, and an attempt
     /// that is already scheduled still arrives, like a request that the network has delayed.
     pub(super) fn give_up(&mut self, index: usize) {
@@ -745,7 +754,11 @@ impl World {
         {
             // A key can stand for an earlier call.
             let turns_before = if has_key { 0 } else { call.turns_before };
-            let tokens = unpack(Some(reply));
+            let tokens = if call.request.id == CallId::FOLLOWER {
+                unpack(Some(&FeedReply::decode(reply).unwrap().head))
+            } else {
+                unpack(Some(reply))
+            };
             let is_current = self.store.has_had(&call.entity, turns_before, &tokens);
             assert!(is_current, "call {index} gets {tokens:?}, which is stale or not durable");
         }

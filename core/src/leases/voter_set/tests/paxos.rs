@@ -87,7 +87,11 @@ fn each_phase_needs_majorities_of_the_old_and_of_the_new_voters() {
         let all = Vec::from_iter(0..old.max(new));
         for subset in 0..1 << all.len() {
             let some = Vec::from_iter(all.iter().copied().filter(|voter| subset >> voter & 1 == 1));
-            let is_majority = |of| of < 2 * some.iter().filter(|voter| **voter < of).count();
+            // A voter set of a given size consists of the voters `0..size`.
+            let is_majority = |size| {
+                let votes = some.iter().filter(|voter| **voter < size).count();
+                size < 2 * votes
+            };
             let is_enough = is_majority(old) && is_majority(new);
             let mut run = Run::new(old, change.clone());
             run.vote(&some.repeat(2), &NOTHING_ACCEPTED);
