@@ -1,4 +1,4 @@
-//! A node as a service: the program that the files in `deploy/` run. It keeps twelve carts, and
+//! A node as a service: the program that the files in `examples/deploy/` run. It keeps twelve carts, and
 //! adds an item to one of them every second. With a directory they are entities, and else children.
 //!
 //! | variable | meaning |

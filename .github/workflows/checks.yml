@@ -64,7 +64,7 @@ jobs:
       - name: Let git read the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install
-      - name: Install what deploy/check does not install itself
+      - name: Install what examples/deploy/check does not install itself
         run: apt-get update && apt-get install --yes --no-install-recommends python3-venv systemd
       - uses: mamba-org/setup-micromamba@v2
         with:

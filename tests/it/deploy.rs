@@ -1,4 +1,4 @@
-//! Checks that the files in `deploy/` fit the program that they run. `deploy/check` checks that
+//! Checks that the files in `examples/deploy/` fit the program that they run. `examples/deploy/check` checks that
 //! their tools accept them.
 
 use std::collections::BTreeSet;
@@ -6,9 +6,9 @@ use std::fs;
 
 use ordu_tests::{root, sources};
 
-const MANIFEST: &str = "deploy/kubernetes.yaml";
-const COMPOSE: &str = "deploy/compose.yaml";
-const UNIT: &str = "deploy/ordu-shop.service";
+const MANIFEST: &str = "examples/deploy/kubernetes.yaml";
+const COMPOSE: &str = "examples/deploy/compose.yaml";
+const UNIT: &str = "examples/deploy/ordu-shop.service";
 const PROGRAM: &str = "examples/service.rs";
 
 #[test]

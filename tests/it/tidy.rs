@@ -12,11 +12,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("transport-tcp", &["ordu-core"]),
     ("transport-mem", &["ordu-core"]),
-    ("store-postgres", &["ordu"]),
-    ("store-raft", &["ordu", "ordu-store-postgres"]),
-    ("conformance", &["ordu-core"]),
-    ("macros", &[]),
-    ("launcher", &[]),
+    ("entities/store-postgres", &["ordu"]),
+    ("entities/store-raft", &["ordu", "ordu-store-postgres"]),
+    ("core/conformance", &["ordu-core"]),
+    ("ordu/macros", &[]),
+    ("tests/launcher", &[]),
     ("ordu", &["ordu-core", "ordu-macros", "ordu-transport-mem", "ordu-transport-tcp"]),
     ("console", &["ordu", "ordu-core"]),
     (
@@ -152,7 +152,7 @@ fn guide_names_each_golden_file_and_its_test() {
 #[test]
 fn pages_quote_the_tested_code() {
     let words = |text: &str| String::from_iter(text.split_whitespace());
-    let files = ["tests/shell", "examples/embedding", "macros/tests"]
+    let files = ["tests/shell", "examples/embedding", "ordu/macros/tests"]
         .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
     let pages = sources("docs/src", &["md"]);

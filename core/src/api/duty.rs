@@ -1,6 +1,6 @@
 //! What a shell must do for its node.
 //!
-//! A new duty needs a variant of `Duty`, a check in `conformance/src/checks.rs`, a mistake in
+//! A new duty needs a variant of `Duty`, a check in `core/conformance/src/checks.rs`, a mistake in
 //! `examples/embedding/tests/planted`, and a row in the guide.
 
 use core::fmt;

@@ -1,6 +1,6 @@
 //! The test suite of openraft for logs and state machines, and the golden messages.
 
-#[path = "../../core/tests/golden/samples.rs"]
+#[path = "../../../core/tests/golden/samples.rs"]
 pub(crate) mod golden;
 mod memory;
 

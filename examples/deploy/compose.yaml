@@ -1,7 +1,7 @@
 # Three nodes of examples/service.rs, with their consoles on the ports 8081 to 8083:
 #
 #   export SHOP_SECRET=$(openssl rand -hex 32) SHOP_TOKEN=$(openssl rand -hex 32)
-#   docker compose -f deploy/compose.yaml up --build
+#   docker compose -f examples/deploy/compose.yaml up --build
 name: shop
 
 x-environment: &environment
@@ -15,7 +15,7 @@ x-environment: &environment
   SHOP_TOKEN: ${SHOP_TOKEN:?set it to the output of openssl rand -hex 32}
 
 x-node: &node
-  build: { context: .., dockerfile: deploy/Dockerfile }
+  build: { context: ../.., dockerfile: examples/deploy/Dockerfile }
   restart: on-failure
   # Longer than the timeout of `leave`, 30 s.
   stop_grace_period: 45s

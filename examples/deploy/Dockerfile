@@ -1,4 +1,4 @@
-# In the root of the repository: docker build -f deploy/Dockerfile -t ordu-shop:0.1.0 .
+# In the root of the repository: docker build -f examples/deploy/Dockerfile -t ordu-shop:0.1.0 .
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
