@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 
 /// Runs `target` on random inputs of fewer than `length_max` bytes. Prints the seed of a failure.
 pub(super) fn for_random_bytes(runs: u64, length_max: u64, target: impl Fn(&[u8])) {

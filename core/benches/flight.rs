@@ -15,7 +15,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use ordu_core::flight::{DumpReason, Payloads, Recorder, RecorderSettings};
-use ordu_core::hosts::Tap;
+use ordu_core::internal::hosts::Tap;
 use ordu_core::{Blob, ChildSpec, Command, Input, Name, Node, Output, Replicas, Scope, Time, wire};
 
 use crate::cluster::{config, request, spawn};

@@ -13,10 +13,10 @@ mod cluster;
 use std::process::Command as Program;
 use std::time::Duration;
 
-use ordu_core::hosts::Tap;
-use ordu_core::network::id;
+use ordu_core::internal::hosts::Tap;
+use ordu_core::internal::message::Message;
+use ordu_core::internal::network::id;
 use ordu_core::placement::Requirement;
-use ordu_core::wire::message::Message;
 use ordu_core::{
     Blob, ChildSpec, Command, Input, Name, Node, NodeId, Output, ProcessEvent, ProcessId, Replicas,
     Scope, Time,

@@ -12,8 +12,8 @@ mod cluster;
 
 use std::time::{Duration, Instant};
 
-use ordu_core::hosts::Tap;
-use ordu_core::network::id;
+use ordu_core::internal::hosts::Tap;
+use ordu_core::internal::network::id;
 use ordu_core::{
     Blob, ChildSpec, ChildView, Command, Input, Name, Node, NodeId, Output, Replicas, Reply, Scope,
     Time,

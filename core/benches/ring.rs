@@ -52,16 +52,17 @@ fn three_candidates(bencher: Bencher, members: u32) {
 /// Rendezvous hashing: compares all members for each key, which gives the most even placement.
 #[divan::bench(args = MEMBERS)]
 fn rendezvous_for_comparison(bencher: Bencher, members: u32) {
-    let seeds: Vec<u64> =
-        (0..members).map(|number| ordu_core::hash64(node(number).as_str().as_bytes())).collect();
+    let seeds: Vec<u64> = (0..members)
+        .map(|number| ordu_core::internal::hash64(node(number).as_str().as_bytes()))
+        .collect();
     let keys = keys();
     let mut turn = 0;
     bencher.bench_local(|| {
         turn = (turn + 1) % KEYS;
-        let key = ordu_core::hash64(black_box(&keys[turn]));
+        let key = ordu_core::internal::hash64(black_box(&keys[turn]));
         seeds
             .iter()
-            .max_by_key(|&&seed| ordu_core::hash64_seeded(&key.to_le_bytes(), seed))
+            .max_by_key(|&&seed| ordu_core::internal::hash64_seeded(&key.to_le_bytes(), seed))
             .copied()
     });
 }

@@ -38,12 +38,13 @@ mod conflicts;
 pub mod crdt;
 pub mod driver;
 mod effect;
-pub mod entity;
 #[cfg(feature = "flight")]
 pub mod flight;
 #[cfg(test)]
 #[path = "../tests/golden/samples.rs"]
 mod golden;
+#[doc(hidden)]
+pub mod internal;
 mod leases;
 mod membership;
 pub mod messages;
@@ -51,8 +52,7 @@ mod node;
 pub mod placement;
 mod processes;
 pub mod quorum;
-#[doc(hidden)]
-pub mod relay;
+mod relay;
 #[allow(unreachable_pub, reason = "internal state machine, used only by `Node`")]
 mod replication;
 pub mod resolution;
@@ -63,8 +63,6 @@ mod testing;
 mod types;
 pub mod wire;
 
-#[doc(hidden)]
-pub use crate::api::Tuning;
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
     ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, DiscardCause, Duty, Event,
@@ -77,8 +75,6 @@ pub use crate::api::{
 #[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;
 pub use crate::crdt::token::CausalToken;
-#[doc(hidden)]
-pub use crate::node::Tables;
 pub use crate::node::{Node, TimerKind};
 pub use crate::quorum::mode::{Mode, SharedSettings};
 pub use crate::quorum::state::QuorumView;
@@ -86,16 +82,11 @@ pub use crate::spec::{
     Budget, ChildSpec, FencingToken, Outcome, Restart, VoterChange, VoterRecord, VoterRecordError,
     VoterSet, VoterStore, Voters, VotersError,
 };
-#[cfg(feature = "network")]
-#[doc(hidden)]
-pub use crate::testing::{hosts, network};
 pub use crate::types::{
     Address, Backoff, Blob, ChildId, Generation, IdError, Incarnation, LabelError, Labels,
     LawViolation, MemberId, MemberKey, Name, NameError, NodeId, ProcessId, Role, Scope, Stamp,
     Time, WallTime, limits,
 };
-#[doc(hidden)]
-pub use crate::types::{HybridClock, Map, Random, Set, Sort, hash64, hash64_seeded, hash128};
 pub use crate::wire::entry::DeletionReason;
 #[doc(inline)]
 pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, Link};

@@ -12,22 +12,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ordu_core::crdt::{Delta, DeltaEntry, Journal, Written};
-use ordu_core::messages::{AnswerWhen, Arrival, Bundle, CallInfo, EndReason, Peer, TraceContext};
-use ordu_core::resolution::Rule;
-use ordu_core::wire::message::{
+use ordu_core::internal::message::{
     Accepted, Ack, Ballot, CallFailure, ChunkId, ClaimKey, Condition, ConflictNotice, Digest,
     DigestRow, Envelope, Excluded, Forward, Forwarded, Heartbeat, HeartbeatRow, Hello, LeaseReply,
     LeaseRequest, Link, LoserState, Message, Need, Operation, Probe, Proposal, Refusal, StateChunk,
     StateId, UngrantedClaim, Vote, VoteAnswer, VoterSet, Welcome,
 };
+use ordu_core::internal::{Arrival, Bundle, Peer, hash64, hash64_seeded, hash128};
+use ordu_core::messages::{AnswerWhen, CallInfo, EndReason, TraceContext};
+use ordu_core::resolution::Rule;
 use ordu_core::wire::{
     Greeting, PROTOCOL_MAX, PROTOCOL_MIN, Plane, ProtocolRange, WireError, decode, decode_frame,
     encode, encode_frame, plane_of,
 };
 use ordu_core::{
     Address, Blob, CausalToken, ChildId, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId,
-    Scope, SharedSettings, Stamp, Time, VoterRecord, VoterRecordError, WallTime, hash64,
-    hash64_seeded, hash128,
+    Scope, SharedSettings, Stamp, Time, VoterRecord, VoterRecordError, WallTime,
 };
 
 use crate::samples::{Samples, assert_golden, hex};

@@ -8,7 +8,7 @@ use ordu_core::crdt::strategies::incarnations;
 use ordu_core::crdt::{
     Applied, Change, Delta, DeltaEntry, DeltaLimits, Journal, JournalCopy, Written,
 };
-use ordu_core::network::member;
+use ordu_core::internal::network::member;
 use ordu_core::{Blob, wire};
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use ordu_core::driver::Driver;
-use ordu_core::hosts::{PlanesHost, PlanesOutput};
+use ordu_core::internal::hosts::{PlanesHost, PlanesOutput};
+use ordu_core::internal::network::{Network, Signal, address, id};
 use ordu_core::messages::{CallInfo, Payload, RouterInput, RouterOutput};
-use ordu_core::network::{Network, Signal, address, id};
 use ordu_core::resolution::Precedence;
 use ordu_core::{
     Blob, CallError, ChildSpec, Command, Config, Input, Name, Output, ProcessEvent, Replicas,

@@ -147,7 +147,6 @@ pub mod config {
 /// What a node shows: views of the cluster, health, numbers, and the details of events.
 pub mod inspect {
     pub use crate::node::operation::QueryError;
-    pub use ordu_core::entity::Presence;
     pub use ordu_core::resolution::{Origin, Precedence, Rank};
     pub use ordu_core::{
         BootstrapProgress, CandidateView, ChildMove, ChildView, ClaimKey, ClaimView, Conflict,
@@ -155,6 +154,7 @@ pub mod inspect {
         MemberStatus, MemberView, Outcome, Published, Quarantined, QuorumView, Scope, Stamp,
         StateLoss,
     };
+    pub use ordu_shards::Presence;
 
     pub use crate::api::admin::survey::MemberReport;
     pub use crate::api::admin::tools::Inspection;
@@ -244,7 +244,6 @@ pub mod manual {
     pub use crate::process::{IntoStart, NoArguments, WithoutNew};
 }
 
-pub use ordu_core::entity::{JobEnd, JobId};
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::{
     Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config,
@@ -437,6 +436,7 @@ pub use ordu_macros::entity;
 /// [`StartError`]. Both sides of a merge can have started from the same state, so the hook should
 /// not count the common part twice: a union of sets is right, and a sum of counters is not.
 pub use ordu_macros::process;
+pub use ordu_shards::{JobEnd, JobId};
 pub use ordu_transport_tcp::Secret;
 
 pub use crate::api::groups::Groups;

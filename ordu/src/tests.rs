@@ -6,12 +6,12 @@ pub(crate) mod golden;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ordu_core::entity::{
+use ordu_core::placement::Placement;
+use ordu_core::{Blob, CallFailure, ChildSpec, DiscardCause, Name, Restart, WallTime};
+use ordu_shards::{
     Action, AttemptId, CallId, ClockReading, EntityRecord, JobReport, Request, Response,
     StoredCall, Timers,
 };
-use ordu_core::placement::Placement;
-use ordu_core::{Blob, CallFailure, ChildSpec, DiscardCause, Name, Restart, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::api::admin::survey::MemberReport;

@@ -8,8 +8,13 @@ use std::collections::BTreeSet;
 use ordu_tests::sources;
 
 /// The page has all public errors in these folders.
-const COVERED: &[&str] =
-    &["ordu/src", "entities/store-postgres/src", "entities/store-raft/src", "console/src", "sim/src/kit"];
+const COVERED: &[&str] = &[
+    "ordu/src",
+    "entities/store-postgres/src",
+    "entities/store-raft/src",
+    "console/src",
+    "sim/src/kit",
+];
 
 /// The page has those errors in these folders that `ordu` re-exports.
 const DEPENDENCIES: &[&str] = &["core/src", "transport-tcp/src"];

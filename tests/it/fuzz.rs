@@ -9,9 +9,9 @@ mod files;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 
+use ordu_core::internal::message::{ChunkId, Envelope, Message, StateChunk, StateId};
 use ordu_core::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use ordu_core::wire::encode_frame;
-use ordu_core::wire::message::{ChunkId, Envelope, Message, StateChunk, StateId};
 use ordu_core::{Blob, Incarnation, MemberKey};
 use ordu_sim::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
 

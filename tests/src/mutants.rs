@@ -89,7 +89,11 @@ const SUITES: [Suite; 5] = [
     Suite { keyword: "SCENARIO", target: "scenarios", sources: "sim/tests/scenarios" },
     Suite { keyword: "SHELL", target: "ordu", sources: "ordu/src" },
     Suite { keyword: "CLUSTER", target: "shell", sources: "tests/shell" },
-    Suite { keyword: "POSTGRES", target: "ordu_store_postgres", sources: "entities/store-postgres/src" },
+    Suite {
+        keyword: "POSTGRES",
+        target: "ordu_store_postgres",
+        sources: "entities/store-postgres/src",
+    },
 ];
 
 /// A replacement of one text in a file.

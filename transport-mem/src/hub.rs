@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ordu_core::internal::Random;
 use ordu_core::transport::{Lane, Runtime, SendError, TransportEvent};
 use ordu_core::wire::{Greeting, GreetingError};
-use ordu_core::{Address, Blob, NodeId, Random, Time};
+use ordu_core::{Address, Blob, NodeId, Time};
 use tokio::sync::Notify;
 
 use crate::session::Session;

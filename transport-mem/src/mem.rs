@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ordu_core::internal::Random;
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::{Lane, Runtime, SendError, Transport, TransportEvent};
 use ordu_core::wire::Greeting;
-use ordu_core::{Address, Backoff, Blob, NodeId, Random};
+use ordu_core::{Address, Backoff, Blob, NodeId};
 use tokio::sync::Notify;
 
 use crate::hub::Hub;

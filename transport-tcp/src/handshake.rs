@@ -19,9 +19,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use ordu_core::internal::hash64;
 use ordu_core::transport::RejectionKind;
 use ordu_core::wire::{self, Greeting, GreetingError};
-use ordu_core::{Address, NodeId, hash64};
+use ordu_core::{Address, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

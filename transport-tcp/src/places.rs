@@ -8,7 +8,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ordu_core::{Map, Time};
+use ordu_core::Time;
+use ordu_core::internal::Map;
 use tokio::sync::Notify;
 
 use crate::greet::GreetError;

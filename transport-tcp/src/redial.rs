@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu_core::{Backoff, Random};
+use ordu_core::Backoff;
+use ordu_core::internal::Random;
 
 use crate::net::Net;
 

@@ -4,8 +4,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use ordu_core::internal::Map;
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, Blob, Map, NodeId, Time};
+use ordu_core::{Address, Blob, NodeId, Time};
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::config::Limits;

@@ -21,7 +21,8 @@
 //! A refused dialer without a session tries again with a newer statement. The retries end, because
 //! a node awaits a verdict for a few seconds at most.
 
-use ordu_core::{Map, NodeId};
+use ordu_core::NodeId;
+use ordu_core::internal::Map;
 
 use crate::handshake::{Peer, SessionId, Statement, Verdict};
 

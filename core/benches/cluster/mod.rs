@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ordu_core::hosts::{Host, Tap};
-use ordu_core::network::{Network, address, id};
+use ordu_core::internal::hosts::{Host, Tap};
+use ordu_core::internal::network::{Network, address, id};
 use ordu_core::resolution::Precedence;
 use ordu_core::{Command, Config, ProcessId, Reply};
 

@@ -80,7 +80,7 @@ pub struct Config {
     pub forget_after: Duration,
     /// The maximum difference between the wall clocks of two nodes. If the difference is larger,
     /// both nodes report [`Event::ClockDiffers`](crate::Event::ClockDiffers). Entities ignore a
-    /// clock that differs by more from [that of the cluster](crate::entity::ClusterClock). Default:
+    /// clock that differs by more from that of the cluster. Default:
     /// 500 ms.
     pub clock_tolerance: Duration,
     /// How long the start function of a process may take. Default: 10 s.

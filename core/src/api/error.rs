@@ -15,7 +15,9 @@ use crate::api::discard::DiscardCause;
 use crate::types::{Blob, Name, NameError, NodeId, ProcessId};
 use crate::wire::message::CallFailure;
 
-pub use crate::api::error::{child::*, join::*, node::*};
+pub use crate::api::error::child::*;
+pub use crate::api::error::join::*;
+pub use crate::api::error::node::*;
 
 /// The requested registry or process group namespace is not declared on this node. The name
 /// probably has a typo.

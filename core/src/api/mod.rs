@@ -12,7 +12,15 @@ mod progress;
 mod start;
 pub mod transport;
 
-pub use crate::api::{
-    config::*, discard::*, duty::*, error::*, event::*, exit::*, explain::*, input::*, links::*,
-    output::*, progress::*, start::*,
-};
+pub use crate::api::config::*;
+pub use crate::api::discard::*;
+pub use crate::api::duty::*;
+pub use crate::api::error::*;
+pub use crate::api::event::*;
+pub use crate::api::exit::*;
+pub use crate::api::explain::*;
+pub use crate::api::input::*;
+pub use crate::api::links::*;
+pub use crate::api::output::*;
+pub use crate::api::progress::*;
+pub use crate::api::start::*;

@@ -44,7 +44,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
 }
 
 /// Like [`decode`], but ignores trailing data.
-pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
+pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_with_limit::<T, FRAME_BYTES_MAX>(bytes).map(|(value, _)| value)
 }
 

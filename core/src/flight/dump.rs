@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::api::{Config, Input};
 use crate::codec::file_header::{self, DecodeError};
 use crate::codec::{decode_first, encode};
-use crate::entity;
 use crate::flight::payloads::Token;
 use crate::types::{Blob, Time};
 
@@ -45,9 +44,9 @@ pub struct Dump {
     /// two reasons. A dump omits pending outputs. By default, it also replaces the application
     /// states that processes hand over with placeholders.
     pub state_hash: Option<u64>,
-    /// The last turns and commits of the node's entities, if the shell has added them. They are for
-    /// reading, and take no part in a replay.
-    pub entity_events: Vec<entity::Event>,
+    /// Lines of text that the shell has added for the reader, each with its time. `ordu` adds the
+    /// last turns and commits of its entities. They take no part in a replay.
+    pub notes: Vec<(Time, String)>,
 }
 
 /// A recorded input: an optional [`Token`], the arrival time, and the input itself. If the input

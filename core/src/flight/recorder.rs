@@ -214,7 +214,7 @@ impl Recorder {
             state: first.state.as_ref().map(|state| self.redacted(state).into()),
             inputs: Blob::from(inputs),
             count: self.kept(),
-            entity_events: Vec::new(),
+            notes: Vec::new(),
             state_hash: node.map(|node| hash64(&self.redacted(&codec::encode(node)))),
         })
     }

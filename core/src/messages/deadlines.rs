@@ -15,7 +15,7 @@ use crate::types::{Sort as _, Time};
 ///
 /// ```
 /// use ordu_core::Time;
-/// use ordu_core::messages::Deadlines;
+/// use ordu_core::internal::Deadlines;
 ///
 /// let mut deadlines = Deadlines::default();
 /// let first = deadlines.insert(Time::from_millis(5), "first");

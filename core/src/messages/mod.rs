@@ -12,30 +12,21 @@
 //! * [`Router`] is the data plane of a whole node. Simulations use it, and so does the
 //!   [`Driver`](crate::driver::Driver).
 
-mod bundle;
-mod deadlines;
-mod frame;
+pub(crate) mod bundle;
+pub(crate) mod deadlines;
+pub(crate) mod frame;
 mod interface;
-mod peer;
+pub(crate) mod peer;
 mod read_view;
 mod router;
-#[doc(hidden)]
-pub mod routing;
+pub(crate) mod routing;
 pub mod shedding;
 mod slab;
 
-#[doc(hidden)]
-pub use crate::messages::bundle::Bundle;
-#[doc(hidden)]
-pub use crate::messages::deadlines::Deadlines;
-#[doc(hidden)]
-pub use crate::messages::frame::CallKey;
 pub(crate) use crate::messages::frame::shorten;
 pub use crate::messages::frame::{AnswerWhen, EndReason, Payload, TraceContext};
 pub use crate::messages::interface::{RouterInput, RouterOutput};
 pub use crate::messages::peer::CallInfo;
-#[doc(hidden)]
-pub use crate::messages::peer::{Arrival, Peer, RemoteCall};
 pub use crate::messages::read_view::ReadView;
 pub(crate) use crate::messages::router::Room;
 pub use crate::messages::router::Router;

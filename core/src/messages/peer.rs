@@ -5,9 +5,9 @@ use core::time::Duration;
 
 use crate::codec::WireError;
 use crate::messages::bundle::{self, Bundle};
-use crate::messages::frame::{self, Frame, Header, PATH_MAX, shorten};
+use crate::messages::frame::{self, CallKey, Frame, Header, PATH_MAX, shorten};
 use crate::messages::slab::Slab;
-use crate::messages::{AnswerWhen, CallKey, EndReason, Payload, TraceContext};
+use crate::messages::{AnswerWhen, EndReason, Payload, TraceContext};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Map, MemberKey, Name, ProcessId, Scope, millis};
 use crate::wire::message::CallFailure;

@@ -5,10 +5,12 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{CallError, CallId, Published, RequestError, Target, ViewChange};
+use crate::messages::deadlines::Deadlines;
+use crate::messages::frame::CallKey;
+use crate::messages::peer::{Arrival, Peer, RemoteCall};
 use crate::messages::routing::{self, Carriage, Mailboxes};
 use crate::messages::{
-    AnswerWhen, Arrival, CallInfo, CallKey, Deadlines, EndReason, Payload, Peer, ReadView,
-    RemoteCall, RouterInput, RouterOutput,
+    AnswerWhen, CallInfo, EndReason, Payload, ReadView, RouterInput, RouterOutput,
 };
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};

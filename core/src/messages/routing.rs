@@ -9,7 +9,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{CallError, MemberStatus, MemberView};
-use crate::messages::{AnswerWhen, Arrival, CallInfo, EndReason, Payload, Peer, RemoteCall};
+use crate::messages::peer::{Arrival, Peer, RemoteCall};
+use crate::messages::{AnswerWhen, CallInfo, EndReason, Payload};
 use crate::types::{Blob, Incarnation, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
 use crate::wire::message::CallFailure;
 

@@ -51,5 +51,6 @@ pub(crate) mod state;
 #[cfg(feature = "proptest")]
 pub mod strategies;
 
+pub(crate) use crate::quorum::mode::*;
 pub use crate::quorum::policy::{Observation, Quorum, Tally};
-pub(crate) use crate::quorum::{mode::*, state::*};
+pub(crate) use crate::quorum::state::*;

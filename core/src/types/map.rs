@@ -26,7 +26,6 @@ const SCAN_MAX: usize = 4;
 /// entries. An insertion or a removal also moves up to `CHUNK_MAX` entries. Splitting or merging
 /// a chunk shifts up to n / 16 other chunks.
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct Map<K, V> {
     /// The entries in ascending order. A chunk can be empty only if it is the only chunk.
     chunks: Vec<Vec<(K, V)>>,
@@ -57,7 +56,7 @@ impl<K, V> Map<K, V> {
         Iter { entries: [].iter(), chunks: self.chunks.iter(), len: self.len }
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.chunks.iter_mut().flatten().map(|(key, value)| (&*key, value))
     }
 

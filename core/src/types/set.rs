@@ -11,7 +11,6 @@ use crate::types::map::{Keys, Map};
 
 /// A [`Map`] without values. The methods work like those of a `BTreeSet`.
 #[derive(Clone, Eq, PartialEq)]
-#[doc(hidden)]
 pub struct Set<T>(Map<T, ()>);
 
 impl<T> Set<T> {

@@ -9,7 +9,6 @@ use core::mem;
 
 /// The stable sorts of a slice, for code that runs seldom or has few items. A slice that is not in
 /// order costs an allocation, and each comparison an indirect call.
-#[doc(hidden)]
 pub trait Sort<T> {
     fn order_by(&mut self, compare: impl Fn(&T, &T) -> Ordering);
 

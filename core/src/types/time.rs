@@ -65,7 +65,7 @@ pub(crate) fn quotient(whole: Duration, part: Duration) -> u128 {
 }
 
 /// Returns `duration` in milliseconds, rounded up.
-pub(crate) fn millis(duration: Duration) -> u64 {
+pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 

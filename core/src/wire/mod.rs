@@ -7,14 +7,14 @@
 pub(crate) mod entry;
 mod frame;
 mod greeting;
-#[doc(hidden)]
-pub mod message;
+#[allow(missing_docs, reason = "exported only through `internal`")]
+pub(crate) mod message;
+pub(crate) mod packed_state;
 
 pub use crate::codec::{WireError, decode, encode};
-#[doc(hidden)]
-pub use crate::codec::{decode_first_text, decode_state, encode_onto};
 pub use crate::wire::frame::{Plane, decode_frame, encode_frame, plane_of};
 pub(crate) use crate::wire::frame::{decode_frame_with, frame_header};
 pub use crate::wire::greeting::{
     Greeting, GreetingError, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolRange,
 };
+pub use crate::wire::packed_state::{PACKED_BYTES_MAX, PackedState};

@@ -1,8 +1,8 @@
 //! Nodes with flight recorders, and a scenario with children, names and conflicts.
 
-use ordu_core::hosts::{Host, Tap};
-use ordu_core::network::Network;
-use ordu_core::wire::message::Message;
+use ordu_core::internal::hosts::{Host, Tap};
+use ordu_core::internal::message::Message;
+use ordu_core::internal::network::Network;
 use ordu_core::{NodeId, ProcessId, Reply};
 
 use super::*;

@@ -13,12 +13,13 @@ use cluster::{config, create_unmerged_loser, dump_of, scenario, scenario_with_ru
 use ordu_core::flight::{
     Dump, DumpError, DumpReason, Payloads, Recorder, RecorderSettings, ReplayError,
 };
-use ordu_core::hosts::FINAL_STATE as SECRET;
+use ordu_core::internal::hosts::FINAL_STATE as SECRET;
+use ordu_core::internal::{Random, hash64};
 use ordu_core::placement::{Candidate, Choice, Placement, PlacementStrategy, UserStrategies};
 use ordu_core::resolution::{ConflictRule, Contender, Rule};
 use ordu_core::{
     Address, ChildSpec, Command, Config, ConfigError, DecodeError, Input, Name, Node, Output,
-    ProcessEvent, Random, Replicas, Scope, Time, hash64, wire,
+    ProcessEvent, Replicas, Scope, Time, wire,
 };
 
 /// The size of a ring buffer that holds the whole scenario.

@@ -7,13 +7,13 @@ mod mistakes;
 
 use std::cmp::Ordering;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ordu_core::resolution::laws::check_rule;
 use ordu_core::resolution::strategies::claims;
 use ordu_core::resolution::{ConflictRule, Contender, Precedence, Rank, Rule};
-use ordu_core::wire;
-use ordu_core::{Config, ConfigError, IdError};
+use ordu_core::{Config, ConfigError, IdError, wire};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config as Runs, RngAlgorithm, TestError, TestRng, TestRunner};

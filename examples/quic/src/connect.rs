@@ -7,8 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu_core::internal::{Random, hash64};
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, Backoff, NodeId, Random, hash64};
+use ordu_core::{Address, Backoff, NodeId};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};

@@ -14,7 +14,8 @@ use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
 use ordu_transport_mem::conformance::{self, Factory};
 use ordu_transport_tcp::{Credentials, TokioNet};
 use quinn::Endpoint;
-use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use quinn::rustls::pki_types::pem::PemObject;
+use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use quinn::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::time::timeout;
 

@@ -1,8 +1,8 @@
 //! The health report of a node.
 
+use ordu_core::internal::hash64;
 use ordu_core::{
     ChildId, ExitReason, Failing, MemberStatus, MemberView, QuorumView, RequestError, Scope, Time,
-    hash64,
 };
 use serde::{Deserialize, Serialize};
 

@@ -13,15 +13,14 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::Bounds;
+use ordu_core::internal::relay::Relay;
+use ordu_core::internal::{Map, Set};
 use ordu_core::placement::{PlacementStrategy, Rebalance};
-use ordu_core::relay::Relay;
 use ordu_core::resolution::Rule;
 use ordu_core::ring::Weight;
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
-use ordu_core::{
-    Address, Blob, Config, ConfigError, Map, Name, NameError, NodeId, Role, Scope, Set, Time,
-};
+use ordu_core::{Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Scope, Time};
+use ordu_shards::internal::Bounds;
 
 use crate::api::admin::survey::answer_surveys;
 use crate::api::credentials::CredentialFiles;

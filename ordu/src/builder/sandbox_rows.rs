@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
-use ordu_core::entity::store::Selection;
-use ordu_core::entity::{EntityRecord, Generation, Rows};
+use ordu_core::Blob;
+use ordu_core::internal::hash64;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, hash64};
+use ordu_shards::store::Selection;
+use ordu_shards::{EntityRecord, Generation, Rows};
 
 use crate::collections::turn_rows::{Purpose, RowSource, TurnRows};
 use crate::encoding::parts::digest;

@@ -8,8 +8,9 @@
 
 use std::time::Duration;
 
-use ordu_core::entity::Response;
-use ordu_core::{Backoff, Name, Random, Set};
+use ordu_core::internal::{Random, Set};
+use ordu_core::{Backoff, Name};
+use ordu_shards::Response;
 
 use crate::call::options::CallOptions;
 use crate::call::shard::{self, ShardRequest};

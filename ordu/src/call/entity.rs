@@ -4,12 +4,12 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{
-    Action, AttemptId, CallId, Correction, JobReport, JobVerdict, Next, Request, Retries,
-};
 use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, Name, NameError, RequestError, wire};
+use ordu_shards::{
+    Action, AttemptId, CallId, Correction, JobReport, JobVerdict, Next, Request, Retries,
+};
 use tokio::select;
 
 use crate::call::deadlock;

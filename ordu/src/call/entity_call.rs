@@ -5,10 +5,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{self as machine, Action, EntityName, StoredCall};
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, Name, NameError, RequestError};
+use ordu_shards::{self as machine, Action, EntityName, StoredCall};
 
 use crate::call::entity::{self, Query};
 use crate::call::fence::{JobFence, check_write};

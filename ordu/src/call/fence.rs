@@ -3,7 +3,7 @@
 //! A turn cannot await a write, and a job needs an idempotency key for one.
 
 use ordu_core::CallError;
-use ordu_core::entity::AttemptId;
+use ordu_shards::AttemptId;
 use tokio::sync::SetOnce;
 
 use crate::instance::current::{Aside, current_aside, current_gate};

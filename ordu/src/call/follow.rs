@@ -16,9 +16,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use ordu_core::entity::FeedReply;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
+use ordu_shards::FeedReply;
 use tokio::select;
 
 use crate::call::entity::{self, Query};

@@ -23,7 +23,7 @@
 //!
 //! # What the core's `Router` shares
 //!
-//! `ordu_core::messages::routing` makes the decisions of steps 4 to 7. The `Router`, which
+//! `ordu_core::internal::routing` makes the decisions of steps 4 to 7. The `Router`, which
 //! embedders and the simulator use, calls the same code and the same `Peer`. Three things differ:
 //!
 //! * **The tables.** `Router` and `ReadView` belong to one thread, and treat their own node as a

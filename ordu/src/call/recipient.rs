@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use ordu_core::entity::Receiver;
-use ordu_core::messages::routing::Resend;
+use ordu_core::internal::hash64;
+use ordu_core::internal::routing::Resend;
 use ordu_core::{
     CausalToken, ChildId, Command, Name, ProcessId, RequestError, Scope, Target, Time, WriteError,
-    hash64, wire,
+    wire,
 };
+use ordu_shards::Receiver;
 use serde::{Deserialize, Serialize};
 
 use crate::instance::current::current_process;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use futures_util::future::BoxFuture;
-use ordu_core::messages::routing::Resend;
+use ordu_core::internal::routing::Resend;
 use ordu_core::messages::{AnswerWhen, Payload};
 use ordu_core::{
     CallError, CallFailure, ChildId, ChildSpec, Command, RequestError, Scope, StartChildError,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Next, Presence, Request, Response, Retries};
 use ordu_core::{CallError, Name, NodeId, RequestError};
+use ordu_shards::{Next, Presence, Request, Response, Retries};
 use serde::{Deserialize, Serialize};
 
 use crate::call::options::CallOptions;

@@ -1,6 +1,6 @@
 //! The ids of collections, and how to find them in an encoded state.
 
-use ordu_core::Set;
+use ordu_core::internal::Set;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Precedes the digits of each id in an encoded state: the field `$rows`, and the start of a text

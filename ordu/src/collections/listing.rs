@@ -1,7 +1,7 @@
 //! The stored entries of a state's collections, without their types.
 
-use ordu_core::entity::store::RowRange;
 use ordu_core::{Blob, DiscardCause};
+use ordu_shards::store::RowRange;
 
 use crate::encoding::EncodingError;
 

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use ordu_core::entity::Feed;
-use ordu_core::entity::store::{RowRange, Selection};
 use ordu_core::{Blob, DiscardCause};
+use ordu_shards::Feed;
+use ordu_shards::store::{RowRange, Selection};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::collections::id::CollectionId;

@@ -7,9 +7,9 @@ use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
 
 use futures_util::future::try_join_all;
-use ordu_core::entity::TURN_BYTES_MAX;
-use ordu_core::entity::store::RowRange;
 use ordu_core::{Blob, DiscardCause};
+use ordu_shards::TURN_BYTES_MAX;
+use ordu_shards::store::RowRange;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::collections::id::CollectionId;

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use ordu_core::entity::Generation;
-use ordu_core::entity::store::RowRange;
-use ordu_core::{Map, Sort as _};
+use ordu_core::internal::{Map, Sort as _};
+use ordu_shards::Generation;
+use ordu_shards::store::RowRange;
 use serde::Deserialize;
 
 use crate::collections::id::CollectionId;

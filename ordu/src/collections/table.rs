@@ -6,9 +6,9 @@ use std::ops::Bound::{Excluded, Included};
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
-use ordu_core::entity::store::{RowRange, Selection};
-use ordu_core::entity::{Collection, ENTRY_KEY_BYTES_MAX, RowChanges, Rows};
 use ordu_core::{Blob, DiscardCause};
+use ordu_shards::store::{RowRange, Selection};
+use ordu_shards::{Collection, ENTRY_KEY_BYTES_MAX, RowChanges, Rows};
 use serde::de;
 
 use crate::collections::id::CollectionId;

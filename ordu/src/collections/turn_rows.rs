@@ -11,10 +11,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::Poll;
 
-use ordu_core::entity::store::Selection;
-use ordu_core::entity::{Collection, Feed, Generation, RowChanges, Rows};
+use ordu_core::internal::{Map, Random, Set};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, DiscardCause, Map, Random, Set};
+use ordu_core::{Blob, DiscardCause};
+use ordu_shards::store::Selection;
+use ordu_shards::{Collection, Feed, Generation, RowChanges, Rows};
 
 use crate::collections::footprints::RowFootprints;
 use crate::collections::id::{CollectionId, ids_in};

@@ -1,7 +1,7 @@
 //! The encodings of the keys and the values in collections.
 
-use ordu_core::entity::{ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX};
 use ordu_core::{Blob, DiscardCause};
+use ordu_shards::{ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX};
 use serde::Serialize;
 
 use crate::collections::listing::{EntryCodec, KeyCodec};

@@ -4,11 +4,12 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::{Either, select};
-use ordu_core::relay::RelayEvent;
+use ordu_core::internal::message::{Envelope, Message};
+use ordu_core::internal::relay::RelayEvent;
+use ordu_core::internal::{Map, Set};
 use ordu_core::transport::{Lane, RejectionKind, TransportEvent};
-use ordu_core::wire::message::{Envelope, Message};
 use ordu_core::wire::{Plane, WireError, decode_frame, plane_of};
-use ordu_core::{Blob, Input, Map, MemberId, NodeId, Set};
+use ordu_core::{Blob, Input, MemberId, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::engine::mail::Mail;
@@ -191,8 +192,8 @@ fn handle_frame(node: &Node, peer: &NodeId, frame: &Blob) -> Result<Option<Input
 
 #[cfg(test)]
 mod tests {
+    use ordu_core::internal::message::Probe;
     use ordu_core::wire::encode_frame;
-    use ordu_core::wire::message::Probe;
 
     use super::*;
     use crate::node::testing::{TransportCall, envelope, test_node};

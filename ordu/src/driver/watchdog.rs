@@ -5,14 +5,14 @@
 //! continue to work after its lease has expired, and only the end of the whole program can stop it.
 
 use std::io::{self, Write as _};
-use std::iter;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Duration;
+use std::{iter, thread};
 
+use ordu_core::internal::Set;
 use ordu_core::transport::Runtime;
-use ordu_core::{ProcessId, Scope, Set, Time};
+use ordu_core::{ProcessId, Scope, Time};
 
 use crate::instance::Instance;
 

@@ -6,10 +6,10 @@
 use std::any::Any;
 use std::fmt;
 
+use ordu_core::internal::decode_first_text;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::messages::Payload;
-use ordu_core::wire::{self, decode_first_text};
-use ordu_core::{Blob, CallFailure, RequestError};
+use ordu_core::{Blob, CallFailure, RequestError, wire};
 
 use crate::encoding::{Data, EncodingError, encode_onto};
 

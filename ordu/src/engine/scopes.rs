@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use ordu_core::{Map, Mode, Scope, UnknownRegistry};
+use ordu_core::internal::Map;
+use ordu_core::{Mode, Scope, UnknownRegistry};
 
 use crate::util::locks::lock;
 

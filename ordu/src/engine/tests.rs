@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use tokio::sync::{Barrier, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 

@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::{Map, MemberStatus, NodeId, wire};
+use ordu_core::internal::Map;
+use ordu_core::{MemberStatus, NodeId, wire};
 use tokio::select;
 
 use crate::links::CLOCK_NUMBER;

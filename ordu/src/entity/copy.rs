@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::ShardRecord;
-use ordu_core::{Blob, Map, hash64, wire};
+use ordu_core::internal::{Map, hash64};
+use ordu_core::{Blob, wire};
+use ordu_shards::ShardRecord;
 
 use crate::store::{Commit, Manifest, Read, Row, RowId, Shard, Store, StoreError};
 

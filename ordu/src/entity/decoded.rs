@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ordu_core::Blob;
-use ordu_core::entity::{Generation, Rows};
 use ordu_core::transport::BoxFuture;
+use ordu_shards::{Generation, Rows};
 
 use crate::collections::listing::{EntryCodec, Listing};
 use crate::collections::stored::StoredCollection;

@@ -1,10 +1,12 @@
 //! The turns in which an operator changes an entity. No hook and no method runs in them.
 
-use ordu_core::entity::{
-    Change, ENTRY_KEY_BYTES_MAX, Finished, Generation, Outcome, PACKED_BYTES_MAX, PackedState,
-    Reply, RowChanges, Shell, TimerView, Timers, Turn,
+use ordu_core::internal::hash64;
+use ordu_core::wire::{PACKED_BYTES_MAX, PackedState};
+use ordu_core::{Blob, CallFailure, wire};
+use ordu_shards::{
+    Change, ENTRY_KEY_BYTES_MAX, Finished, Generation, Outcome, Reply, RowChanges, Shell,
+    TimerView, Timers, Turn,
 };
-use ordu_core::{Blob, CallFailure, hash64, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::collections::stored::{headers_in, keeps_collections};

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use ordu_core::entity::{Event, EventKind};
+use ordu_shards::{Event, EventKind};
 
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Obstacle, Probe, StoreWatch};
 use ordu_core::placement::Fitness;
 use ordu_core::{Input, Time};
+use ordu_shards::{Obstacle, Probe, StoreWatch};
 use tokio::select;
 
 use crate::engine::mail::Mail;

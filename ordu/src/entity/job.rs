@@ -2,8 +2,8 @@
 
 use std::pin::pin;
 
-use ordu_core::entity::{JobReport, REPLY_BYTES_MAX};
 use ordu_core::transport::BoxFuture;
+use ordu_shards::{JobReport, REPLY_BYTES_MAX};
 
 use crate::encoding::message::{AnyData, Message};
 use crate::entity::turn::shortened;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::{Action, KindConfig, TimerView};
 use ordu_core::{Blob, DiscardCause};
+use ordu_shards::{Action, KindConfig, TimerView};
 
 use crate::collections::listing::Listing;
 use crate::collections::turn_rows::TurnRows;

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::{CallError, Map, ProcessId, RequestError};
+use ordu_core::internal::Map;
+use ordu_core::{CallError, ProcessId, RequestError};
 
 use crate::call::options::CallOptions;
 use crate::call::shard::{SHARDS, accept_loss, tell_seen};

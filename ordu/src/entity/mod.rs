@@ -5,7 +5,7 @@
 //! # The path of a call
 //!
 //! This is `cart.add(item).await`, from the handle to the disk and back. "Core" stands for
-//! `core/src/entity`.
+//! `entities/shards/src`.
 //!
 //! ```text
 //! shell  handle ──▶ shard (a child)    user's method           Store::commit        reply
@@ -76,8 +76,9 @@ use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join, join3};
 use ordu_core::NodeId;
-use ordu_core::entity::{Bounds, Config, Input};
 use ordu_core::transport::Runtime;
+use ordu_shards::internal::Bounds;
+use ordu_shards::{Config, Input};
 use tokio::sync::SetOnce;
 
 use crate::call::shard::SHARD_METHOD;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ordu_core::internal::{Map, Set};
 use ordu_core::placement::{Fitness, Placement};
-use ordu_core::{ChildView, Map, MemberId, MemberStatus, MemberView, Scope, Set, Time};
+use ordu_core::{ChildView, MemberId, MemberStatus, MemberView, Scope, Time};
 
 use crate::call::shard::SHARDS;
 use crate::encoding::decode_own;

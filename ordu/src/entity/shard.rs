@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use ordu_core::entity::{Arrival, CallId, Input, Response};
 use ordu_core::{Blob, CallFailure, Name, ProcessEvent, StopReason};
+use ordu_shards::{Arrival, CallId, Input, Response};
 use tokio::select;
 use tokio::sync::Semaphore;
 

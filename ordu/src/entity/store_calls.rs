@@ -3,8 +3,8 @@
 use std::pin::pin;
 
 use ordu_core::Time;
-use ordu_core::entity::store::{Answer, Attempt, Failure, Operation};
-use ordu_core::entity::{Obstacle, StoreWatch};
+use ordu_shards::store::{Answer, Attempt, Failure, Operation};
+use ordu_shards::{Obstacle, StoreWatch};
 use tokio::select;
 
 use crate::node::Node;

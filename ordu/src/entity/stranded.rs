@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ordu_core::entity::{FailedMessage, Pending};
 use ordu_core::{Blob, CallError, Time};
+use ordu_shards::{FailedMessage, Pending};
 
 use crate::entity::placement::has_kind;
 use crate::entity::store_calls;

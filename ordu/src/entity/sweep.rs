@@ -2,9 +2,11 @@
 //!
 //! The first turn covers the state. Each turn covers one page of the rows of its collections.
 
-use ordu_core::entity::store::{RowRange, Selection};
-use ordu_core::entity::{PackedState, TURN_BYTES_MAX};
-use ordu_core::{Blob, DiscardCause, Map, Sort as _, wire};
+use ordu_core::internal::{Map, Sort as _};
+use ordu_core::wire::PackedState;
+use ordu_core::{Blob, DiscardCause, wire};
+use ordu_shards::TURN_BYTES_MAX;
+use ordu_shards::store::{RowRange, Selection};
 use serde::{Deserialize, Serialize};
 
 use crate::collections::listing::Listing;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::entity::{EntityRecord, PackedState};
-use ordu_core::{Blob, Map};
+use ordu_core::Blob;
+use ordu_core::internal::Map;
+use ordu_core::wire::PackedState;
+use ordu_shards::EntityRecord;
 
 use crate::collections::listing::Listing;
 use crate::collections::value::undecodable;

@@ -4,12 +4,13 @@ use std::any::Any;
 use std::sync::Arc;
 
 use futures_util::future::{self, Either};
-use ordu_core::entity::{
+use ordu_core::internal::hash64;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallFailure, DiscardCause, Name, WallTime};
+use ordu_shards::{
     self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobOrder, Outcome,
     Receiver, Reply, RowChanges, Shell, Work,
 };
-use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, DiscardCause, Name, WallTime, hash64};
 
 use crate::call::shard::ShardCaller;
 use crate::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
@@ -22,12 +23,11 @@ use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::gate::{Effect, Gate};
 use crate::instance::kind::Kind;
 use crate::node::local::LocalProcess;
-use crate::process::entity::Entity;
-use crate::process::entity::commit;
 use crate::process::entity::job_call::JobOutcome;
 #[cfg(feature = "cron")]
 use crate::process::entity::schedule::Schedule;
 use crate::process::entity::turn::{Turn, TurnEnd};
+use crate::process::entity::{Entity, commit};
 use crate::process::state::StateOwner;
 use crate::telemetry::observer::{self, Activity, Fact, Watch};
 use crate::util::panics::{Contained, discard};

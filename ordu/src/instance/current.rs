@@ -12,8 +12,9 @@ use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use ordu_core::internal::hash64;
 use ordu_core::messages::TraceContext;
-use ordu_core::{CallError, MemberKey, Name, ProcessId, Time, hash64};
+use ordu_core::{CallError, MemberKey, Name, ProcessId, Time};
 
 use crate::instance::gate::Gate;
 

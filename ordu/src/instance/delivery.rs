@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ordu_core::messages::RemoteCall;
+use ordu_core::internal::RemoteCall;
 use ordu_core::{CallFailure, Time};
 
 use crate::encoding::message::{AnyData, Message, encode_reply};

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use ordu_core::entity::Receiver;
 use ordu_core::transport::BoxFuture;
+use ordu_shards::Receiver;
 
 use crate::links::publications::Author;
 use crate::util::locks::lock;

@@ -3,8 +3,8 @@
 //! The state machine carries both as one state. Calls do not travel, because their callers repeat
 //! them.
 
+use ordu_core::internal::{decode_state, encode_onto};
 use ordu_core::limits::STATE_BYTES_MAX;
-use ordu_core::wire::{decode_state, encode_onto};
 use ordu_core::{Blob, CallFailure};
 
 use crate::encoding::message::Message;

@@ -19,8 +19,9 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use ordu_core::internal::RemoteCall;
 use ordu_core::limits::STATE_BYTES_MAX;
-use ordu_core::messages::{EndReason, RemoteCall};
+use ordu_core::messages::EndReason;
 use ordu_core::transport::Runtime;
 use ordu_core::{
     Blob, CallFailure, ChildId, Name, ProcessEvent, ProcessId, Restart, Scope, Start, StopReason,

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
 
-use ordu_core::{Name, Scope, Sort as _, Time};
+use ordu_core::internal::Sort as _;
+use ordu_core::{Name, Scope, Time};
 use papaya::HashMap;
 
 use crate::engine::view::NameKey;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ordu_core::messages::{EndReason, RemoteCall};
+use ordu_core::internal::RemoteCall;
+use ordu_core::messages::EndReason;
 use tokio::sync::oneshot;
 
 use crate::links::Link;

@@ -6,7 +6,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use ordu_core::{Map, ProcessId};
+use ordu_core::ProcessId;
+use ordu_core::internal::Map;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use crate::util::locks::lock;

@@ -19,14 +19,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
-use ordu_core::messages::routing::PeerStanding;
-use ordu_core::messages::{
-    AnswerWhen, Arrival, Bundle, CallInfo, CallKey, EndReason, Peer, RemoteCall,
-};
+use ordu_core::internal::routing::PeerStanding;
+use ordu_core::internal::{Arrival, Bundle, CallKey, Map, Peer, RemoteCall};
+use ordu_core::messages::{AnswerWhen, CallInfo, EndReason};
 use ordu_core::transport::{Lane, Runtime, SendError};
 use ordu_core::wire::WireError;
 use ordu_core::{
-    Blob, CallError, CallFailure, Map, MemberId, MemberKey, MemberStatus, MemberView, Name, NodeId,
+    Blob, CallError, CallFailure, MemberId, MemberKey, MemberStatus, MemberView, Name, NodeId,
     ProcessId, Scope, Time,
 };
 use tokio::sync::{oneshot, watch};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ordu_core::{Map, Name, Scope, Start, Time};
+use ordu_core::internal::Map;
+use ordu_core::{Name, Scope, Start, Time};
 
 use crate::encoding::message::PUBLICATION_HEADER_BYTES;
 

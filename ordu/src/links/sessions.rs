@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use ordu_core::relay::{Relay, RelayCommand, RelayEvent};
+use ordu_core::internal::relay::{Relay, RelayCommand, RelayEvent};
 use ordu_core::transport::{Lane, Runtime, SendError, Transport, TransportEvent};
 use ordu_core::wire::{Plane, plane_of};
 use ordu_core::{Address, Blob, MemberView, NodeId, Time};

@@ -1,6 +1,6 @@
 use futures_util::FutureExt as _;
 use ordu_core::MemberStatus::{Alive, Down, Suspect};
-use ordu_core::relay::Relay;
+use ordu_core::internal::relay::Relay;
 use ordu_core::{Address, Config, ProcessEvent};
 
 use super::*;

@@ -2,7 +2,8 @@
 
 use std::sync::Mutex;
 
-use ordu_core::{Map, Name};
+use ordu_core::Name;
+use ordu_core::internal::Map;
 
 use crate::instance::current::PathEntry;
 use crate::util::locks::lock;

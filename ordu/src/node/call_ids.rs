@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use ordu_core::WallTime;
-use ordu_core::entity::{CallId, CallIds};
+use ordu_shards::{CallId, CallIds};
 
 use crate::store::Key;
 use crate::util::locks::lock;

@@ -3,9 +3,9 @@
 use std::sync::RwLock;
 use std::time::Duration;
 
-use ordu_core::entity::{ClockReading, ClusterClock, Now};
 use ordu_core::transport::Runtime;
 use ordu_core::{NodeId, Time, WallTime};
+use ordu_shards::{ClockReading, ClusterClock, Now};
 use tokio::sync::Notify;
 
 use crate::util::locks::{read, write};

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::messages::routing::{self, Carriage, Mailboxes};
-use ordu_core::messages::{Arrival, CallInfo, EndReason, Payload, RemoteCall};
+use ordu_core::internal::routing::{self, Carriage, Mailboxes};
+use ordu_core::internal::{Arrival, RemoteCall};
+use ordu_core::messages::{CallInfo, EndReason, Payload};
 use ordu_core::wire::{self, WireError};
 use ordu_core::{Blob, CallFailure, Event, Name, NodeId, Scope, Time};
 

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use ordu_core::entity::{self, ENTITY_BYTES_MAX, Report};
-use ordu_core::{LeaveError, NodeId, Sort as _, Time, WallTime};
+use ordu_core::internal::Sort as _;
+use ordu_core::{LeaveError, NodeId, Time, WallTime};
+use ordu_shards::{ENTITY_BYTES_MAX, Report};
 use tokio::sync::SetOnce;
 
 use crate::node::awaited_reads::AwaitedReads;
@@ -195,7 +196,7 @@ impl EntityStore {
 
     fn with_stranded(
         &self,
-        mut failed: Vec<entity::FailedMessage>,
+        mut failed: Vec<ordu_shards::FailedMessage>,
         wall: WallTime,
     ) -> Vec<FailedMessage> {
         failed.extend(self.gauges.stranded());

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ordu_core::messages::routing;
+use ordu_core::internal::routing;
 use ordu_core::{CallError, MemberId, MemberKey, NodeId, ProcessId};
 
 /// Tells the processes of this node from those of other nodes and of earlier incarnations.

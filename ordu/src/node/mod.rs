@@ -24,10 +24,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::select;
-use ordu_core::entity::CallIds;
 use ordu_core::placement::Fitness;
 use ordu_core::transport::Runtime;
 use ordu_core::{Address, Config, MemberStatus, MemberView, NodeId, Time, WallTime};
+use ordu_shards::CallIds;
 use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::engine::Engine;

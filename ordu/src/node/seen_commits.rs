@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, RwLock};
 
-use ordu_core::Map;
+use ordu_core::internal::Map;
 
 use crate::store::{CommitId, Shard};
 use crate::util::locks::{lock, read, write};

@@ -3,9 +3,10 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ordu_core::entity::{Obstacle, StoreWatch};
+use ordu_core::NodeId;
+use ordu_core::internal::Map;
 use ordu_core::placement::Fitness;
-use ordu_core::{Map, NodeId};
+use ordu_shards::{Obstacle, StoreWatch};
 use tokio::sync::Notify;
 
 use crate::telemetry::problem::Problem;

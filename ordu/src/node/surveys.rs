@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 
 use ordu_core::CallFailure;
-use ordu_core::messages::RemoteCall;
+use ordu_core::internal::RemoteCall;
 use tokio::sync::Notify;
 
 use crate::links::Link;

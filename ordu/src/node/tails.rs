@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use ordu_core::{Blob, CallError, Map, Name, RequestError, Time};
+use ordu_core::internal::Map;
+use ordu_core::{Blob, CallError, Name, RequestError, Time};
 use tokio::sync::Notify;
 
 use crate::util::locks::{lock, wait_for};

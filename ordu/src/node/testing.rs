@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use ordu_core::relay::Relay;
+use ordu_core::internal::relay::Relay;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
 use ordu_core::{
     Address, Blob, ChildId, Config, Envelope, FencingToken, Holder, Incarnation, Lease, MemberId,
@@ -177,7 +177,7 @@ pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
     (Node::new(&config, [&runtime, &runtime], links, setup), transport)
 }
 
-pub(crate) fn envelope(heartbeat: u64, message: wire::message::Message) -> Envelope {
+pub(crate) fn envelope(heartbeat: u64, message: ordu_core::internal::message::Message) -> Envelope {
     Envelope { incarnation: Incarnation { counter: 3, nonce: 4 }, heartbeat, to: None, message }
 }
 

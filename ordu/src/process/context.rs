@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Aborted, abortable};
-use ordu_core::entity::PackedState;
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
+use ordu_core::wire::PackedState;
 use ordu_core::{
     CallError, ChildId, FencingToken, Name, ProcessId, StartReason, StopReason, Time, WallTime,
 };

@@ -5,8 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::Either;
+use ordu_core::internal::Map;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, Map, ProcessEvent, Restart, StopReason, Time};
+use ordu_core::{Blob, CallFailure, ProcessEvent, Restart, StopReason, Time};
 use tokio::select;
 use tokio::sync::watch;
 use tracing::Instrument as _;

@@ -1,8 +1,8 @@
 //! The encoded state, which a process passes on and an entity stores.
 
 use ordu_core::Blob;
-use ordu_core::entity::PackedState;
 use ordu_core::limits::STATE_BYTES_MAX;
+use ordu_core::wire::PackedState;
 
 use crate::encoding::parts::digest;
 use crate::encoding::unknown::Unknown;

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ordu_core::Blob;
+use ordu_core::internal::Map;
 use ordu_core::transport::Runtime;
-use ordu_core::{Blob, Map};
 
 use crate::store::{
     Commit, DueQuery, DueRow, Fence, Heartbeat, Key, Manifest, Page, Read, Row, RowId, Selection,

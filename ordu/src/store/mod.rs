@@ -14,14 +14,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+#[doc(hidden)]
+pub use ordu_core::Backoff;
 use ordu_core::Blob;
-pub use ordu_core::entity::store::{
+#[doc(hidden)]
+pub use ordu_core::internal::Random;
+pub use ordu_core::messages::Payload;
+pub use ordu_shards::store::{
     Commit, CommitId, DueQuery, DueRow, Fence, Heartbeat, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX,
     Read, Row, RowId, RowRange, Selection, Shard,
 };
-pub use ordu_core::messages::Payload;
-#[doc(hidden)]
-pub use ordu_core::{Backoff, Random};
 use serde::{Deserialize, Serialize};
 
 pub use crate::store::embedded::{Embedded, PEER_BYTES_MAX, Peers};

@@ -6,10 +6,11 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ordu_core::internal::Map;
 use ordu_core::placement::{Candidate, Choice, PlacementStrategy};
 use ordu_core::resolution::{ConflictRule, Contender};
 use ordu_core::transport::Runtime;
-use ordu_core::{Config, Map, Time};
+use ordu_core::{Config, Time};
 
 use crate::telemetry::problem::Problem;
 use crate::telemetry::repeats::{Repeats, counted};

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use ordu_core::LeaveError;
-use ordu_core::entity::{FailedMessage, Report};
+use ordu_shards::{FailedMessage, Report};
 
 use crate::telemetry::counters::Histogram;
 use crate::util::locks::lock;

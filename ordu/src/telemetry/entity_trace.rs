@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use ordu_core::entity::Event;
+use ordu_shards::Event;
 
 use crate::util::locks::lock;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use ordu_core::{Blob, WallTime, entity};
+use ordu_core::{Blob, WallTime};
 use serde::Serialize;
 
 /// A message that waits for another attempt, from
@@ -31,7 +31,7 @@ pub struct FailedMessage {
 }
 
 impl FailedMessage {
-    pub(crate) fn new(message: entity::FailedMessage, now: WallTime) -> Self {
+    pub(crate) fn new(message: ordu_shards::FailedMessage, now: WallTime) -> Self {
         Self {
             kind: message.to.kind.to_string(),
             key: String::from_utf8_lossy(message.to.key.bytes()).into_owned(),

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::flight::{Dump, DumpError, DumpReason, Payloads, Recorder, RecorderSettings};
+use ordu_core::internal::hash64;
 use ordu_core::transport::Runtime;
-use ordu_core::{Config, Input, NodeId, Time, hash64};
+use ordu_core::{Config, Input, NodeId, Time};
 use tokio::sync::oneshot;
 
 use crate::telemetry::entity_trace::EntityTrace;
@@ -113,7 +114,8 @@ impl Flight {
         machine: Option<&ordu_core::Node>,
     ) -> Result<Dump, DumpError> {
         let mut dump = self.recorder.dump(reason, machine)?;
-        dump.entity_events = self.entity_trace.events();
+        dump.notes =
+            self.entity_trace.events().iter().map(|event| (event.at, event.to_string())).collect();
         Ok(dump)
     }
 

@@ -5,9 +5,10 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ordu_core::entity::{KindReport, Response};
+use ordu_core::internal::{Map, Sort as _};
 use ordu_core::transport::Runtime;
-use ordu_core::{Blob, Map, Sort as _, Time};
+use ordu_core::{Blob, Time};
+use ordu_shards::{KindReport, Response};
 use serde::{Deserialize, Serialize};
 
 use crate::store::Key;

@@ -1,6 +1,7 @@
 //! Logs the events of a node.
 
-use ordu_core::{Conflict, Event, hash64};
+use ordu_core::internal::hash64;
+use ordu_core::{Conflict, Event};
 use tracing::{debug, info, warn};
 
 use crate::telemetry::drops::Dropped;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use ordu_core::entity::{JobId, JobReport};
 use ordu_core::{Blob, CallError, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
+use ordu_shards::{JobId, JobReport};
 
 use crate::store::Shard;
 

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
-use ordu_core::Map;
+use ordu_core::internal::Map;
 use serde::Serialize;
 
 /// How many queues a node lists with their keys.

@@ -10,7 +10,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu_core::{Map, Set, Time};
+use ordu_core::Time;
+use ordu_core::internal::{Map, Set};
 
 use crate::util::locks::lock;
 

@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use ordu_core::internal::message::Hello;
+use ordu_core::internal::{Map, Set};
 use ordu_core::limits::MEMBERS_MAX;
 use ordu_core::transport::{RejectionKind, Runtime, TransportEvent};
-use ordu_core::wire::message::Hello;
 use ordu_core::{
-    Address, ChildId, Config, Event, Map, MemberId, MemberView, NodeId, Scope, Set, Time, WallTime,
+    Address, ChildId, Config, Event, MemberId, MemberView, NodeId, Scope, Time, WallTime,
 };
 
 use crate::telemetry::problem::{Problem, Seed, SeedFailure};

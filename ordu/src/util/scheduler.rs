@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::future::{Either, OptionFuture};
-use ordu_core::messages::Deadlines;
+use ordu_core::internal::Deadlines;
 use ordu_core::transport::Runtime;
 use ordu_core::{RequestError, Time};
 use tokio::select;

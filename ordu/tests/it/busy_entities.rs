@@ -330,8 +330,8 @@ async fn flight_dump_shows_turns_and_commits() {
         started(Shop::new(1).node("a").flight_recorder(FlightRecorder::new(folder.path()))).await;
     begin_charge(&node, 7, Duration::ZERO).await.unwrap().unwrap();
     let file = std::fs::read(node.admin().dump_flight().await.unwrap()).unwrap();
-    let events = Dump::decode(&file).unwrap().entity_events;
-    let text = Vec::from_iter(events.iter().map(ToString::to_string)).join("\n");
+    let events = Dump::decode(&file).unwrap().notes;
+    let text = Vec::from_iter(events.into_iter().map(|(_, note)| note)).join("\n");
     for part in
         ["customer/shard/0, entity 7: turn", "runs charge", "waits for commit", "is durable"]
     {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ordu::test::Network;
 use ordu::{Context, Later, LeaveError, Node, NodeBuilder, Restart, StartError, WriteError};
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);

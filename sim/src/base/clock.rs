@@ -111,7 +111,7 @@ fn duration_of(us: u128) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use ordu_core::Random;
+    use ordu_core::internal::Random;
 
     use super::*;
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use ordu_core::internal::hash64;
 use ordu_core::messages::{ReadView, RouterInput, RouterOutput};
-use ordu_core::{MemberId, ProcessId, hash64};
+use ordu_core::{MemberId, ProcessId};
 
 use crate::base::host::Host;
 use crate::base::verdict::CheckResult;

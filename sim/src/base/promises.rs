@@ -56,7 +56,8 @@ const PROMISES: &[Promise] = &[
         .says("every visible child runs where it is shown, and every running child is visible"),
     promise("L9", Liveness, "ordu_core::MemberStatus")
         .says("every live node sees exactly the live nodes as alive"),
-    promise("L10", Liveness, "ordu_core::Tables").says("a converged node has no pending work"),
+    promise("L10", Liveness, "ordu_core::internal::Tables")
+        .says("a converged node has no pending work"),
     promise("L11", Liveness, "ordu_core::Input::Request")
         .says("each request gets a reply by its deadline"),
     promise("L12", Liveness, "ordu_core::Config")
@@ -92,7 +93,7 @@ const PROMISES: &[Promise] = &[
         .says("nodes with equal visible journals show the same holders and processes"),
     promise("S12", Safety, "ordu_core::NameConflict")
         .says("a loser is notified once, of an existing winner, and one claimant always wins"),
-    promise("S13", Safety, "ordu_core::HybridClock")
+    promise("S13", Safety, "ordu_core::internal::HybridClock")
         .says("stamps only grow, and never run more than a day ahead of the wall clock"),
     promise("S14", Safety, "ordu_core::Event::MemberRetired").says(
         "a message from a stopped incarnation changes no journal, but for those of other \
@@ -100,7 +101,7 @@ const PROMISES: &[Promise] = &[
     ),
     promise("S15", Safety, "ordu_core::MemberStatus")
         .says("a node never sees itself as dead, whatever other nodes report"),
-    promise("S16", Safety, "ordu_core::wire::message::Forward")
+    promise("S16", Safety, "ordu_core::internal::message::Forward")
         .says("a forwarded operation takes effect at most once"),
     promise("S17", Safety, "ordu_core::Output::Start")
         .says("no node runs two processes of one child, and no process starts twice"),
@@ -117,7 +118,7 @@ const PROMISES: &[Promise] = &[
         .says("a node releases the lease of a child only after the process has ended"),
     promise("S26", Safety, "ordu_core::Input::Request")
         .says("each request gets one reply, from the same node and of the matching type"),
-    promise("S28", Bounds, "ordu_core::Tables")
+    promise("S28", Bounds, "ordu_core::internal::Tables")
         .says("the tables of a node are bounded by its requests, children and names"),
     promise("S28", Bounds, "ordu_core::limits")
         .says("one input causes a bounded number of outputs, and no frame exceeds its limit"),

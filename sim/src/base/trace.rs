@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt;
 
-use ordu_core::{Input, Output, Time, hash64, hash64_seeded, wire};
+use ordu_core::internal::{hash64, hash64_seeded};
+use ordu_core::{Input, Output, Time, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::base::host::Host;
@@ -60,9 +61,9 @@ impl Trace {
         let full = self.tail.len() == TAIL_MAX;
         let mut bytes = if full { self.tail.pop_front() } else { None }.unwrap_or_default();
         bytes.clear();
-        wire::encode_onto(&(at, host.map(Host::number)), &mut bytes);
+        ordu_core::internal::encode_onto(&(at, host.map(Host::number)), &mut bytes);
         let when_and_where = bytes.len();
-        wire::encode_onto(&event, &mut bytes);
+        ordu_core::internal::encode_onto(&event, &mut bytes);
         self.hash = hash64_seeded(&bytes, self.hash);
         self.count += 1;
         if let Some(listener) = &mut self.listener {

@@ -9,7 +9,8 @@ use madsim::time::TimeHandle;
 use ordu_conformance::history::{EXCLUSIVE, Fact, History, Message, key, spec, target};
 use ordu_conformance::{RunningNode as _, TestApp};
 use ordu_core::driver::{Request, Response};
-use ordu_core::{ChildSpec, Command, Config, Mode, Random, Reply, Scope, Time, Voters};
+use ordu_core::internal::Random;
+use ordu_core::{ChildSpec, Command, Config, Mode, Reply, Scope, Time, Voters};
 
 use crate::base::host::{Host, N1};
 use crate::base::network::{Links, Network};

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use ordu_core::internal::hash64;
 use ordu_core::limits::{DELTA_BYTES_MAX, DELTA_ENTRIES_MAX};
 use ordu_core::wire::{decode_frame, encode_frame};
-use ordu_core::{
-    Address, Config, ConfigError, Event, Input, Node, NodeId, Output, Time, WallTime, hash64,
-};
+use ordu_core::{Address, Config, ConfigError, Event, Input, Node, NodeId, Output, Time, WallTime};
 
 use crate::fuzz::bytes::Bytes;
 

@@ -1,7 +1,7 @@
 //! Decodes bytes from a peer as a message and as a greeting.
 
+use ordu_core::internal::message::Envelope;
 use ordu_core::limits::FRAME_BYTES_MAX;
-use ordu_core::wire::message::Envelope;
 use ordu_core::wire::{Greeting, WireError, decode, decode_frame, encode, encode_frame};
 
 /// The outcome for one input.

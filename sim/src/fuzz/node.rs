@@ -6,9 +6,10 @@ mod users;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use ordu_core::internal::hash64;
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::wire::{decode_frame, encode_frame};
-use ordu_core::{Address, Event, Input, NodeId, Output, Time, TimerKind, WallTime, hash64};
+use ordu_core::{Address, Event, Input, NodeId, Output, Time, TimerKind, WallTime};
 
 use self::member::{Member, ProcessStatus};
 use crate::fuzz::bytes::Bytes;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use ordu_core::internal::hash64;
 use ordu_core::limits::{FRAME_BYTES_MAX, NAME_BYTES_MAX, SPEC_BYTES_MAX};
 use ordu_core::placement::{Placement, Requirement};
 use ordu_core::wire::{WireError, decode, encode};
 use ordu_core::{
     Address, Blob, Budget, ChildId, ChildSpec, Command, Config, Input, Labels, Name, NameError,
     Node, NodeId, Output, ProcessEvent, Reply, RequestError, Restart, Scope, StartChildError,
-    StartReason, Time, ViewChange, hash64,
+    StartReason, Time, ViewChange,
 };
 
 use crate::fuzz::bytes::Bytes;

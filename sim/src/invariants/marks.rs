@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu_core::wire::message::{ClaimKey, Message};
+use ordu_core::internal::message::{ClaimKey, Message};
 use ordu_core::{Event, ExitReason, Output, ProcessId, StartReason, StopReason, Time};
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu::Node;
-use ordu_core::Random;
+use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 use crate::base::locks::locked;

@@ -2,12 +2,13 @@
 
 use std::any::type_name;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use madsim::time::sleep;
-use ordu_core::Random;
+use ordu_core::internal::Random;
 
 use crate::base::locks::locked;
 use crate::kit::witness::Witness;

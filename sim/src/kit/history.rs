@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ordu::simulation::{Cause, Reading, Work, digest, fields_of, parts_of};
 use ordu::store::Shard;
-use ordu_core::entity::{JobId, JobReport};
 use ordu_core::{Blob, CallError, ChildId, Name, ProcessId, Scope, Time};
+use ordu_shards::{JobId, JobReport};
 use rmpv::Value;
 use rmpv::decode::read_value;
 

@@ -10,8 +10,8 @@ use ordu::manual::Actor;
 use ordu::simulation::SandboxRows;
 use ordu::store::{MemoryStore, Row, RowId, Store};
 use ordu::{Entity, Node, Process};
-use ordu_core::entity::{EntityName, EntityRecord, JobView};
 use ordu_core::{ChildId, Scope, Time};
+use ordu_shards::{EntityName, EntityRecord, JobView};
 
 use crate::base::host::Host;
 use crate::kit::client::SharedValues;

@@ -1,6 +1,6 @@
 //! Random faults of a simulation.
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 use crate::base::network::topology::Topology;

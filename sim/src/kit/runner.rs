@@ -10,8 +10,9 @@ use futures_util::future::LocalBoxFuture;
 use ordu::simulation::idle_node;
 use ordu::store::{self, MemoryStore};
 use ordu::{Node, NodeBuilder};
-use ordu_core::entity::Bounds;
-use ordu_core::{Random, Time};
+use ordu_core::Time;
+use ordu_core::internal::Random;
+use ordu_shards::internal::Bounds;
 
 use crate::base::host::{Host, N1};
 use crate::base::locks::locked;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::{Entity, EntityConfig, NodeBuilder, Process};
-use ordu_core::{Random, Sort as _, Time};
+use ordu_core::Time;
+use ordu_core::internal::{Random, Sort as _};
 
 use crate::base::host::Host;
 use crate::base::seeds::seeds;

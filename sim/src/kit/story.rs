@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use ordu::simulation::Work;
-use ordu_core::entity::JobReport;
-use ordu_core::{Blob, Sort as _, Time};
+use ordu_core::internal::Sort as _;
+use ordu_core::{Blob, Time};
+use ordu_shards::JobReport;
 
 use crate::kit::history::{
     AttemptRecord, CallRecord, Caller, History, RequestRecord, Tick, TurnRecord, line, show,

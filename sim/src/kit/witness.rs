@@ -22,7 +22,8 @@ use ordu::simulation::{Activity, Fact, Observer, Reading};
 use ordu::store::MemoryStore;
 #[cfg(feature = "console")]
 use ordu_core::flight::{Dump, DumpReason, Recorder, RecorderSettings};
-use ordu_core::{Blob, CallError, CallFailure, ChildId, Config, Scope, Time, hash64};
+use ordu_core::internal::hash64;
+use ordu_core::{Blob, CallError, CallFailure, ChildId, Config, Scope, Time};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;

@@ -1,6 +1,6 @@
 //! Random choices that all kinds of plans make.
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 

@@ -4,9 +4,10 @@
 //! This finds bugs that appear only without some other fault as well as those that need several.
 //! Source: Groce et al., "Swarm Testing", ISSTA 2012.
 
+use ordu_core::internal::Random;
 use ordu_core::placement::Placement;
 use ordu_core::quorum::Quorum;
-use ordu_core::{Random, Replicas, Restart};
+use ordu_core::{Replicas, Restart};
 
 use crate::base::host::Host;
 use crate::base::network::{Network, happens};

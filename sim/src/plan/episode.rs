@@ -1,7 +1,7 @@
 //! Faults with a beginning and an end: links are cut and healed, machines freeze and thaw, nodes
 //! crash and return.
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 use crate::base::network::byzantine::Byzantine;

@@ -3,7 +3,7 @@
 //! These plans use swarm testing like [`draw`](super::draw). They omit the faults that the runtime
 //! does not support: clocks that differ, slow machines, and half-open sessions.
 
-use ordu_core::{Random, Sort as _};
+use ordu_core::internal::{Random, Sort as _};
 
 use crate::base::network::Network;
 use crate::plan::dice::{one_of, some_hosts};

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use ordu_core::internal::Random;
 use ordu_core::limits::{DELTA_BYTES_MAX, DELTA_ENTRIES_MAX};
 use ordu_core::placement::Rebalance;
 use ordu_core::quorum::Quorum;
-use ordu_core::{Config, Mode, Random, VoterStore, Voters};
+use ordu_core::{Config, Mode, VoterStore, Voters};
 use serde::{Deserialize, Serialize};
 
 use crate::base::host::Host;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{Input, MemberId, Node, NodeId, Output, Time};
 
 use crate::base::machine::{Machine, MachineMaker};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};
 
-use ordu_core::wire::message::{ClaimKey, Message, Operation};
+use ordu_core::internal::message::{ClaimKey, Message, Operation};
 use ordu_core::{ChildId, Command, Event, Input, Name, Output, ProcessEvent, Reply, ViewChange};
 
 use crate::base::host::Host;

@@ -76,7 +76,7 @@ impl WorldState {
         let states = Vec::from_iter(self.hosts.iter().filter_map(|(host, state)| {
             Some((host.number(), state.node()?.machine().node().map_or(0, Node::state_hash)))
         }));
-        ordu_core::hash64_seeded(&wire::encode(&states), self.timeline.trace().hash())
+        ordu_core::internal::hash64_seeded(&wire::encode(&states), self.timeline.trace().hash())
     }
 
     /// Returns the machines with a running node, except paused ones.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ordu_core::internal::message::{Envelope, Message};
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::Lane;
-use ordu_core::wire::message::{Envelope, Message};
 use ordu_core::{Address, Backoff, NodeId, Time, wire};
 
 use crate::base::host::Host;

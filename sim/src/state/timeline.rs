@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use ordu_core::{Random, Time};
+use ordu_core::Time;
+use ordu_core::internal::Random;
 
 use crate::base::host::Host;
 use crate::base::promises::class_of;

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ordu_core::internal::Random;
 use ordu_core::placement::Rebalance;
 use ordu_core::resolution::Rule;
-use ordu_core::{Config, Mode, Node, Random, Time, VoterStore, Voters};
+use ordu_core::{Config, Mode, Node, Time, VoterStore, Voters};
 
 use crate::base::behaviour::{Behaviour, standard_kinds};
 use crate::base::clock::Clock;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{Input, Output, Time, TimerKind};
 use ordu_sim::{Machine, MachineMaker};
 

@@ -1,7 +1,7 @@
 //! Real nodes that drop one type of message. They must not converge in scenarios in which complete
 //! nodes do.
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 
 use super::*;
 use crate::altered::dropping_nodes;

@@ -1,6 +1,6 @@
 //! The effect of each fault on a cluster, and its recovery afterwards.
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use ordu_sim::{Pace, Topology};
 
 use super::*;

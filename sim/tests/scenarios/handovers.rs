@@ -2,10 +2,10 @@
 
 use std::cell::Cell;
 
+use ordu_core::internal::message::Message;
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::placement::Cordon;
 use ordu_core::quorum::Quorum;
-use ordu_core::wire::message::Message;
 use ordu_core::{Budget, Delay, LeaveError, Mode, StateLoss, Voters};
 use ordu_sim::{Replies, Starting};
 

@@ -1,6 +1,7 @@
 //! How nodes join and leave.
 
-use ordu_core::{ExitReason, Random, Target};
+use ordu_core::internal::Random;
+use ordu_core::{ExitReason, Target};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of the simulator's links and sessions: each fault has the documented effect.
 
 use ordu_core::Input;
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_sim::Topology;
 
 use super::*;

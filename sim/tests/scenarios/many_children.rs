@@ -1,6 +1,7 @@
 //! Thousands of children: none is lost, none runs twice, and all members count the same.
 
-use ordu_core::{Budget, Random, Restart};
+use ordu_core::internal::Random;
+use ordu_core::{Budget, Restart};
 
 use super::*;
 

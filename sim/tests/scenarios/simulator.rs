@@ -1,6 +1,7 @@
 //! Tests of the simulator itself: its faults take effect, and its checks detect errors.
 
-use ordu_core::{Incarnation, Input, Output, Random, Time, TimerKind};
+use ordu_core::internal::Random;
+use ordu_core::{Incarnation, Input, Output, Time, TimerKind};
 use ordu_sim::{Machine, Pace, Topology};
 
 use super::*;

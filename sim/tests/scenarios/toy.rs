@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 
-use ordu_core::wire::message::{Envelope, Heartbeat, Message, Probe};
+use ordu_core::internal::message::{Envelope, Heartbeat, Message, Probe};
 use ordu_core::{Incarnation, Input, MemberView, NodeId, Output, Time, TimerKind, ViewChange};
 use ordu_sim::Machine;
 

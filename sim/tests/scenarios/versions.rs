@@ -2,7 +2,7 @@
 
 use ordu_core::Input;
 use ordu_core::crdt::Written;
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 
 use super::*;
 use crate::altered::deceived_nodes;

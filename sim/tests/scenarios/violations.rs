@@ -1,7 +1,7 @@
 //! Nodes that break a promise on purpose. The invariant checks must detect each violation.
 
 use ordu_core::crdt::DeltaEntry;
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{CausalToken, NodeId, Output, Restart, Start, ViewChange};
 use ordu_sim::MachineMaker;
 

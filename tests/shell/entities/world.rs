@@ -12,7 +12,7 @@ use ordu::config::{Role, Runtime};
 use ordu::store::{Fault, MemoryStore};
 use ordu::{Node, NodeBuilder};
 use ordu_core::Address;
-use ordu_core::entity::Bounds;
+use ordu_shards::internal::Bounds;
 use ordu_sim::Host;
 use ordu_sim::shell::{Lab, Log, MadsimRuntime, spawn};
 use ordu_store_raft::{Raft, SimulatedDisk};

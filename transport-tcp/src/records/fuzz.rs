@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ordu_core::hash64;
+use ordu_core::internal::hash64;
 
 use super::*;
 use crate::channel::Plain;

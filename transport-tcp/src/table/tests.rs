@@ -1,7 +1,7 @@
 //! Tests with two tables that exchange messages in random order, with lost connections and
 //! restarts.
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 
 use super::*;
 

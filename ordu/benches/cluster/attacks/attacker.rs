@@ -7,13 +7,13 @@ use std::time::Duration;
 use ordu::config::Transport;
 use ordu::{Address, Blob, NodeId, Secret};
 use ordu_core::crdt::{Delta, DeltaLimits, Journal, Write};
-use ordu_core::placement::Requirement;
-use ordu_core::resolution::Origin;
-use ordu_core::transport::TransportEvent;
-use ordu_core::wire::message::{
+use ordu_core::internal::message::{
     Digest, DigestRow, Envelope, Excluded, Heartbeat, HeartbeatRow, Hello, Link, Message, Probe,
     Welcome,
 };
+use ordu_core::placement::Requirement;
+use ordu_core::resolution::Origin;
+use ordu_core::transport::TransportEvent;
 use ordu_core::wire::{decode_frame, encode, encode_frame};
 use ordu_core::{ChildId, ChildSpec, Incarnation, MemberId, Scope, Stamp};
 use ordu_transport_tcp::{Config, Tcp, TokioNet};

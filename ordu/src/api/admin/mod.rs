@@ -6,13 +6,13 @@ pub(crate) mod tools;
 
 use std::collections::BTreeSet;
 
-pub use ordu_core::entity::Pending;
 pub use ordu_core::transport::RejectionKind;
 use ordu_core::{
     Address, CausalToken, Command, Input, LinkView, Name, NameError, NodeId, Replicas,
     RequestError, VoterChange, WriteError,
 };
 pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, VoterSet};
+pub use ordu_shards::Pending;
 use ordu_transport_tcp::Credentials;
 
 pub use crate::api::admin::drain::DrainError;

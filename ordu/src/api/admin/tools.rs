@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::{Blob, CallError, Conflict, Map, Mode, NodeId, ProcessId};
+use ordu_core::internal::Map;
+use ordu_core::{Blob, CallError, Conflict, Mode, NodeId, ProcessId};
 use serde::Serialize;
 
 use crate::api::admin::Admin;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
+use ordu_core::internal::routing::group_by_node;
 use ordu_core::messages::Payload;
-use ordu_core::messages::routing::group_by_node;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
     Blob, CallFailure, CausalToken, Command, MemberId, Name, NameError, ProcessId, Published,

@@ -10,8 +10,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::stream::{BoxStream, Stream, StreamExt, unfold};
+use ordu_core::Time;
+use ordu_core::internal::Map;
 use ordu_core::limits::MEMBERS_MAX;
-use ordu_core::{Map, Time};
 use tokio::select;
 use tokio::sync::watch;
 

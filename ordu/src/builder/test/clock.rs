@@ -4,8 +4,9 @@
 
 use std::sync::Mutex;
 
+use ordu_core::internal::Random;
 use ordu_core::transport::{BoxFuture, Runtime};
-use ordu_core::{Random, Time, WallTime};
+use ordu_core::{Time, WallTime};
 use tokio::time::{Instant, sleep};
 
 use crate::util::locks::lock;

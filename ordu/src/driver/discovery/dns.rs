@@ -8,7 +8,8 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use ordu_core::{Address, Set};
+use ordu_core::Address;
+use ordu_core::internal::Set;
 use tokio::runtime::Handle;
 
 use crate::driver::discovery::{DiscoverError, Discovery};

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::select;
-use ordu_core::{Address, Input, Random, Time};
+use ordu_core::internal::Random;
+use ordu_core::{Address, Input, Time};
 use tokio::sync::Mutex;
 
 use crate::engine::mail::Mail;

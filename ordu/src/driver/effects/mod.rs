@@ -4,11 +4,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu_core::internal::{Map, Set};
 use ordu_core::transport::SendError;
 use ordu_core::wire::encode_frame;
 use ordu_core::{
-    Blob, ChildId, Envelope, Event, ExitReason, Input, Map, MemberId, NodeId, Output, ProcessEvent,
-    ProcessId, Reply, Set, Start, StateLoss, StopReason, Time, ViewChange,
+    Blob, ChildId, Envelope, Event, ExitReason, Input, MemberId, NodeId, Output, ProcessEvent,
+    ProcessId, Reply, Start, StateLoss, StopReason, Time, ViewChange,
 };
 use tokio::sync::oneshot;
 use tracing::Span;

@@ -2,7 +2,7 @@
 
 use std::iter::zip;
 
-use ordu_core::{Map, Set};
+use ordu_core::internal::{Map, Set};
 
 use crate::encoding::parts::{Parts, name_of, split};
 use crate::encoding::unknown::Extras;

@@ -8,7 +8,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ordu_core::{Map, Set};
+use ordu_core::internal::{Map, Set};
 
 use crate::encoding::parts::{NIL, Parts, hash, split, version_of};
 

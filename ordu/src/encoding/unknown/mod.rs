@@ -11,7 +11,7 @@ mod search;
 
 use std::mem;
 
-use ordu_core::{Map, Set};
+use ordu_core::internal::{Map, Set};
 
 use crate::encoding::parts::{Parts, name_of, split};
 use crate::encoding::unknown::change::Followed;

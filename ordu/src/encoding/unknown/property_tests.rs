@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::unknown::Unknown;

@@ -1,6 +1,6 @@
 //! Finds the unknown fields of a stored state.
 
-use ordu_core::{Map, Set};
+use ordu_core::internal::{Map, Set};
 
 use crate::encoding::parts::{MILD_PROBE, PROBE, Parts, digest, hash, name_of, split, version_of};
 use crate::encoding::unknown::Extras;

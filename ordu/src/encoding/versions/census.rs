@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use ordu_core::Map;
+use ordu_core::internal::Map;
 
 thread_local! {
     static COUNTS: RefCell<Option<Census>> = const { RefCell::new(None) };

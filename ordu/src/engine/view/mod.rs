@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, RwLock, RwLockReadGuard};
 
-use ordu_core::messages::routing::group_on;
+use ordu_core::internal::Map;
+use ordu_core::internal::routing::group_on;
 use ordu_core::{
-    Blob, ChildId, ChildView, DeletionReason, Holder, Map, MemberId, MemberStatus, MemberView,
-    Name, NodeId, ProcessId, Scope, ViewChange,
+    Blob, ChildId, ChildView, DeletionReason, Holder, MemberId, MemberStatus, MemberView, Name,
+    NodeId, ProcessId, Scope, ViewChange,
 };
 use papaya::{Equivalent, HashMap};
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use ordu_core::{Blob, Holder, Map, MemberId, Name, ProcessId};
+use ordu_core::internal::Map;
+use ordu_core::{Blob, Holder, MemberId, Name, ProcessId};
 
 use crate::engine::view::children::Children;
 

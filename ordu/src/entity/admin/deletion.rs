@@ -1,6 +1,7 @@
 //! Removes the rows of a kind whose code is gone. No shard runs for them, so it owns the shards.
 
-use ordu_core::{Map, RequestError};
+use ordu_core::RequestError;
+use ordu_core::internal::Map;
 
 use crate::entity::admin::error::EntityAdminError;
 use crate::entity::admin::{EntityAdmin, Result};

@@ -2,8 +2,9 @@
 
 use std::{fmt, mem};
 
-use ordu_core::entity::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, Generation, TimerView};
-use ordu_core::{Blob, Name, Set, Sort as _};
+use ordu_core::internal::{Set, Sort as _};
+use ordu_core::{Blob, Name};
+use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, Generation, TimerView};
 
 use crate::collections::entry_number;
 use crate::collections::stored::{StoredCollection, collections_in};

@@ -13,8 +13,8 @@ mod versions;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::entity::Action;
 use ordu_core::{Blob, Name, NameError};
+use ordu_shards::Action;
 
 use crate::call::entity::{self, Query};
 use crate::call::fence::check_write;

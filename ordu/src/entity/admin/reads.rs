@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 
-use ordu_core::entity::{Pending, Rows, WaitingMessage};
-use ordu_core::{Blob, Map, Name, NameError, Sort as _};
+use ordu_core::internal::{Map, Sort as _};
+use ordu_core::{Blob, Name, NameError};
+use ordu_shards::{Pending, Rows, WaitingMessage};
 
 use crate::collections::entry_number;
 use crate::collections::stored::StoredCollection;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ordu_core::entity::{
-    EntityRecord, Generation, JobId, JobView, PackedState, Rows, TimerView, WaitingMessage,
-};
-use ordu_core::{Blob, Name, Sort as _, WallTime, wire};
+use ordu_core::internal::Sort as _;
+use ordu_core::wire::PackedState;
+use ordu_core::{Blob, Name, WallTime, wire};
+use ordu_shards::{EntityRecord, Generation, JobId, JobView, Rows, TimerView, WaitingMessage};
 
 use crate::collections::stored::{StoredCollection, collections_in};
 use crate::encoding::message::parts_of;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use ordu_core::entity::Action;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{CallError, Name};
+use ordu_shards::Action;
 
 use crate::call::entity::{self, Query};
 use crate::call::shard::KeysQuery;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::Name;
-use ordu_core::entity::{AttemptId, EntityId, Input, JobReport, JobRun, JobVerdict};
+use ordu_shards::{AttemptId, EntityId, Input, JobReport, JobRun, JobVerdict};
 use tokio::select;
 use tokio::sync::{Notify, SetOnce};
 

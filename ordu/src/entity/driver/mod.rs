@@ -12,12 +12,13 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ordu_core::entity::store::{Attempt, Key, Shard};
-use ordu_core::entity::{
+use ordu_core::internal::{Map, Set};
+use ordu_core::{Name, Time};
+use ordu_shards::store::{Attempt, Key, Shard};
+use ordu_shards::{
     AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Presence, Receiver,
     Report, Response, ShardId, Shards, TurnId,
 };
-use ordu_core::{Map, Name, Set, Time};
 use tokio::select;
 use tokio::sync::{Notify, Semaphore, SetOnce};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ordu_core::WallTime;
-use ordu_core::entity::{JobOrder, Outcome, Turn, Work};
+use ordu_shards::{JobOrder, Outcome, Turn, Work};
 
 use crate::entity::turn::NodeShell;
 use crate::telemetry::observer::{Fact, Watch};

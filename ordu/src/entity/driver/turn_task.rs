@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use ordu_core::entity::store::Selection;
-use ordu_core::entity::{
-    EventKind, Finished, Input, Outcome, Output, Reply, Rows, Turn, TurnId, Work,
-};
+use ordu_core::Time;
+use ordu_core::internal::Map;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Map, Time};
+use ordu_shards::store::Selection;
+use ordu_shards::{EventKind, Finished, Input, Outcome, Output, Reply, Rows, Turn, TurnId, Work};
 use tokio::select;
 use tokio::sync::SetOnce;
 

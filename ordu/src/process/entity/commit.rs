@@ -1,7 +1,7 @@
 //! Encodes what a turn leaves behind, and checks that each unknown field is still with its value.
 
-use ordu_core::entity::RowChanges;
 use ordu_core::{Blob, DiscardCause};
+use ordu_shards::RowChanges;
 
 use crate::collections::turn_rows::{Purpose, TurnRows};
 use crate::encoding::unknown::footprint::Footprint;

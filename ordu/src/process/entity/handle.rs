@@ -4,8 +4,8 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use ordu_core::entity::Action;
 use ordu_core::{CallError, Name, NameError};
+use ordu_shards::Action;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use crate::call::entity::{self, Query};

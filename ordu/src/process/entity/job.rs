@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future;
-use ordu_core::entity::{JobId, JobRun};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Name, NameError};
+use ordu_shards::{JobId, JobRun};
 use tokio::sync::SetOnce;
 
 use crate::call::fence::JobFence;

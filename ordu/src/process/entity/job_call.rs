@@ -6,9 +6,8 @@ use std::iter::successors;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use ordu_core::Backoff;
-use ordu_core::entity::{JobEnd, JobId, JobPolicy, StoredCall, UnfinishedJob};
-use ordu_core::{Blob, Name, NameError, WallTime};
+use ordu_core::{Backoff, Blob, Name, NameError, WallTime};
+use ordu_shards::{JobEnd, JobId, JobPolicy, StoredCall, UnfinishedJob};
 use serde::{Deserialize, Serialize};
 
 use crate::collections::value::note_sent;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use ordu_core::entity::StoredCall;
 use ordu_core::{Blob, Name, NameError, RequestError};
+use ordu_shards::StoredCall;
 use serde::{Deserialize, Serialize};
 
 use crate::collections::value::note_sent;

@@ -1,15 +1,15 @@
 //! The context that an entity runs in.
 
-use std::fmt;
 use std::marker::PhantomData;
-use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{fmt, mem};
 
-use ordu_core::entity::{JobOrder, Message, PACKED_BYTES_MAX, Timers};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
+use ordu_core::wire::PACKED_BYTES_MAX;
 use ordu_core::{Blob, Name, NameError, Time, WallTime};
+use ordu_shards::{JobOrder, Message, Timers};
 
 use crate::call::entity_call::EntityCall;
 use crate::encoding::unknown::Unknown;

@@ -1,8 +1,7 @@
 //! What `ensure` does if its child already exists with other arguments.
 
-use ordu_core::{
-    CausalToken, ChildId, ChildSpec, Command, StartChildError, Time, WriteError, hash64,
-};
+use ordu_core::internal::hash64;
+use ordu_core::{CausalToken, ChildId, ChildSpec, Command, StartChildError, Time, WriteError};
 
 use crate::encoding::parts::is_same_value;
 use crate::process::supervisor::Supervisor;

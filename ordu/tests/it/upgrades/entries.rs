@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ordu::admin::{EntityAdminError, VersionReport};
 use ordu::{DiscardCause, Log, Map, Upgrade, Versioned};
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use serde::{Deserialize, Serialize};
 
 use crate::upgrades::pages::{Deploys, cause};

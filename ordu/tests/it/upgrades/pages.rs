@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ordu::admin::EntityAdminError;
 use ordu::store::MemoryStore;
 use ordu::{CallError, DiscardCause, Entity, Node, Upgrade};
-use ordu_core::entity::ENTITY_BYTES_MAX;
+use ordu_shards::ENTITY_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{Network, cluster, pass};

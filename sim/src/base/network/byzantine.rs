@@ -7,11 +7,11 @@
 //! them.
 
 use ordu_core::crdt::{Delta, DeltaEntry, Written};
-use ordu_core::ring::Ring;
-use ordu_core::wire::ProtocolRange;
-use ordu_core::wire::message::{
+use ordu_core::internal::message::{
     Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message,
 };
+use ordu_core::ring::Ring;
+use ordu_core::wire::ProtocolRange;
 use ordu_core::{Blob, MemberId, Node, SharedSettings, Time, WallTime};
 use serde::{Deserialize, Serialize};
 

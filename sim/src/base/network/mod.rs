@@ -7,7 +7,7 @@ pub(crate) mod topology;
 
 use std::time::Duration;
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use serde::{Deserialize, Serialize};
 
 #[cfg(any(feature = "madsim", feature = "world"))]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::base::host::Host;

@@ -68,8 +68,7 @@ fn replay_dump(args: &Args, path: &Path, dump: &Dump) -> Outcome {
     let reason = format!("{:?}", dump.reason);
     let hash = dump.state_hash.map_or("none because of a panic".to_owned(), hex);
     let outcome = if panicked { "panicked".to_owned() } else { verdict_name(class) };
-    let events =
-        Vec::from_iter(dump.entity_events.iter().map(|event| format!("{} {event}", event.at)));
+    let events = Vec::from_iter(dump.notes.iter().map(|(at, note)| format!("{at} {note}")));
     let mut text = String::from_iter(events.iter().map(|line| format!("{line}\n")));
     text += &format!("{inputs} inputs of {node}, dumped on {reason}, state {hash}: {outcome}");
     let json = json!({

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::crdt::Version;
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{ChildId, Command, Input, MemberId, MemberStatus, Output, Reply, ViewChange};
 
 use crate::base::host::Host;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::wire::message::{Message, Operation};
+use ordu_core::internal::message::{Message, Operation};
 use ordu_core::{ChildId, Command, Input, Output, ProcessEvent, StartReason, Time};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ordu_core::internal::hash64;
+use ordu_core::internal::message::{ChunkId, Message, StateChunk, StateId};
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
-use ordu_core::wire::message::{ChunkId, Message, StateChunk, StateId};
 use ordu_core::{
     ChildId, Command, Event, Generation, Input, MemberStatus, NodeId, Output, ProcessEvent, Reply,
-    Scope, Start, StateLoss, StopReason, Time, hash64,
+    Scope, Start, StateLoss, StopReason, Time,
 };
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};

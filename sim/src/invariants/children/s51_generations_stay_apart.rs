@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordu_core::internal::hash64;
 use ordu_core::{
     ChildId, Command, Event, Generation, Input, Output, ProcessEvent, ProcessId, Restart, Scope,
-    Start, StopReason, ViewChange, hash64,
+    Start, StopReason, ViewChange,
 };
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::slice;
 
+use ordu_core::internal::Tables;
 use ordu_core::quorum::Quorum;
-use ordu_core::{ChildId, MemberId, MemberStatus, Node, ProcessId, Tables};
+use ordu_core::{ChildId, MemberId, MemberStatus, Node, ProcessId};
 
 use crate::base::host::Host;
 use crate::base::shorthands::scope;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{Input, MemberId};
 
 use crate::invariants::{CheckResult, HostIncarnation, Invariant, NodeContext};

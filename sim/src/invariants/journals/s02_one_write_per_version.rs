@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use ordu_core::crdt::Written;
-use ordu_core::wire::message::Message;
-use ordu_core::{MemberKey, Output, hash64_seeded};
+use ordu_core::internal::hash64_seeded;
+use ordu_core::internal::message::Message;
+use ordu_core::{MemberKey, Output};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext};
 

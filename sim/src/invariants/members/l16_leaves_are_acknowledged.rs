@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordu_core::crdt::Version;
-use ordu_core::wire::message::{Ack, Message};
+use ordu_core::internal::message::{Ack, Message};
 use ordu_core::{Incarnation, Input, LeaveError, MemberId, NodeId, Output, Reply};
 
 use crate::base::host::Host;

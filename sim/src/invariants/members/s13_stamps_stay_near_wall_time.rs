@@ -1,6 +1,7 @@
 //! S13. The stamps of a node only grow, and stay near its own wall clock.
 
-use ordu_core::{HybridClock, Input, Stamp, WallTime};
+use ordu_core::internal::HybridClock;
+use ordu_core::{Input, Stamp, WallTime};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 

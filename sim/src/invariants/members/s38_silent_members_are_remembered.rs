@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{
     Event, Incarnation, Input, MemberId, MemberStatus, NodeId, Output, Time, ViewChange,
 };

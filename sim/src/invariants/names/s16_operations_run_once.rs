@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use ordu_core::wire::message::{Forward, Message, Operation};
-use ordu_core::{Input, Name, Output, Scope, ViewChange, hash64};
+use ordu_core::internal::hash64;
+use ordu_core::internal::message::{Forward, Message, Operation};
+use ordu_core::{Input, Name, Output, Scope, ViewChange};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{NodeId, Output, Time, wire};
 
 use crate::base::host::Host;

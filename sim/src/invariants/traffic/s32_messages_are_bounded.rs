@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu_core::wire::message::Message;
+use ordu_core::internal::message::Message;
 use ordu_core::{Input, Output};
 
 use crate::base::host::Host;

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ordu_core::{Blob, Name, Sort as _};
+use ordu_core::internal::Sort as _;
+use ordu_core::{Blob, Name};
 
 use crate::kit::history::{History, MergeRecord, TurnRecord, is_same_state, line, show_state};
 use crate::kit::oracle::replica::Replica;

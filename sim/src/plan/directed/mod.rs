@@ -11,7 +11,7 @@ mod members;
 mod script;
 
 #[cfg(feature = "world")]
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use serde::{Deserialize, Serialize};
 
 use crate::base::catalog::catalog;

@@ -1,6 +1,7 @@
 //! Collects the setup and the steps of a directed schedule.
 
-use ordu_core::{Random, Replicas, Restart};
+use ordu_core::internal::Random;
+use ordu_core::{Replicas, Restart};
 
 use crate::base::host::Host;
 use crate::base::network::Network;

@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{env, fs, iter, process, thread};
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use ordu_launcher::{NodeProcess, Signal};
 use ordu_store_postgres::TestServer;
 use serde::de::DeserializeOwned;

@@ -7,7 +7,7 @@
 
 use std::fmt::Debug;
 
-use ordu_core::Random;
+use ordu_core::internal::Random;
 use proptest::prelude::{Strategy, any};
 use proptest::strategy::{NewTree, ValueTree};
 use proptest::test_runner::TestRunner;

@@ -11,9 +11,9 @@ use std::future::pending;
 use std::sync::Mutex;
 
 use futures_util::FutureExt as _;
-use ordu_core::CallFailure;
+use ordu_core::internal::message::Message::Join;
 use ordu_core::transport::Lane;
-use ordu_core::wire::{self, message::Message::Join};
+use ordu_core::{CallFailure, wire};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -1,0 +1,30 @@
+//! Items for Ordu's own crates, which pin the exact version of this one. They are not a part of
+//! the public API, and can change in any release.
+
+pub use crate::api::Tuning;
+pub use crate::codec::{decode_first_text, decode_prefix, decode_state, encode_onto};
+pub use crate::messages::bundle::Bundle;
+pub use crate::messages::deadlines::Deadlines;
+pub use crate::messages::frame::CallKey;
+pub use crate::messages::peer::{Arrival, Peer, RemoteCall};
+pub use crate::node::Tables;
+#[cfg(feature = "network")]
+pub use crate::testing::{hosts, network};
+pub use crate::types::time::millis;
+pub use crate::types::{HybridClock, Map, Random, Set, Sort, hash64, hash64_seeded, hash128};
+pub use crate::wire::packed_state::counted_bytes;
+
+/// The control messages between nodes.
+pub mod message {
+    pub use crate::wire::message::*;
+}
+
+/// Sessions through other members.
+pub mod relay {
+    pub use crate::relay::{Relay, RelayCommand, RelayEvent, Transmit};
+}
+
+/// The rules by which a message finds its process.
+pub mod routing {
+    pub use crate::messages::routing::*;
+}

@@ -1,0 +1,81 @@
+//! The envelope of a state, as a store keeps it and as a process passes it on.
+
+use alloc::borrow::ToOwned;
+use alloc::string::{String, ToString};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use crate::codec::{decode_prefix, decode_state, encode};
+use crate::types::Blob;
+
+/// The first byte of a packed state.
+const FORMAT: u8 = 1;
+
+/// The limit for the state of an entity in both its versions.
+pub const PACKED_BYTES_MAX: usize = 4 << 20;
+
+/// A state with its kind, in each version that can read it. Only the shell reads the encodings.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct PackedState {
+    /// The version that has written the state comes first.
+    encodings: Vec<(u32, Blob)>,
+    kind: String,
+}
+
+impl PackedState {
+    /// Returns the state that this `version` of `kind` has encoded.
+    pub fn new(kind: &str, version: u32, encoded: Blob) -> Self {
+        Self { encodings: vec![(version, encoded)], kind: kind.to_owned() }
+    }
+
+    /// Reads the result of [`encode`](Self::encode).
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the bytes are damaged, or have the format of a later version.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let rest =
+            bytes.strip_prefix(&[FORMAT]).ok_or("the state has an unknown format; upgrade Ordu")?;
+        let (encodings, kind): (Vec<_>, _) =
+            decode_state(rest).map_err(|error| error.to_string())?;
+        if encodings.is_empty() {
+            return Err("the state has no version".to_owned());
+        }
+        Ok(Self { encodings, kind })
+    }
+
+    /// Adds the same state in the `previous` version, unless the result would exceed `bytes_max`.
+    pub fn encode(mut self, previous: Option<Blob>, bytes_max: usize) -> Blob {
+        let version = self.own().0.saturating_sub(1);
+        self.encodings.extend(previous.map(|bytes| (version, bytes)));
+        let packed = encode(&(FORMAT, &self.encodings, &self.kind));
+        if bytes_max < packed.len() {
+            return encode(&(FORMAT, &self.encodings[..1], &self.kind)).into();
+        }
+        packed.into()
+    }
+
+    /// Returns the name of the kind.
+    pub fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// Returns the version that has written the state, and its encoding.
+    pub fn own(&self) -> &(u32, Blob) {
+        &self.encodings[0]
+    }
+
+    /// Returns all versions with their encodings, from the highest.
+    pub fn encodings(&self) -> &[(u32, Blob)] {
+        &self.encodings
+    }
+}
+
+/// Returns what `state` counts against the limit of an entity: only the encoding in its own version
+/// if it has two, and otherwise all its bytes. Reads only the header.
+pub fn counted_bytes(state: &[u8]) -> usize {
+    match decode_prefix::<(u8, usize, u32, usize)>(state) {
+        Ok((FORMAT, 2, _, own)) if own < state.len() && state.len() <= PACKED_BYTES_MAX => own,
+        Ok(_) | Err(_) => state.len(),
+    }
+}

@@ -1,0 +1,239 @@
+//! Runs a durable counter without an async runtime: `cargo run -p ordu-core --example entity`.
+//!
+//! Two nodes believe that they own the same shard. The store fences one after the other, and each
+//! call still counts once. A real shell would run turns and operations on other threads.
+
+#![allow(clippy::print_stdout, reason = "an example prints")]
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use ordu_core::{Blob, CallError, Name, Time};
+use ordu_shards::store::{
+    Answer, Commit, CommitId, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId,
+    Selection, Shard,
+};
+use ordu_shards::{
+    Action, Arrival, CallIds, Change, Config, Correction, Finished, Input, KindConfig, Next, Now,
+    Outcome, Output, Reply, Request, Response, Retries, RowChanges, ShardId, Shards, Shell, Turn,
+    Work,
+};
+
+const KIND: &str = "counter";
+const STORE_ID: u64 = 1;
+const SHARD: ShardId = ShardId(1);
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mut store = Store::default();
+    let mut nodes = [Node::new(1), Node::new(2)];
+    let visits = Name::new("visits")?;
+    for (index, expected) in [(0, 1), (1, 2), (0, 3)] {
+        let node = &mut nodes[index];
+        let count = node.add(&mut store, &visits, 1)?;
+        println!("node {} answers {count}\n", node.number);
+        assert_eq!(count, expected);
+    }
+    Ok(())
+}
+
+/// The value of an entity is its count. This shell has one caller, and its turns send nothing.
+struct Counters;
+
+impl Shell for Counters {
+    type Caller = ();
+    type Context = ();
+    type Value = u64;
+    type Effect = ();
+}
+
+/// The code of the entity. A message is a number to add.
+fn run(turn: Turn<Counters>) -> Input<Counters> {
+    let mut count = turn.value.unwrap_or_else(|| turn.state.as_ref().map_or(0, decode));
+    let mut change = Change::None;
+    if let Work::Call { message, .. } = &turn.work {
+        count += decode(message);
+        change = Change::State(encode(count));
+    }
+    let reply = Reply::Now(encode(count));
+    let rows = RowChanges::default();
+    let finished = Finished {
+        change,
+        rows,
+        timers: turn.timers,
+        messages: vec![],
+        jobs: vec![],
+        reply,
+        effects: vec![],
+        sleeps: false,
+    };
+    Input::TurnEnded { turn: turn.id, value: Some(count), outcome: Outcome::Finished(finished) }
+}
+
+fn encode(number: u64) -> Blob {
+    number.to_le_bytes().into()
+}
+
+fn decode(bytes: &Blob) -> u64 {
+    u64::from_le_bytes(bytes.as_bytes().try_into().expect("only `encode` makes these bytes"))
+}
+
+struct Node {
+    number: u64,
+    started: Instant,
+    shards: Shards<Counters>,
+    call_ids: CallIds,
+}
+
+fn clocks(started: Instant) -> Now {
+    Now::new(started.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default())
+}
+
+impl Node {
+    fn new(number: u64) -> Self {
+        let mut kind = KindConfig::new(KIND, encode(0));
+        kind.methods.push("add".into());
+        let mut config = Config::new(vec![kind]);
+        config.reports_steps = true;
+        let started = Instant::now();
+        let mut shards = Shards::new(config, number, clocks(started));
+        let shard = Shard::new(KIND, 0, 1);
+        shards.handle(clocks(started), Input::Own { id: SHARD, shard, store_id: STORE_ID });
+        Self { number, started, shards, call_ids: CallIds::default() }
+    }
+
+    /// The caller's side: repeats one request until it has an outcome.
+    fn add(&mut self, store: &mut Store, name: &Name, more: u64) -> Result<u64, CallError> {
+        let began = clocks(self.started);
+        let deadline = began.time() + TIMEOUT;
+        let key = Key::new(name.as_bytes());
+        let mut id = self.call_ids.open(self.number, &key, began.wall(), 0);
+        let mut retries =
+            Retries::new(KIND.into(), name.clone(), began.time(), deadline, id.number);
+        let result = loop {
+            let action = Action::Call { message: encode(more), idempotency_key: None };
+            let store_id = Some(STORE_ID);
+            let request = Request {
+                store_id,
+                key: name.clone(),
+                id,
+                action,
+                attempt: None,
+                seen: CommitId::default(),
+            };
+            let response = self.serve(store, request, deadline);
+            match retries.handle(self.now(), Ok(response)) {
+                Next::Reply(reply) => break Ok(decode(&reply)),
+                Next::Fail(error) => break Err(error),
+                Next::Exists(_) => unreachable!("the request has not asked that"),
+                Next::Repeat { correction: Some(Correction::Renumber(min)), .. } => {
+                    self.call_ids.close(&key, id);
+                    id = self.call_ids.open(self.number, &key, began.wall(), min);
+                }
+                Next::Repeat { at, .. } => sleep(at.since(self.now())),
+            }
+        };
+        self.call_ids.close(&key, id);
+        result
+    }
+
+    /// The shard's side: drives the machine until it responds.
+    fn serve(&mut self, store: &mut Store, request: Request, deadline: Time) -> Response {
+        let arrival =
+            Arrival { request, method: 0, at: self.now(), deadline, caller: (), context: () };
+        self.handle(Input::Request(SHARD, arrival));
+        loop {
+            match self.shards.poll_output() {
+                Some(Output::Respond((), response)) => return response,
+                Some(Output::Run(turn)) => self.handle(run(*turn)),
+                Some(Output::Store(attempt)) => {
+                    let result = Ok(store.run(attempt.operation));
+                    self.handle(Input::Stored { attempt: attempt.id, result });
+                }
+                Some(Output::Event(event)) => println!("node {}: {event}", self.number),
+                // The other outputs matter to turns that send, call, or take time.
+                Some(_) => (),
+                None if self.shards.needs_flush() => self.handle(Input::Flush),
+                None => {
+                    sleep(self.shards.poll_timeout().since(self.now()));
+                    self.handle(Input::Tick);
+                }
+            }
+        }
+    }
+
+    fn handle(&mut self, input: Input<Counters>) {
+        self.shards.handle(clocks(self.started), input);
+    }
+
+    fn now(&self) -> Time {
+        clocks(self.started).time()
+    }
+}
+
+/// A store for one shard, in memory.
+#[derive(Default)]
+struct Store {
+    fence: Fence,
+    rows: BTreeMap<RowId, Row>,
+}
+
+impl Store {
+    fn run(&mut self, operation: Operation) -> Answer {
+        match operation {
+            Operation::Open(_, step) => Answer::Open(vec![self.fence.open(step)]),
+            Operation::Read(reads) => {
+                Answer::Read(reads.iter().map(|read| self.read(read)).collect())
+            }
+            Operation::Commit(commits) => {
+                Answer::Commit(commits.into_iter().map(|commit| self.commit(commit)).collect())
+            }
+            Operation::Due(queries) => {
+                Answer::Due(queries.iter().map(|query| self.due(query)).collect())
+            }
+        }
+    }
+
+    fn read(&self, Read { key, rows: selection, .. }: &Read) -> Page {
+        let is_selected = |row: &Blob| match selection {
+            Selection::One(wanted) => row == wanted,
+            Selection::Range { range, .. } => range.contains(row),
+        };
+        let rows = self.rows.iter().filter(|(id, _)| id.key == *key && is_selected(&id.row));
+        let mut rows = Vec::from_iter(rows.map(|(id, row)| (id.row.clone(), row.bytes.clone())));
+        if matches!(selection, Selection::Range { is_reversed: true, .. }) {
+            rows.reverse();
+        }
+        Page { epoch: self.fence.epoch(), last: self.fence.last(), rows: selection.take_page(rows) }
+    }
+
+    fn commit(&mut self, commit: Commit) -> bool {
+        let is_accepted = self.fence.accepts(&commit);
+        if self.fence.advance(&commit) {
+            for (id, row) in commit.writes {
+                match row {
+                    Some(row) => self.rows.insert(id, row),
+                    None => self.rows.remove(&id),
+                };
+            }
+        }
+        is_accepted
+    }
+
+    fn due(&self, query: &DueQuery) -> Vec<DueRow> {
+        let due_row = |(id, row): (&RowId, &Row)| {
+            Some(DueRow { due: row.due?, key: id.key.clone(), row: id.row.clone() })
+        };
+        let mut page = Vec::from_iter(self.rows.iter().filter_map(due_row));
+        page.retain(|row| row.due < query.until && query.after.as_ref() < Some(row));
+        page.sort();
+        page.truncate(query.limit);
+        page
+    }
+}
+
+#[test]
+fn each_call_counts_once() {
+    main().unwrap();
+}

@@ -1,0 +1,210 @@
+//! The caller's half of the protocol: it numbers calls, and repeats them under their numbers.
+
+use alloc::borrow::Cow;
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::time::Duration;
+
+use ordu_core::internal::routing::Resend;
+use ordu_core::internal::{Random, Set, millis};
+use ordu_core::{Blob, CallError, CallFailure, DiscardCause, Name, Time, WallTime};
+
+use crate::calls::protocol::{CallId, Response};
+use crate::store::Key;
+
+/// The range of the longest pause before a call tries a full mailbox again.
+const FULL_PAUSE_MIN: Duration = Duration::from_millis(100);
+const FULL_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Numbers the calls of one node, and knows which of them are still open.
+#[derive(Debug, Default)]
+pub struct CallIds {
+    last: u64,
+    /// The hash of the key, and the number.
+    open: Set<(u32, u64)>,
+}
+
+impl CallIds {
+    /// Opens a call to `key` with a number of at least `min`. `origin` must differ between all
+    /// nodes, and between the runs of one node. Numbers follow the `wall` clock only to stay above
+    /// most low watermarks.
+    pub fn open(&mut self, origin: u64, key: &Key, wall: WallTime, min: u64) -> CallId {
+        // No correct shard reports a higher watermark, and the rest of the range cannot run out.
+        let min = min.min(u64::MAX / 2);
+        let number = self.last.saturating_add(1).max(wall.as_millis() << 12).max(min);
+        self.last = number;
+        self.open.insert((key.hash(), number));
+        let (_, oldest) = self.open.range((key.hash(), 0)..).next().expect("this call is open");
+        CallId { origin, number, oldest: *oldest }
+    }
+
+    /// Records that the node never repeats the call, so that its entity can forget the reply.
+    pub fn close(&mut self, key: &Key, id: CallId) {
+        self.open.remove(&(key.hash(), id.number));
+    }
+}
+
+/// Decides whether a call to an entity is repeated, and with which error it ends.
+///
+/// An error [is safe to retry](CallError::is_safe_to_retry) only if no attempt can take effect.
+#[derive(Debug)]
+pub struct Retries {
+    kind: Cow<'static, str>,
+    key: Name,
+    began: Time,
+    deadline: Time,
+    /// Until when an overloaded entity is tried again.
+    overload_deadline: Time,
+    random: Random,
+    /// Whether an attempt may have taken effect.
+    is_in_doubt: bool,
+    /// What the shard has said about its store.
+    store_trouble: Option<String>,
+}
+
+/// What follows an attempt.
+#[derive(Debug, Eq, PartialEq)]
+pub enum Next {
+    /// The call has succeeded with this [reply](Response::Reply).
+    Reply(Blob),
+    /// The call has succeeded with this [answer](Response::Exists).
+    Exists(bool),
+    /// The call has failed.
+    Fail(CallError),
+    /// Find the owner of the shard again, and send it the request.
+    Repeat {
+        /// When to do that.
+        at: Time,
+        /// What to change first. Without it, the request must stay the same.
+        correction: Option<Correction>,
+    },
+}
+
+/// What a shard has found wrong with a request.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Correction {
+    /// Close the id of the call, and open one with at least this number.
+    Renumber(u64),
+    /// The kind has so many shards.
+    Shards(u32),
+    /// The shard belongs to the store with this id. A caller that knows another store must give up.
+    Store(u64),
+}
+
+impl Retries {
+    /// Begins a call to the entity `key` of `kind`. `seed` spreads the pauses of concurrent calls.
+    pub fn new(kind: Cow<'static, str>, key: Name, began: Time, deadline: Time, seed: u64) -> Self {
+        let random = Random::new(seed);
+        Self {
+            kind,
+            key,
+            began,
+            deadline,
+            overload_deadline: began + deadline.since(began) / 2,
+            random,
+            is_in_doubt: false,
+            store_trouble: None,
+        }
+    }
+
+    /// Takes the response to an attempt, or why the way to the shard has failed.
+    pub fn handle(&mut self, now: Time, attempt: Result<Response, CallError>) -> Next {
+        match attempt {
+            Ok(response) => self.handle_response(now, response),
+            Err(
+                CallError::NotFound | CallError::Failed { failure: CallFailure::NoProcess, .. },
+            ) => self.handle_response(now, Response::NotOwner),
+            Err(CallError::Failed { failure: CallFailure::Ended, .. }) => {
+                self.handle_response(now, Response::Interrupted)
+            }
+            Err(CallError::Failed { failure: CallFailure::Overloaded, .. }) => {
+                self.handle_response(now, Response::MailboxFull)
+            }
+            Err(error @ CallError::Unreachable { .. }) => self.repeat(now, None, error),
+            Err(error @ CallError::TimedOut { .. }) => self.give_up(error),
+            Err(error) => self.fail(error),
+        }
+    }
+
+    fn handle_response(&mut self, now: Time, response: Response) -> Next {
+        let in_doubt = |reason: &str| CallError::InDoubt { reason: reason.into() };
+        match response {
+            Response::Reply(reply) => Next::Reply(reply),
+            Response::Exists(exists) => Next::Exists(exists),
+            Response::Discarded(
+                cause @ (DiscardCause::Backlog { .. } | DiscardCause::CleanupBehind { .. }),
+            ) => self.wait_for_room(now, self.discarded(cause)),
+            Response::Discarded(cause) => self.fail(self.discarded(cause)),
+            Response::Refused(failure) => self.fail(self.refused(failure)),
+            Response::KeyReused => self.fail(CallError::IdempotencyKeyReused),
+            Response::Superseded => self.fail(CallError::JobSuperseded),
+            Response::WritesLost(shard) => self.fail(CallError::WritesLost { shard }),
+            Response::ReplyLost(reason) => self.fail(in_doubt(&reason)),
+            Response::TooLate | Response::MailboxFull => {
+                self.wait_for_room(now, self.refused(CallFailure::Overloaded))
+            }
+            // Under a new number, an attempt that has taken effect would do so again (rule 4).
+            Response::BelowWatermark(_) if self.is_in_doubt => {
+                self.fail(in_doubt("the entity has forgotten it"))
+            }
+            Response::BelowWatermark(min) => self.redirect(now, Some(Correction::Renumber(min))),
+            Response::WrongShard(count) => self.redirect(now, Some(Correction::Shards(count))),
+            Response::WrongStore(id) => self.redirect(now, Some(Correction::Store(id))),
+            Response::NotOwner => self.redirect(now, None),
+            Response::Interrupted => {
+                self.is_in_doubt = true;
+                self.repeat(now, None, in_doubt("its shard stopped before it replied"))
+            }
+            Response::StoreUnavailable(reason) => {
+                self.is_in_doubt = true;
+                self.store_trouble = Some(reason.clone());
+                self.repeat(now, None, CallError::StoreUnavailable { reason })
+            }
+        }
+    }
+
+    fn redirect(&self, now: Time, correction: Option<Correction>) -> Next {
+        self.repeat(now, correction, CallError::NoShard { kind: self.kind.to_string() })
+    }
+
+    /// Repeats soon, or gives up with `error` if no time is left.
+    fn repeat(&self, now: Time, correction: Option<Correction>, error: CallError) -> Next {
+        let at = Resend::next_attempt(self.began, now);
+        if at < self.deadline { Next::Repeat { at, correction } } else { self.give_up(error) }
+    }
+
+    /// A full mailbox can be a short burst. But in an overload, each attempt adds to the load. So
+    /// the pauses are random and grow fast, and the attempts end after half of the time.
+    fn wait_for_room(&mut self, now: Time, error: CallError) -> Next {
+        let waited = now.since(self.began);
+        let longest = waited.saturating_mul(4).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX);
+        let at = now + Duration::from_millis(self.random.below(millis(longest)));
+        if at < self.overload_deadline {
+            Next::Repeat { at, correction: None }
+        } else {
+            self.give_up(error)
+        }
+    }
+
+    /// Ends a call that has run out of time. If the store has taken that time, it is the cause.
+    fn give_up(&self, error: CallError) -> Next {
+        let store_trouble = self.store_trouble.clone();
+        self.fail(store_trouble.map_or(error, |reason| CallError::StoreUnavailable { reason }))
+    }
+
+    fn fail(&self, error: CallError) -> Next {
+        if self.is_in_doubt && error.is_safe_to_retry() {
+            let reason = format!("its repetition has failed: {error}");
+            return Next::Fail(CallError::InDoubt { reason });
+        }
+        Next::Fail(error)
+    }
+
+    fn discarded(&self, cause: DiscardCause) -> CallError {
+        CallError::Discarded { kind: self.kind.to_string(), key: self.key.clone(), cause }
+    }
+
+    fn refused(&self, failure: CallFailure) -> CallError {
+        CallError::Refused { kind: self.kind.to_string(), key: self.key.clone(), failure }
+    }
+}

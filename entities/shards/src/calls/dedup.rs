@@ -1,0 +1,167 @@
+//! The calls that an entity remembers, so that each takes effect once (rule 4).
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ordu_core::limits::PAYLOAD_BYTES_MAX;
+use ordu_core::{Blob, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::bounds::Bounds;
+use crate::calls::protocol::CallId;
+use crate::rows::Generation;
+
+/// For how long after its last call an entity remembers a calling node.
+const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
+
+/// The calls that have taken effect. To forget a call raises a low watermark, below which the
+/// entity refuses all calls. So the clock decides only how long a call can be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DedupTable {
+    /// Applies to the nodes that `origins` lacks.
+    low_watermark: u64,
+    /// The latest caller is last.
+    origins: Vec<CallsOfOrigin>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct CallsOfOrigin {
+    origin: u64,
+    expiry: WallTime,
+    low_watermark: u64,
+    /// Sorted by their numbers.
+    calls: Vec<HandledCall>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct HandledCall {
+    number: u64,
+    /// That of the entity when the call began.
+    generation: Generation,
+    reply: Option<Blob>,
+}
+
+/// What an entity knows about a call.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) enum Recall {
+    New,
+    /// Contains the reply, if the entity has kept it.
+    Handled(Option<Blob>),
+    BelowWatermark(u64),
+    KeyReused,
+}
+
+impl DedupTable {
+    pub(crate) fn new(low_watermark: u64) -> Self {
+        Self { low_watermark, origins: Vec::new() }
+    }
+
+    pub(crate) fn recall(&self, id: CallId) -> Recall {
+        let origin = self.origins.iter().find(|known| known.origin == id.origin);
+        let low_watermark = origin.map_or(self.low_watermark, |origin| origin.low_watermark);
+        let calls = origin.map_or(&[][..], |origin| &origin.calls);
+        match calls.binary_search_by_key(&id.number, |call| call.number) {
+            Ok(index) => Recall::Handled(calls[index].reply.clone()),
+            Err(_) if id.number < low_watermark => Recall::BelowWatermark(low_watermark),
+            Err(_) => Recall::New,
+        }
+    }
+
+    pub(crate) fn insert(
+        &mut self,
+        now: WallTime,
+        id: CallId,
+        generation: Generation,
+        reply: Option<Blob>,
+        bounds: &Bounds,
+    ) {
+        assert_eq!(self.recall(id), Recall::New, "rule 4: a call takes effect once");
+        let known = self.origins.extract_if(.., |known| known.origin == id.origin).next();
+        let mut origin = known.unwrap_or(CallsOfOrigin {
+            origin: id.origin,
+            expiry: now,
+            low_watermark: self.low_watermark,
+            calls: Vec::new(),
+        });
+        origin.insert(now, id, HandledCall { number: id.number, generation, reply }, bounds);
+        // Most entities have one caller, and a node can have a million of them in memory.
+        self.origins.reserve_exact(1);
+        self.origins.push(origin);
+        self.forget(now, bounds);
+    }
+
+    /// Returns whether remembering the call `id` would raise a low watermark above `running`.
+    pub(crate) fn would_pass(
+        &self,
+        now: WallTime,
+        id: CallId,
+        running: CallId,
+        bounds: &Bounds,
+    ) -> bool {
+        if self.recall(id) != Recall::New {
+            return false;
+        }
+        // A trial on a copy covers every reason to forget, and costs less than the write would.
+        let mut trial = self.clone();
+        trial.insert(now, id, Generation::default(), None, bounds);
+        trial.recall(running) != Recall::New
+    }
+
+    fn forget(&mut self, now: WallTime, bounds: &Bounds) {
+        while self.origins.first().is_some_and(|origin| origin.expiry <= now)
+            || bounds.dedup_origins < self.origins.len()
+        {
+            self.low_watermark = self.low_watermark.max(self.origins.remove(0).high_watermark());
+        }
+        keep_latest_replies(self.calls_mut().map(|call| &mut call.reply));
+    }
+
+    /// Drops the replies of the generations before `first_kept`.
+    pub(crate) fn forget_replies(&mut self, first_kept: Generation) {
+        for call in self.calls_mut().filter(|call| call.generation < first_kept) {
+            call.reply = None;
+        }
+    }
+
+    fn calls_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut HandledCall> {
+        self.origins.iter_mut().flat_map(|origin| &mut origin.calls)
+    }
+
+    /// Returns when the last call can be forgotten.
+    pub(crate) fn expiry(&self) -> Option<WallTime> {
+        self.origins.iter().map(|origin| origin.expiry).max()
+    }
+
+    /// Returns the low watermark that can replace the whole table.
+    pub(crate) fn high_watermark(&self) -> u64 {
+        self.origins.iter().map(CallsOfOrigin::high_watermark).fold(self.low_watermark, u64::max)
+    }
+}
+
+impl CallsOfOrigin {
+    fn insert(&mut self, now: WallTime, id: CallId, call: HandledCall, bounds: &Bounds) {
+        self.expiry = now.saturating_add(ORIGIN_WINDOW);
+        let index = self.calls.partition_point(|call| call.number < id.number);
+        self.calls.reserve_exact(1);
+        self.calls.insert(index, call);
+        let excess = self.calls.iter().rev().nth(bounds.dedup_calls);
+        let above_excess = excess.map_or(0, |call| call.number.saturating_add(1));
+        self.low_watermark = self.low_watermark.max(id.oldest).max(above_excess);
+        self.calls.retain(|call| self.low_watermark <= call.number);
+    }
+
+    fn high_watermark(&self) -> u64 {
+        self.calls.last().map_or(self.low_watermark, |call| call.number.saturating_add(1))
+    }
+}
+
+/// Drops all but the last replies that fit into one message together.
+fn keep_latest_replies<'a>(replies: impl DoubleEndedIterator<Item = &'a mut Option<Blob>>) {
+    let mut bytes = 0;
+    for reply in replies.rev() {
+        bytes += reply.as_ref().map_or(0, |reply| reply.len());
+        if PAYLOAD_BYTES_MAX < bytes {
+            *reply = None;
+        }
+    }
+}

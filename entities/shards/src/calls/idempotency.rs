@@ -1,0 +1,84 @@
+//! The idempotency keys of users. Each is a row, which commits with the turn of its call.
+
+use alloc::string::String;
+
+use ordu_core::internal::hash64;
+use ordu_core::{Blob, Name, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::calls::dedup::Recall;
+use crate::rows::{Generation, decode_row, encode_row, idempotency_row};
+use crate::store::Row;
+
+/// The key that a user has given to a call, and what that call is.
+#[derive(Clone, Debug)]
+pub(crate) struct IdempotencyKey {
+    row: Blob,
+    message_hash: u64,
+}
+
+/// The content of the row of a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct KeyedCall {
+    message_hash: u64,
+    /// By the clock of the shard.
+    expiry: WallTime,
+    /// That of the entity when the call began.
+    generation: Generation,
+    reply: Option<Blob>,
+}
+
+/// What a waiting request knows about the row of its key. Each write of that row updates it.
+pub(crate) enum Lookup {
+    Unread,
+    Reading,
+    /// The bytes of the row, if it exists.
+    Known(Option<Blob>),
+}
+
+impl IdempotencyKey {
+    pub(crate) fn new(name: &Name, message: &[u8]) -> Self {
+        Self { row: idempotency_row(name), message_hash: hash64(message) }
+    }
+
+    pub(crate) fn row(&self) -> &Blob {
+        &self.row
+    }
+
+    /// Returns the row that remembers this call.
+    pub(crate) fn handled(
+        &self,
+        expiry: WallTime,
+        generation: Generation,
+        reply: Option<Blob>,
+    ) -> Row {
+        KeyedCall { message_hash: self.message_hash, expiry, generation, reply }.encode()
+    }
+
+    /// Compares this call with the one in the `bytes` of its row.
+    pub(crate) fn recall(&self, bytes: &Blob) -> Result<Recall, String> {
+        let earlier = KeyedCall::decode(bytes)?;
+        let is_same = earlier.message_hash == self.message_hash;
+        Ok(if is_same { Recall::Handled(earlier.reply) } else { Recall::KeyReused })
+    }
+}
+
+impl KeyedCall {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        decode_row(bytes)
+    }
+
+    pub(crate) fn expiry(&self) -> WallTime {
+        self.expiry
+    }
+
+    /// Returns the row without its reply, if that is from before the generation `first_kept`.
+    pub(crate) fn without_old_reply(self, first_kept: Generation) -> Option<Row> {
+        let is_old = self.reply.is_some() && self.generation < first_kept;
+        is_old.then(|| Self { reply: None, ..self }.encode())
+    }
+
+    fn encode(&self) -> Row {
+        Row::plain(encode_row(self))
+    }
+}

@@ -1,0 +1,7 @@
+//! Calls from outside a shard: their protocol, the caller's retries, and the two safeguards that
+//! make a retried call take effect only once.
+
+pub(crate) mod caller;
+pub(crate) mod dedup;
+pub(crate) mod idempotency;
+pub(crate) mod protocol;

@@ -1,0 +1,232 @@
+//! What a shard commits next, and which outputs wait for that (rules 2 and 3).
+//!
+//! While one commit is on its way, later turns collect in the next batch. A batch without writes
+//! only checks the epoch, and leaves its sequence to the next batch.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::Bound::{Excluded, Included};
+use core::time::Duration;
+
+use ordu_core::internal::Map;
+use ordu_core::messages::shedding::ServiceTime;
+use ordu_core::{Blob, Time};
+
+use crate::bounds::Bounds;
+use crate::rows::WRITE_BYTES;
+use crate::store::{Key, Row, RowId, Selection, Shard};
+
+/// The queue is congested once its first batch has waited so long.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The batches of one epoch, each with the outputs `T` that it holds back.
+pub(crate) struct CommitQueue<T> {
+    batches: VecDeque<Batch<T>>,
+    first: Progress,
+    /// The sequence of the last commit with writes that the store has accepted.
+    confirmed: u64,
+    /// How long a batch is the first one.
+    latency: ServiceTime,
+    bounds: Bounds,
+}
+
+struct Batch<T> {
+    writes: Map<(Key, Blob), Option<Row>>,
+    /// No read sees these before the store has them.
+    messages: Vec<(RowId, Row)>,
+    bytes: usize,
+    held: Vec<T>,
+}
+
+/// The entity, the key of a row, and the row or its removal.
+pub(crate) type Write = (Key, Blob, Option<Row>);
+
+/// Rows that commit together.
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// The rows of this shard.
+    pub(crate) writes: Vec<Write>,
+    /// New messages to entities of any shard.
+    pub(crate) messages: Vec<(RowId, Row)>,
+}
+
+impl<const N: usize> From<[Write; N]> for Changes {
+    fn from(writes: [Write; N]) -> Self {
+        Self { writes: writes.into(), messages: Vec::new() }
+    }
+}
+
+/// How far the first batch has come, and since when it is the first.
+#[derive(Clone, Copy)]
+enum Progress {
+    Unannounced,
+    /// It waits for room in the store client, and still takes turns.
+    Announced(Time),
+    /// The store may have seen it, so it cannot change, and proves nothing about a later output.
+    Sent(Time),
+}
+
+impl<T> CommitQueue<T> {
+    pub(crate) fn new(bounds: Bounds) -> Self {
+        Self {
+            batches: VecDeque::new(),
+            first: Progress::Unannounced,
+            confirmed: 0,
+            latency: ServiceTime::default(),
+            bounds,
+        }
+    }
+
+    /// Stages `changes`, and returns the sequence of their commit.
+    pub(crate) fn write(&mut self, changes: impl Into<Changes>) -> u64 {
+        let Changes { writes, messages } = changes.into();
+        if self.bounds.batch_bytes <= self.open_batch().bytes {
+            self.push_batch();
+        }
+        let batch = self.open_batch();
+        for (key, row, content) in writes {
+            let key_bytes = row.len();
+            batch.bytes += bytes_of(key_bytes, content.as_ref());
+            if let Some(replaced) = batch.writes.insert((key, row), content) {
+                batch.bytes -= bytes_of(key_bytes, replaced.as_ref());
+            }
+        }
+        for (id, row) in messages {
+            batch.bytes += bytes_of(id.row.len(), Some(&row));
+            batch.messages.push((id, row));
+        }
+        let writing = self.batches.iter().filter(|batch| 0 < batch.bytes);
+        self.confirmed.saturating_add(writing.count() as u64)
+    }
+
+    /// Returns the selected writes of the entity `key` that the store may lack, oldest first.
+    pub(crate) fn unconfirmed(&self, key: &Key, rows: &Selection) -> Vec<(Blob, Option<Blob>)> {
+        let id = |row: &Blob| (key.clone(), row.clone());
+        let bounds = match rows {
+            Selection::One(row) => (Included(id(row)), Included(id(row))),
+            Selection::Range { range, .. } => {
+                (Included(id(&range.start)), Excluded(id(&range.end)))
+            }
+        };
+        let writes = self.batches.iter().flat_map(|batch| batch.writes.range(bounds.clone()));
+        let bytes = |content: &Option<Row>| Some(content.as_ref()?.bytes.clone());
+        writes.map(|((_, row), content)| (row.clone(), bytes(content))).collect()
+    }
+
+    /// Holds `output` until the store has accepted all writes so far, in a commit after now.
+    pub(crate) fn hold(&mut self, output: T) {
+        self.open_batch().held.push(output);
+    }
+
+    /// Makes sure that a commit follows, so that a fenced owner learns of it.
+    pub(crate) fn check_epoch(&mut self) {
+        if self.is_empty() {
+            self.push_batch();
+        }
+    }
+
+    /// Returns `true` once for each batch, when it is ready to be sent.
+    pub(crate) fn announce(&mut self, now: Time) -> bool {
+        let is_new = !self.is_empty() && matches!(self.first, Progress::Unannounced);
+        if is_new {
+            self.first = Progress::Announced(now);
+        }
+        is_new
+    }
+
+    /// Seals the announced batch, and returns its sequence and its writes.
+    pub(crate) fn send(&mut self, shard: &Shard) -> (u64, Vec<(RowId, Option<Row>)>) {
+        let Progress::Announced(since) = self.first else {
+            panic!("rule 2: a shard has one commit on its way");
+        };
+        self.first = Progress::Sent(since);
+        let Batch { writes, messages, .. } = &mut self.batches[0];
+        let id = |(key, row): &(Key, Blob)| shard.row_id(key.clone(), row.clone());
+        let writes = writes.iter().map(|(row, content)| (id(row), content.clone()));
+        let writes = writes.chain(messages.drain(..).map(|(id, row)| (id, Some(row)))).collect();
+        (self.confirmed.saturating_add(1), writes)
+    }
+
+    /// Records that the store has accepted the commit `sequence`, and returns its outputs.
+    pub(crate) fn confirm(&mut self, now: Time, sequence: u64) -> Vec<T> {
+        let Progress::Sent(since) = self.first else {
+            panic!("rule 3: only a commit that was sent lets outputs pass");
+        };
+        assert_eq!(sequence, self.confirmed.saturating_add(1), "rule 2: commits keep their order");
+        if 0 < self.batches[0].bytes {
+            self.confirmed = sequence;
+        }
+        self.latency.record(now.since(since));
+        self.take_sent()
+    }
+
+    /// Removes the batch that is on its way, if there is one, and returns its outputs.
+    pub(crate) fn take_sent(&mut self) -> Vec<T> {
+        if !self.is_sent() {
+            return Vec::new();
+        }
+        self.first = Progress::Unannounced;
+        self.batches.pop_front().expect("the sent batch is the first").held
+    }
+
+    /// Removes outputs, and keeps the writes of their turns.
+    pub(crate) fn withdraw(&mut self, select: impl Fn(&T) -> bool) -> Vec<T> {
+        let batches = self.batches.iter_mut();
+        batches.flat_map(|batch| batch.held.extract_if(.., |held| select(held))).collect()
+    }
+
+    pub(crate) fn is_confirmed(&self, sequence: u64) -> bool {
+        sequence <= self.confirmed
+    }
+
+    /// Returns whether a write or an output waits. A check of the epoch is no work.
+    pub(crate) fn has_work(&self) -> bool {
+        self.batches.iter().any(|batch| 0 < batch.bytes || !batch.held.is_empty())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// Returns whether the store falls behind, so that a new turn could not commit soon.
+    pub(crate) fn is_congested(&self, now: Time) -> bool {
+        self.bounds.batches <= self.batches.len() || WAIT_MAX <= self.waited(now)
+    }
+
+    /// Returns how long the first batch has been the first.
+    pub(crate) fn waited(&self, now: Time) -> Duration {
+        match self.first {
+            Progress::Unannounced => Duration::ZERO,
+            Progress::Announced(since) | Progress::Sent(since) => now.since(since),
+        }
+    }
+
+    pub(crate) fn typical_latency(&self) -> Duration {
+        self.latency.typical()
+    }
+
+    fn is_sent(&self) -> bool {
+        matches!(self.first, Progress::Sent(_))
+    }
+
+    /// Returns the last batch, which the store has not seen.
+    fn open_batch(&mut self) -> &mut Batch<T> {
+        if self.batches.len() == usize::from(self.is_sent()) {
+            self.push_batch();
+        }
+        self.batches.back_mut().expect("a batch is open")
+    }
+
+    fn push_batch(&mut self) {
+        self.batches.push_back(Batch {
+            writes: Map::new(),
+            messages: Vec::new(),
+            bytes: 0,
+            held: Vec::new(),
+        });
+    }
+}
+
+pub(crate) fn bytes_of(key_bytes: usize, row: Option<&Row>) -> usize {
+    WRITE_BYTES + key_bytes + row.map_or(0, |row| row.bytes.len())
+}

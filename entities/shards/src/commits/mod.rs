@@ -1,0 +1,6 @@
+//! The way from finished turns to the store: a queue for each shard, and shared batches with
+//! retries for the whole node.
+
+pub(crate) mod commit_queue;
+pub(crate) mod request_queue;
+pub(crate) mod store_client;

@@ -1,0 +1,240 @@
+//! Batches the requests of one type to the store, and repeats them until they succeed.
+//!
+//! One bad request, such as a commit to a locked row, fails its whole batch. So a failed batch is
+//! split, until the bad request is alone. Repetitions have their own room, and delay nothing new.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ordu_core::internal::{Map, Random};
+use ordu_core::{Backoff, Time};
+
+use crate::store::Failure;
+
+/// How many first attempts are on their way, and how many repetitions.
+const ATTEMPTS_MAX: usize = 2;
+
+/// Into how many parts a failed batch is split.
+const PARTS: usize = 8;
+
+/// After so many failed repetitions in a row, the whole store seems to be down. The next success
+/// then joins the parts again, so that the node recovers at full speed.
+const OUTAGE_FAILURES: u32 = 8;
+
+/// When the node gives an attempt up. The time adapts, so that a slow store still makes progress.
+const TIMEOUT_MIN: Duration = Duration::from_secs(3);
+const TIMEOUT_MAX: Duration = Duration::from_secs(24);
+
+/// The pause after a failure. It doubles with each failure in a row.
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration::from_millis(500) };
+
+/// An attempt that takes so long counts as trouble.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// A request that shares an operation with others.
+pub(crate) trait Batched {
+    /// A batch with this weight takes no further request.
+    const BATCH_WEIGHT: usize;
+
+    fn weight(&self) -> usize {
+        1
+    }
+}
+
+pub(crate) struct RequestQueue<T> {
+    new: VecDeque<T>,
+    failed: VecDeque<RequestBatch<T>>,
+    /// By the id of the attempt.
+    sent: Map<u64, Sent<T>>,
+    first_attempts: Pace,
+    repetitions: Pace,
+    /// The timeout of a first attempt.
+    timeout: Duration,
+    /// The most requests in a batch, whatever their weight.
+    requests_max: usize,
+}
+
+struct RequestBatch<T> {
+    requests: Vec<T>,
+    /// The start of its first attempt.
+    since: Time,
+    /// Why its last attempt has failed.
+    failure: Option<Failure>,
+    timeout: Duration,
+}
+
+struct Sent<T> {
+    batch: RequestBatch<T>,
+    at: Time,
+}
+
+/// A batch as it leaves.
+pub(crate) struct Outgoing<'a, T> {
+    pub(crate) requests: &'a mut [T],
+    pub(crate) since: Time,
+    pub(crate) deadline: Time,
+}
+
+/// Limits attempts in number, and slows them down after failures.
+struct Pace {
+    on_their_way: usize,
+    failures_in_a_row: u32,
+    paused_until: Time,
+    random: Random,
+}
+
+impl<T: Batched> RequestQueue<T> {
+    pub(crate) fn new(requests_max: usize, random: &mut Random) -> Self {
+        Self {
+            new: VecDeque::new(),
+            failed: VecDeque::new(),
+            sent: Map::new(),
+            first_attempts: Pace::new(random.draw()),
+            repetitions: Pace::new(random.draw()),
+            timeout: TIMEOUT_MIN,
+            requests_max,
+        }
+    }
+
+    pub(crate) fn push(&mut self, request: T) {
+        self.new.push_back(request);
+    }
+
+    /// Drops the waiting requests that have lost their purpose.
+    pub(crate) fn retain(&mut self, is_wanted: impl Fn(&T) -> bool) {
+        self.new.retain(&is_wanted);
+        self.failed.retain_mut(|batch| {
+            batch.requests.retain(&is_wanted);
+            !batch.requests.is_empty()
+        });
+    }
+
+    /// Returns from when a batch can leave. `has_more` tells that `more` in
+    /// [`send`](Self::send) would return a request.
+    pub(crate) fn ready_at(&self, has_more: bool) -> Option<Time> {
+        let first = self.first_attempts.ready_at().filter(|_| has_more || !self.new.is_empty());
+        let repetition = self.repetitions.ready_at().filter(|_| !self.failed.is_empty());
+        first.into_iter().chain(repetition).min()
+    }
+
+    /// Begins the attempt `id`, if a batch can leave. `more` makes requests at the last moment.
+    pub(crate) fn send(
+        &mut self,
+        now: Time,
+        id: u64,
+        more: impl FnMut() -> Option<T>,
+    ) -> Option<Outgoing<'_, T>> {
+        let batch = self.take_failed(now).or_else(|| self.take_new(now, more))?;
+        self.pace_of(&batch).on_their_way += 1;
+        let batch = &mut self.sent.get_or_insert_with(id, || Sent { batch, at: now }).batch;
+        let deadline = now + batch.timeout;
+        Some(Outgoing { requests: &mut batch.requests, since: batch.since, deadline })
+    }
+
+    fn take_failed(&mut self, now: Time) -> Option<RequestBatch<T>> {
+        self.repetitions.ready_at().filter(|at| *at <= now)?;
+        self.failed.pop_front()
+    }
+
+    fn take_new(
+        &mut self,
+        now: Time,
+        mut more: impl FnMut() -> Option<T>,
+    ) -> Option<RequestBatch<T>> {
+        self.first_attempts.ready_at().filter(|at| *at <= now)?;
+        let mut requests = Vec::new();
+        let mut weight = 0;
+        while weight < T::BATCH_WEIGHT
+            && requests.len() < self.requests_max
+            && let Some(request) = self.new.pop_front().or_else(&mut more)
+        {
+            weight += request.weight();
+            requests.push(request);
+        }
+        (!requests.is_empty()).then_some(RequestBatch {
+            requests,
+            since: now,
+            failure: None,
+            timeout: self.timeout,
+        })
+    }
+
+    /// Pairs the requests of the attempt `id` with their results.
+    pub(crate) fn handle_answer<R>(&mut self, now: Time, id: u64, results: Vec<R>) -> Vec<(T, R)> {
+        // The shell may have given the attempt up already.
+        let Some(sent) = self.sent.get(&id) else { return Vec::new() };
+        if sent.batch.requests.len() != results.len() {
+            let failure = Failure::Error("it has returned a wrong number of results".into());
+            self.handle_failure(now, id, &failure);
+            return Vec::new();
+        }
+        let Sent { batch, at } = self.sent.remove(&id).expect("it was there a moment ago");
+        self.timeout = now.since(at).saturating_mul(2).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        if batch.failure.is_some() && OUTAGE_FAILURES <= self.repetitions.failures_in_a_row {
+            self.new.extend(self.failed.drain(..).flat_map(|batch| batch.requests));
+        }
+        self.pace_of(&batch).handle_success(now);
+        batch.requests.into_iter().zip(results).collect()
+    }
+
+    /// Does nothing if the attempt `id` belongs to another queue.
+    pub(crate) fn handle_failure(&mut self, now: Time, id: u64, failure: &Failure) {
+        let Some(Sent { mut batch, .. }) = self.sent.remove(&id) else { return };
+        if *failure == Failure::TimedOut {
+            batch.timeout = batch.timeout.saturating_mul(2).min(TIMEOUT_MAX);
+        }
+        self.pace_of(&batch).handle_failure(now);
+        let RequestBatch { mut requests, since, timeout, .. } = batch;
+        let part_length = requests.len().div_ceil(PARTS);
+        while !requests.is_empty() {
+            let part = requests.drain(..part_length.min(requests.len())).collect();
+            self.failed.push_back(RequestBatch {
+                requests: part,
+                since,
+                failure: Some(failure.clone()),
+                timeout,
+            });
+        }
+    }
+
+    /// Returns why a request does not finish.
+    pub(crate) fn trouble(&self, now: Time) -> Option<String> {
+        let mut batches =
+            self.failed.iter().rev().chain(self.sent.values().map(|sent| &sent.batch));
+        if let Some(failure) = batches.find_map(|batch| batch.failure.as_ref()) {
+            return Some(failure.to_string());
+        }
+        let waited = now.since(self.sent.values().next()?.at);
+        (SLOW <= waited).then(|| format!("it has not answered for {} s", waited.as_secs()))
+    }
+
+    fn pace_of(&mut self, batch: &RequestBatch<T>) -> &mut Pace {
+        if batch.failure.is_some() { &mut self.repetitions } else { &mut self.first_attempts }
+    }
+}
+
+impl Pace {
+    fn new(seed: u64) -> Self {
+        let random = Random::new(seed);
+        Self { on_their_way: 0, failures_in_a_row: 0, paused_until: Time::ZERO, random }
+    }
+
+    fn ready_at(&self) -> Option<Time> {
+        (self.on_their_way < ATTEMPTS_MAX).then_some(self.paused_until)
+    }
+
+    fn handle_success(&mut self, now: Time) {
+        self.on_their_way -= 1;
+        self.failures_in_a_row = 0;
+        self.paused_until = now;
+    }
+
+    fn handle_failure(&mut self, now: Time) {
+        self.on_their_way -= 1;
+        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        self.paused_until = now + BACKOFF.pause(self.failures_in_a_row, &mut self.random);
+    }
+}

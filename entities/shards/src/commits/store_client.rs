@@ -1,0 +1,280 @@
+//! The way from all shards of a node to the store.
+
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use ordu_core::internal::Random;
+use ordu_core::{Blob, Time};
+
+use crate::bounds::{BATCH_BYTES, Bounds, SHARDS_MAX};
+use crate::commits::commit_queue::bytes_of;
+use crate::commits::request_queue::{Batched, Outgoing, RequestQueue};
+use crate::interface::{ShardId, TurnId};
+use crate::ownership::history;
+use crate::store::{
+    Answer, Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Operation, Page, Read, Shard,
+};
+use crate::stored_calls::due_index::Band;
+
+/// How many reads of entities share an operation. Each can return megabytes.
+const READS_MAX: usize = 128;
+
+/// Identifies one epoch on this node, also before the store has given it a number.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct EpochId {
+    pub(crate) shard: ShardId,
+    pub(crate) ticket: u64,
+}
+
+/// What the store has answered to an epoch.
+pub(crate) enum Completion {
+    Opened {
+        epoch: u64,
+    },
+    Read {
+        query: Query,
+        /// The ticket of the attempt. The store has read after all that has a lower ticket.
+        ticket: u64,
+        page: Page,
+    },
+    Accepted(Commit),
+    /// With `is_in_doubt`, an earlier attempt may have taken effect before the next owner came.
+    Refused {
+        is_in_doubt: bool,
+    },
+    Due(Band, Vec<DueRow>),
+}
+
+/// A read, and what its epoch needs with the answer.
+pub(crate) struct Query {
+    pub(crate) read: Read,
+    pub(crate) reader: Reader,
+    /// The selected writes that the store had not confirmed when the read was made (rule 1).
+    pub(crate) unconfirmed: Vec<(Blob, Option<Blob>)>,
+    /// The last commit that the store had confirmed by then (rule 11).
+    pub(crate) after: CommitId,
+}
+
+/// What waits for a read.
+#[derive(Clone, Copy)]
+pub(crate) enum Reader {
+    Shard,
+    Activation,
+    /// The request with this ticket, for its idempotency key.
+    Request(u64),
+    Turn {
+        turn: TurnId,
+        number: u64,
+    },
+    /// The caller of this turn, which has ended.
+    Follower(TurnId),
+    Cleanup,
+    Inbox,
+}
+
+pub(crate) struct StoreClient {
+    opens: RequestQueue<Pending<Open>>,
+    reads: RequestQueue<Pending<Query>>,
+    commits: RequestQueue<Pending<Commit>>,
+    due: RequestQueue<Pending<(Band, DueQuery)>>,
+    /// The epochs with a batch to commit. That batch grows until there is room for it.
+    announced: VecDeque<EpochId>,
+    /// Draws the steps of the opens.
+    random: Random,
+}
+
+#[derive(Clone)]
+struct Open {
+    shard: Shard,
+    leaps: bool,
+}
+
+struct Pending<R> {
+    epoch: EpochId,
+    request: R,
+    attempts: usize,
+}
+
+impl StoreClient {
+    pub(crate) fn new(seed: u64, bounds: &Bounds) -> Self {
+        let mut jitter = Random::new(!seed);
+        Self {
+            opens: RequestQueue::new(bounds.store_requests, &mut jitter),
+            reads: RequestQueue::new(bounds.store_requests, &mut jitter),
+            commits: RequestQueue::new(bounds.store_requests, &mut jitter),
+            due: RequestQueue::new(bounds.store_requests, &mut jitter),
+            announced: VecDeque::new(),
+            random: Random::new(seed),
+        }
+    }
+
+    pub(crate) fn open(&mut self, epoch: EpochId, shard: Shard, leaps: bool) {
+        self.opens.push(Pending::new(epoch, Open { shard, leaps }));
+    }
+
+    pub(crate) fn read(&mut self, epoch: EpochId, query: Query) {
+        self.reads.push(Pending::new(epoch, query));
+    }
+
+    pub(crate) fn find_due(&mut self, epoch: EpochId, band: Band, query: DueQuery) {
+        self.due.push(Pending::new(epoch, (band, query)));
+    }
+
+    pub(crate) fn announce_commit(&mut self, epoch: EpochId) {
+        self.announced.push_back(epoch);
+    }
+
+    /// Drops the opens and the queries for due rows of ended epochs. Such an open would fence the
+    /// next owner.
+    pub(crate) fn retain_epochs(&mut self, is_current: impl Fn(EpochId) -> bool) {
+        self.opens.retain(|open| is_current(open.epoch));
+        self.due.retain(|page| is_current(page.epoch));
+    }
+
+    /// Drops the reads for which nothing waits any more, so that an outage piles up none.
+    pub(crate) fn retain_reads(&mut self, is_wanted: impl Fn(EpochId, &Query) -> bool) {
+        self.reads.retain(|pending| is_wanted(pending.epoch, &pending.request));
+    }
+
+    /// Returns from when [`poll_attempt`](Self::poll_attempt) has work, for each type of request.
+    pub(crate) fn ready_at(&self) -> impl Iterator<Item = Time> {
+        let times = [
+            self.opens.ready_at(false),
+            self.reads.ready_at(false),
+            self.commits.ready_at(!self.announced.is_empty()),
+            self.due.ready_at(false),
+        ];
+        times.into_iter().flatten()
+    }
+
+    /// Begins the attempt `id`. `seal` takes the announced commit of an epoch that still runs.
+    pub(crate) fn poll_attempt(
+        &mut self,
+        now: Time,
+        id: u64,
+        mut seal: impl FnMut(EpochId) -> Option<Commit>,
+    ) -> Option<Attempt> {
+        let next_commit = || {
+            let mut announced = core::iter::from_fn(|| self.announced.pop_front());
+            announced.find_map(|epoch| Some(Pending::new(epoch, seal(epoch)?)))
+        };
+        let open = |opens: Vec<Open>| {
+            let step = history::step(self.random.draw(), opens.iter().any(|open| open.leaps));
+            Operation::Open(opens.into_iter().map(|open| open.shard).collect(), step)
+        };
+        let read = |query: &Query| query.read.clone();
+        let due = |(_, query): &(Band, DueQuery)| query.clone();
+        attempt(id, self.commits.send(now, id, next_commit), Clone::clone, Operation::Commit)
+            .or_else(|| attempt(id, self.opens.send(now, id, || None), Clone::clone, open))
+            .or_else(|| attempt(id, self.reads.send(now, id, || None), read, Operation::Read))
+            .or_else(|| attempt(id, self.due.send(now, id, || None), due, Operation::Due))
+    }
+
+    pub(crate) fn handle_answer(
+        &mut self,
+        now: Time,
+        id: u64,
+        answer: Answer,
+    ) -> Vec<(EpochId, Completion)> {
+        match answer {
+            Answer::Open(epochs) => {
+                let answered = self.opens.handle_answer(now, id, epochs);
+                complete(answered, |_, epoch| Completion::Opened { epoch })
+            }
+            Answer::Read(pages) => {
+                let answered = self.reads.handle_answer(now, id, pages);
+                complete(answered, |read, page| Completion::Read {
+                    query: read.request,
+                    ticket: id,
+                    page,
+                })
+            }
+            Answer::Commit(results) => {
+                complete(self.commits.handle_answer(now, id, results), |commit, is_accepted| {
+                    if is_accepted {
+                        Completion::Accepted(commit.request)
+                    } else {
+                        Completion::Refused { is_in_doubt: 1 < commit.attempts }
+                    }
+                })
+            }
+            Answer::Due(pages) => {
+                complete(self.due.handle_answer(now, id, pages), |query, page| {
+                    Completion::Due(query.request.0, page)
+                })
+            }
+        }
+    }
+
+    pub(crate) fn handle_failure(&mut self, now: Time, id: u64, failure: &Failure) {
+        self.opens.handle_failure(now, id, failure);
+        self.reads.handle_failure(now, id, failure);
+        self.commits.handle_failure(now, id, failure);
+        self.due.handle_failure(now, id, failure);
+    }
+
+    /// Returns why a request does not finish.
+    pub(crate) fn trouble(&self, now: Time) -> Option<String> {
+        self.commits
+            .trouble(now)
+            .or_else(|| self.opens.trouble(now))
+            .or_else(|| self.reads.trouble(now))
+            .or_else(|| self.due.trouble(now))
+    }
+}
+
+fn attempt<R, C>(
+    id: u64,
+    batch: Option<Outgoing<'_, Pending<R>>>,
+    copy: fn(&R) -> C,
+    operation: impl FnOnce(Vec<C>) -> Operation,
+) -> Option<Attempt> {
+    let Outgoing { requests, since, deadline } = batch?;
+    let mut copies = Vec::with_capacity(requests.len());
+    for pending in requests {
+        pending.attempts += 1;
+        copies.push(copy(&pending.request));
+    }
+    Some(Attempt { id, operation: operation(copies), since, deadline })
+}
+
+fn complete<R, A>(
+    answered: Vec<(Pending<R>, A)>,
+    completion: impl Fn(Pending<R>, A) -> Completion,
+) -> Vec<(EpochId, Completion)> {
+    let pairs = answered.into_iter();
+    pairs.map(|(pending, answer)| (pending.epoch, completion(pending, answer))).collect()
+}
+
+impl<R> Pending<R> {
+    fn new(epoch: EpochId, request: R) -> Self {
+        Self { epoch, request, attempts: 0 }
+    }
+}
+
+impl Batched for Pending<Open> {
+    const BATCH_WEIGHT: usize = SHARDS_MAX;
+}
+
+impl Batched for Pending<(Band, DueQuery)> {
+    const BATCH_WEIGHT: usize = SHARDS_MAX;
+}
+
+impl Batched for Pending<Query> {
+    const BATCH_WEIGHT: usize = SHARDS_MAX;
+
+    fn weight(&self) -> usize {
+        if matches!(self.request.reader, Reader::Shard) { 1 } else { SHARDS_MAX / READS_MAX }
+    }
+}
+
+impl Batched for Pending<Commit> {
+    const BATCH_WEIGHT: usize = BATCH_BYTES;
+
+    fn weight(&self) -> usize {
+        let writes = self.request.writes.iter();
+        let bytes = writes.map(|(id, row)| bytes_of(id.row.len(), row.as_ref()));
+        bytes.sum::<usize>().max(BATCH_BYTES / SHARDS_MAX)
+    }
+}

@@ -1,0 +1,285 @@
+//! What the machine shows to operators. None of it contains a state, a message or a reply.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+use core::time::Duration;
+
+use ordu_core::{Blob, DiscardCause, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::calls::protocol::CallId;
+use crate::store::Shard;
+use crate::stored_calls::message::FailedMessage;
+
+/// Something that has happened in a shard.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    /// The monotonic time of the node.
+    pub at: Time,
+    /// The shard, which has the kind.
+    pub shard: Shard,
+    /// The key of the entity; `None` for an event of the whole shard.
+    pub key: Option<Blob>,
+    /// What has happened.
+    pub kind: EventKind,
+}
+
+/// What an [`Event`] reports. The steps need [`reports_steps`](crate::Config::reports_steps).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum EventKind {
+    /// A step: the store has given the shard to this node.
+    Opened {
+        /// The new epoch.
+        epoch: u64,
+    },
+    /// A step: the shell has got a turn.
+    TurnBegan {
+        /// The number of the turn.
+        turn: u64,
+        /// What it runs.
+        routine: Routine,
+        /// The name of its method, if [the kind](crate::KindConfig::methods) has one for it.
+        method: Option<Arc<str>>,
+    },
+    /// A step: a turn has ended without a write.
+    TurnEnded {
+        /// The number of the turn.
+        turn: u64,
+    },
+    /// A step: a turn has ended, and its record waits for a commit.
+    TurnStaged {
+        /// The number of the turn.
+        turn: u64,
+        /// The epoch of the commit.
+        epoch: u64,
+        /// The sequence of the commit.
+        sequence: u64,
+        /// Whether the record has a state.
+        exists: bool,
+    },
+    /// A step: a caller's deletion of the entity waits for a commit.
+    DeletionStaged {
+        /// The call.
+        call: CallId,
+        /// The epoch of the commit.
+        epoch: u64,
+        /// The sequence of the commit.
+        sequence: u64,
+    },
+    /// A step: the store has accepted a commit with writes.
+    Committed {
+        /// The epoch of the commit.
+        epoch: u64,
+        /// The sequence of the commit.
+        sequence: u64,
+    },
+    /// A step: this node has given the shard up.
+    Released,
+    /// Another owner has opened the shard, or the store has gone back.
+    Fenced,
+    /// A turn has failed.
+    TurnDiscarded(DiscardCause),
+    /// A turn was running, or its commit was not confirmed. It may run again on the next owner.
+    TurnLost(Loss),
+    /// The work on a later reply was dropped.
+    ReplyLost(Loss),
+    /// An effect never leaves, although its turn may have committed.
+    EffectLost(Loss),
+    /// The record cannot be decoded, for this reason.
+    RecordDamaged(String),
+    /// The store has lost commits of the shard, so it serves nothing.
+    Halted,
+    /// An operator has accepted that loss.
+    LossAccepted,
+}
+
+/// Why work in a shard has ended early.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+pub enum Loss {
+    /// Another owner has opened the shard, or the store has gone back.
+    #[error("another node has taken its shard")]
+    Fenced,
+    /// The shard was released first.
+    #[error("its shard had to move, and could wait no longer")]
+    Released,
+    /// The node has stopped.
+    #[error("its node has stopped")]
+    Stopped,
+}
+
+/// The code that a turn runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Routine {
+    /// The start hook.
+    Start,
+    /// The stop hook.
+    Stop,
+    /// The method with this [number](crate::Arrival::method), for a caller.
+    Method(u16),
+    /// Any method, for a timer.
+    Timer,
+    /// The edit of an operator.
+    Edit,
+    /// Any method, for a message.
+    Message,
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.key {
+            Some(key) => write!(f, "{}, entity {key}: {}", self.shard, self.kind),
+            None => write!(f, "{}: {}", self.shard, self.kind),
+        }
+    }
+}
+
+impl fmt::Display for EventKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Opened { epoch } => write!(f, "opened in epoch {epoch}"),
+            Self::TurnBegan { turn, method: Some(name), .. } => {
+                write!(f, "turn {turn} runs {name}")
+            }
+            Self::TurnBegan { turn, routine, .. } => write!(f, "turn {turn} runs {routine}"),
+            Self::TurnEnded { turn } => write!(f, "turn {turn} ends without a write"),
+            Self::TurnStaged { turn, epoch, sequence, .. } => {
+                write!(f, "turn {turn} ends, and waits for commit {epoch}.{sequence}")
+            }
+            Self::DeletionStaged { epoch, sequence, .. } => {
+                write!(f, "its deletion waits for commit {epoch}.{sequence}")
+            }
+            Self::Committed { epoch, sequence } => {
+                write!(f, "commit {epoch}.{sequence} is durable")
+            }
+            Self::Released => f.write_str("released"),
+            Self::Fenced => f.write_str("fenced by another owner"),
+            Self::TurnDiscarded(cause) => write!(f, "a turn is discarded: {cause}"),
+            Self::TurnLost(loss) => write!(f, "a turn is cut off: {loss}"),
+            Self::ReplyLost(loss) => write!(f, "a later reply is dropped: {loss}"),
+            Self::EffectLost(loss) => write!(f, "a message is dropped: {loss}"),
+            Self::Halted => f.write_str("halted, because the store has lost commits"),
+            Self::LossAccepted => f.write_str("an operator has accepted the loss of commits"),
+            Self::RecordDamaged(reason) => write!(f, "cannot decode {reason}"),
+        }
+    }
+}
+
+impl fmt::Display for Routine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Start => f.write_str("the start hook"),
+            Self::Stop => f.write_str("the stop hook"),
+            Self::Method(number) => write!(f, "method {number}"),
+            Self::Timer => f.write_str("a timer"),
+            Self::Edit => f.write_str("an edit"),
+            Self::Message => f.write_str("a message"),
+        }
+    }
+}
+
+/// The state of all shards of a node, from [`Shards::report`](crate::Shards::report).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The shards that the node owns.
+    pub shards: usize,
+    /// Those that serve nothing, because the store has lost commits of them.
+    pub halted: Vec<Shard>,
+    /// The entities in memory, also those that are just waking or going to sleep.
+    pub awake: usize,
+    /// The estimated memory of those that wait for a message.
+    pub idle_bytes: usize,
+    /// The entities with a timer that has failed, or is more than 10 s late. A shard counts only
+    /// those that it has in memory, which are some hundreds.
+    pub overdue_timers: usize,
+    /// What holds up one of these timers.
+    pub overdue_reason: Option<String>,
+    /// The largest entity with more than three quarters of [the limit](crate::ENTITY_BYTES_MAX). A
+    /// shard knows only those that it has read or written in its epoch.
+    pub largest: Option<LargeEntity>,
+    /// The messages that have failed, and wait for their next attempt: up to 64 of each shard.
+    pub failed_messages: Vec<FailedMessage>,
+    /// The age of the oldest message that is next in its inbox, without the failed ones.
+    pub message_delay: Duration,
+    /// The kinds to which these shards have ever sent a message, in their order.
+    pub receivers: Vec<Arc<str>>,
+    /// The attempts of jobs on this node.
+    pub running_jobs: usize,
+    /// The entities with a job that has failed three times in a row, of those that a shard has
+    /// written in its epoch. A shard counts some hundreds.
+    pub failing_jobs: usize,
+    /// Describes one of these jobs.
+    pub failing_job_reason: Option<String>,
+    /// What has happened since the start of the node.
+    pub totals: Totals,
+}
+
+/// Counts the messages of a node. A node that loses a shard can miscount its last commits.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Totals {
+    /// The messages that were stored, with the replies and the outcomes of jobs.
+    pub sent_messages: u64,
+    /// The messages that have left the store.
+    pub handled_messages: u64,
+}
+
+/// An entity with a state near its limit.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct LargeEntity {
+    /// The shard, which has the kind.
+    pub shard: Shard,
+    /// The key of the entity.
+    pub key: Blob,
+    /// The size of its state and its timers.
+    pub bytes: usize,
+}
+
+/// What waits for one entity.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct MailboxView {
+    /// The shard, which has the kind.
+    pub shard: Shard,
+    /// The key of the entity.
+    pub key: Blob,
+    /// The number of requests and timers.
+    pub length: usize,
+    /// How long the first of them has waited.
+    pub waited: Duration,
+}
+
+/// The shards of one kind on a node, from [`Shards::report_kinds`](crate::Shards::report_kinds).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct KindReport {
+    /// The shards that the node owns.
+    pub shards: usize,
+    /// The entities in memory.
+    pub awake: usize,
+    /// The requests and the timers in their mailboxes.
+    pub waiting: usize,
+    /// The age of the oldest message that is next in its inbox, without the failed ones.
+    pub message_delay: Duration,
+    /// The keys and the sizes of the largest entities that each shard has used in its epoch.
+    pub largest: Vec<(Blob, usize)>,
+    /// The keys of entities with a failing timer, job or message, each with the reason.
+    pub failing: Vec<(Blob, String)>,
+}
+
+/// What a shard has of one entity in memory, from [`Shards::presence`](crate::Shards::presence).
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Presence {
+    /// Whether its value is in memory.
+    pub is_awake: bool,
+    /// What its turn runs, and for how long it has done so.
+    pub turn: Option<(String, Duration)>,
+    /// The requests and the timers in its mailbox.
+    pub waiting: usize,
+    /// Why a timer of it has failed in this epoch.
+    pub timer_failure: Option<String>,
+}

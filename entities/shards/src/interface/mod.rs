@@ -1,0 +1,433 @@
+//! What passes between [`Shards`](crate::Shards) and its shell.
+
+pub(crate) mod event;
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ordu_core::{Blob, CallFailure, DiscardCause, Time};
+
+use crate::bounds::Bounds;
+use crate::calls::protocol::{CallId, Request, Response};
+use crate::interface::event::Event;
+use crate::rows::{Generation, RowChanges, Rows};
+use crate::store::{Answer, Attempt, CommitId, Failure, Key, RowRange, Selection, Shard};
+use crate::stored_calls::jobs::{AttemptId, JobOrder, JobRun};
+use crate::stored_calls::message::{Delivery, Message};
+use crate::stored_calls::timers::{Firing, Timers};
+
+/// The types of a shell that the machine keeps for it, and never looks into. Each caller, value and
+/// effect returns in an [`Output`], so no destructor of a user runs within the machine.
+pub trait Shell {
+    /// The way to answer a request.
+    type Caller;
+    /// What the turns for a request need to know about it, such as its trace.
+    type Context: Clone;
+    /// An entity in memory.
+    type Value;
+    /// What a turn does once it has committed, at most once, such as a message to a child.
+    type Effect;
+
+    /// Returns where an effect goes. By default, all have one receiver.
+    fn receiver(_effect: &Self::Effect) -> Receiver {
+        Receiver(0)
+    }
+}
+
+/// The effects of an entity keep their order if they have the same receiver. Otherwise none of them
+/// waits for another.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Receiver(pub u64);
+
+/// The settings of [`Shards`](crate::Shards).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The kinds of entities that the node can run.
+    pub kinds: Vec<KindConfig>,
+    /// How many requests wait for one entity. Default: 1,024.
+    pub mailbox_capacity: usize,
+    /// The memory for the requests that wait for all entities. Default: 256 MiB.
+    pub max_queued_bytes: usize,
+    /// The memory for idle entities. Above it, the least recently used ones sleep. An entity counts
+    /// as twice its record, and 768 bytes more. Default: 256 MiB.
+    pub max_awake_bytes: usize,
+    /// The memory for the messages that entities have read from the store: at least 8 MiB. Default:
+    /// 64 MiB.
+    pub max_inbox_bytes: usize,
+    /// Whether each open, turn and commit is an [`Event`]. Default: only what goes wrong is.
+    pub reports_steps: bool,
+    /// Not a part of the stable API.
+    #[doc(hidden)]
+    pub bounds: Bounds,
+}
+
+impl Config {
+    /// Returns the default settings for `kinds`.
+    pub fn new(kinds: Vec<KindConfig>) -> Self {
+        Self {
+            kinds,
+            mailbox_capacity: 1_024,
+            max_queued_bytes: 256 << 20,
+            max_awake_bytes: 256 << 20,
+            max_inbox_bytes: 64 << 20,
+            reports_steps: false,
+            bounds: Bounds::default(),
+        }
+    }
+}
+
+/// The settings of one kind of entity.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct KindConfig {
+    /// The name of the kind.
+    pub name: String,
+    /// The encoded state of a new entity. It does not exist until a turn leaves another state, or
+    /// a timer.
+    pub initial_state: Blob,
+    /// The names of the [methods](Arrival::method), for events. Default: none.
+    pub methods: Vec<Arc<str>>,
+    /// Whether [`Work::Stop`] precedes each sleep and each release. Default: `false`.
+    pub has_stop_hook: bool,
+    /// How long an idle entity stays in memory. Default: 60 s.
+    pub sleep_after: Duration,
+    /// How long a turn may take. Default: 60 s.
+    pub turn_timeout: Duration,
+    /// How many entities of the kind handle a timer at once on this node. Default: 1,024.
+    pub max_concurrent_timers: usize,
+    /// How many jobs of the kind run at once on this node. Default: 1,024.
+    pub max_concurrent_jobs: usize,
+    /// How long an entity keeps an idempotency key at least; above zero. Default: 24 hours.
+    pub idempotency_retention: Duration,
+}
+
+impl KindConfig {
+    /// Returns the default settings.
+    pub fn new(name: impl Into<String>, initial_state: Blob) -> Self {
+        Self {
+            name: name.into(),
+            initial_state,
+            methods: Vec::new(),
+            has_stop_hook: false,
+            sleep_after: Duration::from_secs(60),
+            turn_timeout: Duration::from_secs(60),
+            max_concurrent_timers: 1_024,
+            max_concurrent_jobs: 1_024,
+            idempotency_retention: Duration::from_secs(86_400),
+        }
+    }
+}
+
+/// Names a shard from its [`Input::Own`] to its [`Output::Released`]. The shell chooses it, and
+/// never uses it again.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct ShardId(pub u64);
+
+/// Identifies a [`Turn`] on its node.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct TurnId {
+    /// Rises with each turn of the node. Events show it.
+    pub number: u64,
+    /// The shard in which the turn runs.
+    pub shard: ShardId,
+}
+
+/// Identifies an entity in all epochs.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct EntityId {
+    /// Its key.
+    pub key: Key,
+    /// Its shard, which has its kind.
+    pub shard: Shard,
+}
+
+/// What a shell tells the machine.
+pub enum Input<S: Shell> {
+    /// This node should run a shard. That is safe at any time, also while other nodes run it.
+    Own {
+        /// The name of the shard in later inputs.
+        id: ShardId,
+        /// Its kind must be one of [`Config::kinds`].
+        shard: Shard,
+        /// The id that each [`Request`] must name.
+        store_id: u64,
+    },
+    /// This node should give a shard up, once its turns and stop hooks have committed. It serves on
+    /// while it waits for a slow turn. A further release can only bring the end nearer.
+    Release {
+        /// The shard.
+        id: ShardId,
+        /// When the turns that remain are cut off.
+        grace: Duration,
+    },
+    /// A request has reached a shard. It gets exactly one [`Output::Respond`].
+    Request(ShardId, Arrival<S>),
+    /// An [`Output::Hint`] of any node has reached a shard.
+    Hint(ShardId, Vec<Key>),
+    /// An [`Output::Confirmed`] of any node has reached a shard. A shard that lacks the commit
+    /// halts. Pass the highest one that this node knows right after [`Input::Own`].
+    Seen(ShardId, CommitId),
+    /// An operator lets a halted shard serve again, from what the store has. The caller gets one
+    /// [`Output::Respond`], which [tells](Response::Exists) whether the shard was halted.
+    AcceptLoss {
+        /// The shard.
+        id: ShardId,
+        /// Returns in the response.
+        caller: S::Caller,
+        /// When the caller stops waiting.
+        deadline: Time,
+    },
+    /// Tells which members are up. The attempts of all others count as lost, and begin again. No
+    /// job runs before this input. A wrong list can let two attempts overlap, and the entity then
+    /// refuses the older one.
+    Members {
+        /// Identifies this node. It must differ between all nodes, and between the runs of a node.
+        own: u64,
+        /// The same number of each other node.
+        up: Vec<u64>,
+    },
+    /// Answers [`JobStep::Run`] and [`JobStep::Withdraw`], once the entity has the report.
+    JobEnded(AttemptId),
+    /// The node is about to leave, so it begins no further attempt. Its shards serve on.
+    Leave,
+    /// A running turn wants to await a call. It must first wait for [`Output::CallsAllowed`].
+    AskToCall(TurnId),
+    /// A running turn wants rows of its [collections](crate::Collection). It gets
+    /// [`Output::Rows`], unless it ends first.
+    Read {
+        /// The turn.
+        turn: TurnId,
+        /// Tells the concurrent reads of the turn apart.
+        number: u64,
+        /// What it wants.
+        rows: Selection,
+    },
+    /// Answers [`Output::Run`].
+    TurnEnded {
+        /// The turn.
+        turn: TurnId,
+        /// The value after the turn; `None` if the turn had none, or has destroyed it.
+        value: Option<S::Value>,
+        /// What the turn has done.
+        outcome: Outcome<S>,
+    },
+    /// Answers [`Output::AwaitReply`].
+    Replied {
+        /// The turn that has promised the reply.
+        turn: TurnId,
+        /// The reply, or why there is none.
+        reply: Result<Blob, String>,
+    },
+    /// Answers [`Output::Send`], also after a failure.
+    Sent(EntityId, Receiver),
+    /// Answers [`Output::Store`].
+    Stored {
+        /// The id of the [`Attempt`].
+        attempt: u64,
+        /// What the store has said.
+        result: Result<Answer, Failure>,
+    },
+    /// No further input is ready. The requests to the store since the last flush share operations.
+    Flush,
+    /// The time of [`Shards::poll_timeout`](crate::Shards::poll_timeout) has come.
+    Tick,
+    /// The node has stopped. The machine releases all shards at once, and reports what is lost.
+    Stop,
+}
+
+/// A [`Request`] as it reaches its shard.
+pub struct Arrival<S: Shell> {
+    /// What the caller has sent.
+    pub request: Request,
+    /// Tells the methods of a kind apart, so that the machine learns how long each takes.
+    pub method: u16,
+    /// When the request reached this node.
+    pub at: Time,
+    /// When the caller stops waiting.
+    pub deadline: Time,
+    /// Returns in [`Output::Respond`].
+    pub caller: S::Caller,
+    /// Returns in [`Turn::context`].
+    pub context: S::Context,
+}
+
+/// What the machine asks of its shell.
+pub enum Output<S: Shell> {
+    /// Run code of an entity, and report [`Input::TurnEnded`] by the deadline of the turn.
+    Run(Box<Turn<S>>),
+    /// The earlier turns are durable, so this turn may await calls.
+    CallsAllowed(TurnId),
+    /// Answers [`Input::Read`].
+    Rows {
+        /// The turn.
+        turn: TurnId,
+        /// That of the read.
+        number: u64,
+        /// The rows after all earlier turns, without the writes of this one.
+        rows: Rows,
+    },
+    /// A turn with [`Reply::Later`] is durable. Compute its reply, and report [`Input::Replied`] by
+    /// the deadline of its call.
+    AwaitReply(TurnId),
+    /// Drop a turn, or the work on its later reply. It needs no further input.
+    Cancel(TurnId),
+    /// Answer a request.
+    Respond(S::Caller, Response),
+    /// Carry out an effect of a committed turn, and report [`Input::Sent`]. The next effect of the
+    /// entity for that receiver waits until then.
+    Send(EntityId, S::Effect),
+    /// These entities have new messages. Pass that to the owner of their shard as [`Input::Hint`].
+    /// The loss of a hint delays the messages by a second, and beside a backlog by up to ten.
+    Hint(Shard, Vec<Key>),
+    /// The store has this commit, and later responses can reveal it. Keep the highest one of each
+    /// shard, and send it along with those responses, for [`Request::seen`] and [`Input::Seen`].
+    /// Otherwise only an owner that keeps its shard notices a loss.
+    Confirmed(Shard, CommitId),
+    /// Do this for an attempt of a job.
+    Job(AttemptId, JobStep),
+    /// Run an operation of the store, and report [`Input::Stored`] by its deadline.
+    Store(Attempt),
+    /// Drop the value of an entity.
+    DropValue(S::Value),
+    /// Drop an effect that must never happen.
+    DropEffect(S::Effect),
+    /// This node does not run the shard any more.
+    Released(ShardId),
+    /// Show something to operators.
+    Event(Box<Event>),
+}
+
+/// What a shell does for an attempt. It sends each [report](crate::JobReport) as a request to the
+/// entity, and repeats the last one until it has an answer.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum JobStep {
+    /// Run the job, report its end, and then pass [`Input::JobEnded`].
+    Run(EntityId, Box<JobRun>),
+    /// Report that the attempt is withdrawn, and then pass [`Input::JobEnded`].
+    Withdraw(EntityId),
+    /// Ask the code to stop, and drop it after its grace.
+    Stop,
+    /// Report that the attempt runs, and follow the [verdict](crate::JobVerdict).
+    Check,
+}
+
+/// One run of a method or of a hook. It owns the value of its entity meanwhile.
+pub struct Turn<S: Shell> {
+    /// Its name in later inputs and outputs.
+    pub id: TurnId,
+    /// The entity.
+    pub entity: EntityId,
+    /// The code to run.
+    pub work: Work,
+    /// `None` for [`Work::Start`], and for the edit of an entity that sleeps.
+    pub value: Option<S::Value>,
+    /// The encoded state after the previous turn; `None` if the entity does not exist.
+    pub state: Option<Blob>,
+    /// The timers, which the turn can change.
+    pub timers: Timers,
+    /// Has the collections of the entity.
+    pub generation: Generation,
+    /// A random number, from which the shell derives the ids of new collections.
+    pub seed: u64,
+    /// That of the request for which the turn runs.
+    pub context: Option<S::Context>,
+    /// When the shell must drop the turn, and report [`Outcome::TimedOut`].
+    pub deadline: Time,
+}
+
+/// What a [`Turn`] runs.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Work {
+    /// Decode or create the value, and run its start hook.
+    Start,
+    /// Run a method for a caller.
+    Call {
+        /// The call.
+        id: CallId,
+        /// The method and its arguments.
+        message: Blob,
+        /// A shell that is too busy to begin before this time reports [`Outcome::TooLate`].
+        latest_start: Time,
+    },
+    /// Run a method for a timer.
+    Timer(Firing),
+    /// Run a method for a stored message. If the turn fails, the message stays.
+    Message(Box<Delivery>),
+    /// Run the stop hook. The value is dropped afterwards.
+    Stop,
+    /// Change the encoded state, the rows or the timers for an operator. The entity does not wake
+    /// for this. After a change of its state, it sleeps without its stop hook.
+    Edit(Blob),
+}
+
+/// How a [`Turn`] has ended.
+pub enum Outcome<S: Shell> {
+    /// The code has returned.
+    Finished(Finished<S>),
+    /// The code has failed.
+    Failed(DiscardCause),
+    /// The code has not returned by the deadline.
+    TimedOut,
+    /// No code has run, because the entity cannot read the message.
+    Refused(CallFailure),
+    /// No code has run, because the latest start of the call has passed.
+    TooLate,
+}
+
+/// What a turn wants to commit.
+pub struct Finished<S: Shell> {
+    /// What becomes of the state.
+    pub change: Change,
+    /// What becomes of the collections. A deletion drops them all.
+    pub rows: RowChanges,
+    /// The timers after the turn.
+    pub timers: Timers,
+    /// These commit with the turn, and take effect once. Each receiver gets them in their order.
+    pub messages: Vec<Message>,
+    /// What becomes of the jobs, in this order.
+    pub jobs: Vec<JobOrder>,
+    /// Counts for a call, for an edit, and for a message that wants a reply. That one must
+    /// get [`Reply::Now`].
+    pub reply: Reply,
+    /// These leave after the commit, in their order for each [`Receiver`].
+    pub effects: Vec<S::Effect>,
+    /// Whether the entity wants to go to sleep.
+    pub sleeps: bool,
+}
+
+/// What a turn does to the state of its entity.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Change {
+    /// The turn has only read. A call that does nothing else writes nothing, and can run again.
+    None,
+    /// The turn leaves this encoded state, which may equal the old one.
+    State(Blob),
+    /// The turn deletes the state, the rows and the timers.
+    Delete,
+}
+
+/// The reply of a turn.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Reply {
+    /// The encoded reply.
+    Now(Blob),
+    /// The reply follows [`Output::AwaitReply`]. The entity runs other turns meanwhile.
+    Later,
+    /// A [`FeedReply`](crate::FeedReply) for the follower of a log: a few bytes, and then rows. The
+    /// entity runs other turns meanwhile, and can sleep. It does not keep this reply.
+    Feed(Blob, Feed),
+}
+
+/// The rows of a [`Reply::Feed`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Feed {
+    /// These rows, as this turn leaves them.
+    Read(Selection),
+    /// None. The reply waits until a turn changes one of these rows or deletes the entity, or until
+    /// 5 s before the deadline of the call.
+    Watch(RowRange),
+}

@@ -1,0 +1,141 @@
+//! Entities as a state machine: values with methods that never lose what they have answered.
+//!
+//! [`Shards`] runs the shards that one node owns, and [`Retries`] repeats the call of one caller.
+//! [`StoreWatch`] tells whether the node should own any. None needs a [`Node`](ordu_core::Node). A
+//! shell runs the code of users and the operations of the store, and decides nothing.
+//! `entities/shards/examples/entity.rs` is such a shell, without a runtime.
+//!
+//! ```text
+//!   Request ──▶ mailbox ──▶ turn ──▶ commit queue ──▶ store client ──▶ store
+//!                  ▲                      │
+//!   timer queue ───┤                      └──▶ Respond, Hint, Job    once the store has accepted
+//!   inbox ─────────┘
+//! ```
+//!
+//! # Why nothing that was answered is lost
+//!
+//! Any number of nodes may believe that they own a shard. Each begins by raising the **epoch** of
+//! the shard in the store. The store accepts only commits of the latest epoch, and applies each
+//! sequence number once. An owner that learns of a later epoch is **fenced**, and drops all that it
+//! has in memory. The machine keeps five rules, and asserts them by these numbers:
+//!
+//! 1. **A turn continues from the latest record.** An epoch reads a record only after its open, and
+//!    only while it has no unconfirmed write of that entity. An entity runs one turn at a time. A
+//!    read of other rows counts only if the store still has that epoch. The writes that were
+//!    unconfirmed at its start are applied on top of its result.
+//! 2. **Commits form one sequence.** A shard has one commit on its way. The node repeats that
+//!    commit unchanged until it knows the outcome. So the store always has a prefix of the turns.
+//! 3. **Outputs pass the gate.** A reply, a send or an awaited call leaves only after the store has
+//!    accepted a commit that began after it was made. That commit follows all turns that the output
+//!    can reveal, and proves that no other owner has written since the request arrived. A read of
+//!    the record is the same proof, if it began after the request, and no write has followed.
+//! 4. **A call commits with its id.** A repetition finds the id in the dedup table, and gets the
+//!    same reply. To forget an id raises the low watermark, below which the entity refuses calls.
+//!    An idempotency key commits in the same way, as a row. No watermark passes a call whose turn
+//!    is running, even if its caller has given up.
+//! 5. **A discarded turn stages nothing.** Its value goes, and the record gives the next one.
+//!
+//! By rules 1 and 2, the committed turns of all epochs form one history. By rule 3, each answer
+//! belongs to that history, at a moment within its call. By rules 4 and 5, a call occurs in it at
+//! most once. So calls are linearizable. No rule mentions a clock: clocks decide only when a timer
+//! fires, and how long anything waits.
+//!
+//! # Why a message takes effect once
+//!
+//! All shards share one store. So a message is a row of its receiver, and needs no outbox, no
+//! acknowledgement, and no memory of duplicates that could expire. DBOS sends in the same way.
+//!
+//! 6. **The commit of the sending turn inserts the row, and that of the handling turn removes it.**
+//!    The sender's epoch fences the first, and the receiver's epoch the second.
+//! 7. **A repeated commit inserts nothing again**, by rule 2. The row may be gone by then.
+//! 8. **A hint says only "read".** A hint with the message could overtake others, or repeat one.
+//! 9. **A read lacks each row that was handled.** It begins after the last message of the previous
+//!    page is staged, and the unconfirmed removals are applied on top of its result (rule 1).
+//! 10. **Stamps order the messages of a sender.** A stamp has the era of its shard, which rises
+//!     with each epoch that sends, and a counter. No clock takes part.
+//!
+//! A job is a part of the record, as a timer is. The commit that removes it inserts its outcome as
+//! a message, so the entity learns that outcome once.
+//!
+//! # Why a store that goes back is noticed
+//!
+//! A store can break its contract, and return to an earlier moment: a standby lags when it is
+//! promoted, or a backup is restored. Only a node that has seen a lost commit can know that.
+//!
+//! 11. **An epoch never continues behind a gap.** The store refuses a commit that skips a sequence,
+//!     and a page counts only if it has each commit that was confirmed before the read. An open
+//!     raises the epoch by a random step, so that no owner gets the number of a lost epoch.
+//! 12. **The first write of an epoch records from which commit it continues.** So a later owner can
+//!     tell whether the history has a given commit. It checks the commits that its node has seen,
+//!     and the one that each request names, before it serves that request.
+//! 13. **A missing commit halts the shard**, by a mark in its own record. The owner first opens
+//!     with a leap over the lost epochs. So an acceptance covers all commits below its own.
+//!
+//! The epochs follow Temporal's history shards, and the gate follows Cloudflare's Durable Objects.
+//! The dedup table follows RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low
+//! Latency", 2015), with the low watermark in place of its leases.
+
+#![no_std]
+// Numbers from peers and stores can have any value, so this lint forbids arithmetic that could
+// overflow.
+#![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+mod bounds;
+mod calls;
+mod cluster_clock;
+mod commits;
+mod epoch;
+#[cfg(test)]
+#[path = "../../../core/tests/golden/samples.rs"]
+mod golden;
+mod interface;
+mod owned_shard;
+mod ownership;
+mod records;
+mod rows;
+mod shards;
+pub mod store;
+mod stored_calls;
+#[cfg(test)]
+mod tests;
+mod turns;
+
+pub use ordu_core::driver::Now;
+
+pub use crate::calls::caller::{CallIds, Correction, Next, Retries};
+pub use crate::calls::protocol::{Action, CallId, REPLY_BYTES_MAX, Request, Response};
+pub use crate::cluster_clock::{ClockReading, ClusterClock};
+pub use crate::interface::event::{
+    Event, EventKind, KindReport, LargeEntity, Loss, MailboxView, Presence, Report, Routine, Totals,
+};
+pub use crate::interface::{
+    Arrival, Change, Config, EntityId, Feed, Finished, Input, JobStep, KindConfig, Outcome, Output,
+    Receiver, Reply, ShardId, Shell, Turn, TurnId, Work,
+};
+pub use crate::ownership::store_watch::{Obstacle, Probe, StoreWatch};
+pub use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
+pub use crate::records::shard_record::ShardRecord;
+pub use crate::rows::{
+    Collection, ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX, FeedReply, Generation, RowChanges, Rows,
+    TURN_BYTES_MAX,
+};
+pub use crate::shards::Shards;
+pub use crate::stored_calls::due_index::Pending;
+pub use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
+pub use crate::stored_calls::jobs::{
+    AttemptId, JobOrder, JobPolicy, JobReport, JobRun, JobVerdict, JobView,
+};
+pub use crate::stored_calls::message::{
+    Argument, Delivery, EntityName, FailedMessage, Message, StoredCall, WaitingMessage,
+};
+pub use crate::stored_calls::timers::{Firing, TimerView, Timers};
+
+/// Items for Ordu's own crates. They can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::bounds::Bounds;
+}

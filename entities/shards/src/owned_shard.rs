@@ -1,0 +1,132 @@
+//! A shard that this node should run, in one epoch after another.
+
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use ordu_core::{Backoff, Time};
+
+use crate::bounds::Bounds;
+use crate::calls::protocol::Response;
+use crate::commits::store_client::EpochId;
+use crate::epoch::ShardEpoch;
+use crate::interface::event::Loss;
+use crate::interface::{Arrival, Shell};
+use crate::ownership::history::Evidence;
+use crate::store::{Key, Shard};
+use crate::turns::context::Context;
+use crate::turns::gate::Held;
+
+/// About how long a fenced owner leaves the shard to the other one. The time doubles while the two
+/// take turns, so that each side gets enough time to commit.
+const BACKOFF: Backoff =
+    Backoff { min: Duration::from_millis(56), max: Duration::from_millis(900) };
+
+/// An owner that has kept its shard for this long had no rival.
+const UNDISPUTED: Duration = Duration::from_secs(10);
+
+pub(crate) struct OwnedShard<S: Shell> {
+    epoch: ShardEpoch<S>,
+    /// The index of its kind.
+    kind: usize,
+    store_id: u64,
+    epoch_began: Time,
+    /// How many epochs in a row have ended in a dispute.
+    disputes: u32,
+    /// Whether it waits for a place of its kind.
+    has_due_timer: bool,
+    has_due_job: bool,
+}
+
+impl<S: Shell> OwnedShard<S> {
+    pub(crate) fn new(
+        now: Time,
+        id: EpochId,
+        shard: Shard,
+        kind: usize,
+        store_id: u64,
+        bounds: Bounds,
+    ) -> Self {
+        let epoch = ShardEpoch::new(id, shard, now, Evidence::default(), bounds);
+        Self {
+            epoch,
+            kind,
+            store_id,
+            epoch_began: now,
+            disputes: 0,
+            has_due_timer: false,
+            has_due_job: false,
+        }
+    }
+
+    pub(crate) fn kind(&self) -> usize {
+        self.kind
+    }
+
+    pub(crate) fn epoch(&self) -> &ShardEpoch<S> {
+        &self.epoch
+    }
+
+    pub(crate) fn epoch_mut(&mut self) -> &mut ShardEpoch<S> {
+        &mut self.epoch
+    }
+
+    pub(crate) fn handle_request(&mut self, cx: &mut Context<'_, S>, arrival: Arrival<S>) {
+        let shard = self.epoch.shard();
+        let key = Key::new(arrival.request.key.as_bytes());
+        if arrival.request.store_id != Some(self.store_id) {
+            cx.outputs.respond(arrival.caller, Response::WrongStore(self.store_id));
+        } else if key.shard(shard.count()) != shard.number() {
+            cx.outputs.respond(arrival.caller, Response::WrongShard(shard.count()));
+        } else {
+            self.epoch.handle_request(cx, &key, arrival);
+        }
+    }
+
+    /// Joins the shards that wait for a place of its kind, if a timer or a job is due.
+    pub(crate) fn poll_due(&mut self, cx: &mut Context<'_, S>) {
+        if !self.has_due_timer && self.epoch.has_due_timer(cx) {
+            self.has_due_timer = true;
+            cx.kind.timers().push_shard(self.epoch.id().shard);
+        }
+        if !self.has_due_job && self.epoch.has_due_job(cx) {
+            self.has_due_job = true;
+            cx.kind.jobs().push_shard(self.epoch.id().shard);
+        }
+    }
+
+    /// Takes its turn among the shards with a due timer.
+    pub(crate) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
+        self.has_due_timer = false;
+        if self.epoch.has_due_timer(cx) {
+            self.epoch.fire_timer(cx);
+        }
+    }
+
+    /// Takes its turn among the shards with a due job.
+    pub(crate) fn fire_job(&mut self, cx: &mut Context<'_, S>) {
+        self.has_due_job = false;
+        if self.epoch.has_due_job(cx) {
+            self.epoch.fire_job(cx);
+        }
+    }
+
+    /// [Ends](ShardEpoch::end) the epoch. The next one opens after a pause, if the shard stays.
+    pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
+        if UNDISPUTED <= cx.now.since(self.epoch_began) {
+            self.disputes = 0;
+        }
+        self.disputes = self.disputes.saturating_add(1);
+        self.epoch_began = cx.now + BACKOFF.pause(self.disputes, cx.random);
+        let id = EpochId { shard: self.epoch.id().shard, ticket: cx.tickets.next() };
+        let evidence = self.epoch.take_evidence();
+        let next = ShardEpoch::new(
+            id,
+            self.epoch.shard().clone(),
+            self.epoch_began,
+            evidence,
+            cx.config.bounds,
+        );
+        mem::replace(&mut self.epoch, next).end(cx, loss)
+    }
+}

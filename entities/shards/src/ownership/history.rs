@@ -1,0 +1,115 @@
+//! How an owner notices that the store has lost commits of its shard (rules 11 to 13).
+
+use alloc::vec::Vec;
+
+use ordu_core::internal::Map;
+use serde::{Deserialize, Serialize};
+
+use crate::bounds::{Bounds, EPOCHS_MAX};
+use crate::store::CommitId;
+
+/// An open raises the epoch by a random step up to this one. A store has room for 2⁴⁰ such opens.
+const STEP_MAX: u64 = 1 << 24;
+
+/// Passes the epochs of at least 256 lost opens.
+const LEAP: u64 = 1 << 32;
+
+/// Returns the step of an open.
+pub(crate) fn step(random: u64, leaps: bool) -> u64 {
+    (random % STEP_MAX).saturating_add(if leaps { LEAP } else { 1 })
+}
+
+/// What the record of a shard says about its commits.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct History {
+    /// The oldest is first.
+    handovers: Vec<Handover>,
+    /// Whether commits are lost, and no operator has accepted that.
+    is_halted: bool,
+}
+
+/// The history has no commit between `from` and the start of the epoch `to`.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+struct Handover {
+    from: CommitId,
+    to: u64,
+}
+
+impl History {
+    /// Records that `epoch` continues from the commit `last`.
+    pub(crate) fn begin(&mut self, last: CommitId, epoch: u64, bounds: &Bounds) {
+        // Rows that were moved without their fence tell of the epochs of another store.
+        self.handovers.retain(|handover| handover.to <= last.epoch);
+        if bounds.epoch_history <= self.handovers.len() {
+            self.handovers.remove(0);
+        }
+        self.handovers.push(Handover { from: last, to: epoch });
+    }
+
+    /// Returns whether `commit` is certainly no part of the history that ends with `end`.
+    pub(crate) fn lacks(&self, commit: CommitId, end: CommitId) -> bool {
+        let skips = |handover: &Handover| handover.from < commit && commit.epoch < handover.to;
+        end < commit || self.handovers.iter().any(skips)
+    }
+
+    pub(crate) fn is_halted(&self) -> bool {
+        self.is_halted
+    }
+
+    pub(crate) fn halt(&mut self) {
+        self.is_halted = true;
+    }
+
+    /// Returns the history for another store, which has its own epochs.
+    pub(crate) fn merge(&self, other: &Self) -> Self {
+        Self { handovers: Vec::new(), is_halted: self.is_halted || other.is_halted }
+    }
+}
+
+/// Commits that the store has confirmed to some node. They pass from one epoch to the next.
+#[derive(Default)]
+pub(crate) struct Evidence {
+    /// The highest sequence in each of the highest epochs.
+    sequences: Map<u64, u64>,
+    /// Whether an earlier epoch has missed one of them, so that the open leaps.
+    leaps: bool,
+}
+
+/// What follows from the [`Evidence`] for an epoch that has read its history.
+pub(crate) enum Finding {
+    Complete,
+    /// A commit is missing, but it may belong to a later owner. Another open decides that.
+    Doubtful,
+    Lost,
+}
+
+impl Evidence {
+    pub(crate) fn add(&mut self, commit: CommitId) {
+        let sequence = self.sequences.get_or_default(commit.epoch);
+        *sequence = commit.sequence.max(*sequence);
+        if EPOCHS_MAX < self.sequences.len() {
+            let lowest = *self.sequences.keys().next().expect("the map is not empty");
+            self.sequences.remove(&lowest);
+        }
+    }
+
+    pub(crate) fn leaps(&self) -> bool {
+        self.leaps
+    }
+
+    /// Compares the commits with the history that ends with `end`. Keeps only the missing ones.
+    pub(crate) fn judge(&mut self, history: &History, end: CommitId) -> Finding {
+        let id = |epoch, sequence| CommitId { epoch, sequence };
+        self.sequences.retain(|epoch, sequence| history.lacks(id(*epoch, *sequence), end));
+        let has_passed_all = self.leaps && self.sequences.keys().all(|epoch| *epoch < end.epoch);
+        self.leaps = false;
+        if self.sequences.is_empty() {
+            Finding::Complete
+        } else if has_passed_all || history.is_halted {
+            Finding::Lost
+        } else {
+            self.leaps = true;
+            Finding::Doubtful
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Which side keeps the shards, if nodes reach one store but not each other.
+//!
+//! Each node keeps a **note** in the store, which changes with each of its heartbeats. The writers
+//! that this node sees up are its **side**, and the others that still write are its **rivals**. The
+//! side with the most notes wins, and then the one that has arrived first. A wrong verdict only
+//! costs time, because the epochs still fence.
+//!
+//! Orleans arbitrates through a table in the same way (Bernstein et al., "Orleans: Distributed
+//! Virtual Actors for Programmability and Scalability", 2014). Here, no wall clock takes part.
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use ordu_core::internal::{Map, Set, Sort as _};
+use ordu_core::{Blob, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::rows::{decode_row, encode_row};
+use crate::store::Heartbeat;
+
+/// A note is stale after so many readings without a change. An outage of the store has no readings,
+/// and so ages no note. A writer that is unable for as long does not count either.
+const STALE_READINGS: u32 = 4;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Note {
+    node: NodeId,
+    /// The number of the heartbeat.
+    beat: u64,
+    /// Whether the node could run shards if it won.
+    is_able: bool,
+    /// Above those of all notes that were there before its cluster. The first heartbeat has none.
+    arrival: Option<u64>,
+    /// The lowest member on its side.
+    side: u64,
+    /// The writers that it does not see up. These may still see it.
+    missed: Vec<u64>,
+}
+
+/// A member with a note.
+#[derive(Debug)]
+struct Writer {
+    note: Note,
+    unchanged_readings: u32,
+    unable_readings: u32,
+    relation: Relation,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Relation {
+    Up,
+    /// It is not up, and may be dead.
+    Missed,
+    /// It has written since it was missed.
+    Apart,
+}
+
+/// The higher one wins.
+#[derive(Default, Eq, Ord, PartialEq, PartialOrd)]
+struct Strength {
+    writers: usize,
+    /// The first of the arrivals, the names and the members.
+    oldest: Option<Reverse<(u64, NodeId, u64)>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sides {
+    node: NodeId,
+    arrival: Option<u64>,
+    writers: Map<u64, Writer>,
+    rivals: Vec<NodeId>,
+    /// `None` before the first reading.
+    wins: Option<bool>,
+    has_ever_won: bool,
+}
+
+impl Sides {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            arrival: None,
+            writers: Map::new(),
+            rivals: Vec::new(),
+            wins: None,
+            has_ever_won: false,
+        }
+    }
+
+    /// Returns the heartbeat with the number `beat`, for the member `own`.
+    pub(crate) fn heartbeat(&self, beat: u64, own: u64, up: &Set<u64>, is_able: bool) -> Heartbeat {
+        let mut note = Note {
+            node: self.node.clone(),
+            beat,
+            is_able,
+            arrival: self.arrival,
+            side: own,
+            missed: Vec::new(),
+        };
+        let mut removed = Vec::new();
+        for (&member, writer) in self.writers.iter().filter(|(member, _)| **member != own) {
+            if writer.is_stale() {
+                removed.push(member);
+            } else if up.contains(&member) {
+                note.side = note.side.min(member);
+            } else {
+                note.missed.push(member);
+            }
+        }
+        Heartbeat { note: Some((own, encode_row(&note))), removed }
+    }
+
+    /// Takes the answer to a heartbeat of `own`. The members `up` are those at its start.
+    pub(crate) fn handle_notes(&mut self, own: u64, up: &Set<u64>, notes: Vec<(u64, Blob)>) {
+        let mut writers = Map::new();
+        for (member, bytes) in notes {
+            // A later format has readers of its own, which also remove it.
+            let Ok(note) = decode_row(&bytes) else { continue };
+            let is_up = member == own || up.contains(&member);
+            writers.insert(member, Writer::new(note, is_up, self.writers.get(&member)));
+        }
+        // A store can lose its notes, so those of rivals go only when they are stale.
+        for (member, before) in &self.writers {
+            if before.relation == Relation::Apart && !before.is_stale() {
+                let unchanged = || Writer::new(before.note.clone(), false, Some(before));
+                writers.get_or_insert_with(*member, unchanged);
+            }
+        }
+        self.writers = writers;
+        // The count puts this node behind each one that has not written its arrival yet.
+        let last = self.writers.values().filter_map(|writer| writer.note.arrival).max();
+        let new = last.unwrap_or(0).saturating_add(self.writers.len() as u64);
+        // A cluster keeps its arrival through a deploy.
+        let side = self.writers.values().filter(|writer| writer.relation == Relation::Up);
+        let arrivals = side.filter_map(|writer| writer.note.arrival);
+        self.arrival = arrivals.chain([self.arrival.unwrap_or(new)]).min();
+        self.judge(own);
+    }
+
+    fn judge(&mut self, own: u64) {
+        let mut own_side = Strength::default();
+        let mut other_sides = Map::<u64, Strength>::new();
+        self.rivals.clear();
+        for (&member, writer) in self.writers.iter().filter(|(_, writer)| !writer.is_stale()) {
+            let is_rival = writer.relation == Relation::Apart || writer.note.missed.contains(&own);
+            // A failover must not wait for a note to go stale, but a start can.
+            let may_be_rival = writer.relation == Relation::Missed && !self.has_ever_won;
+            if is_rival {
+                self.rivals.push(writer.note.node.clone());
+            }
+            if STALE_READINGS <= writer.unable_readings {
+                continue;
+            }
+            if is_rival || may_be_rival {
+                other_sides.get_or_default(writer.note.side).add(member, &writer.note);
+            } else if writer.relation == Relation::Up {
+                own_side.add(member, &writer.note);
+            }
+        }
+        self.rivals.order();
+        let wins = other_sides.values().all(|other| *other < own_side);
+        self.wins = Some(wins);
+        self.has_ever_won |= wins;
+    }
+
+    /// Returns whether the side of this node keeps the shards; `None` before the first reading.
+    pub(crate) fn wins(&self) -> Option<bool> {
+        self.wins
+    }
+
+    pub(crate) fn rivals(&self) -> &[NodeId] {
+        &self.rivals
+    }
+}
+
+impl Writer {
+    fn new(note: Note, is_up: bool, before: Option<&Self>) -> Self {
+        let unchanged = before.filter(|before| before.note.beat == note.beat);
+        let relation = match before.map(|before| before.relation) {
+            _ if is_up => Relation::Up,
+            None | Some(Relation::Up) => Relation::Missed,
+            Some(Relation::Missed) if unchanged.is_some() => Relation::Missed,
+            Some(Relation::Missed | Relation::Apart) => Relation::Apart,
+        };
+        let unchanged_readings =
+            unchanged.map_or(0, |before| before.unchanged_readings.saturating_add(1));
+        let unable = before.filter(|_| !note.is_able);
+        let unable_readings = unable.map_or(0, |before| before.unable_readings.saturating_add(1));
+        Self { note, unchanged_readings, unable_readings, relation }
+    }
+
+    fn is_stale(&self) -> bool {
+        STALE_READINGS <= self.unchanged_readings
+    }
+}
+
+impl Strength {
+    fn add(&mut self, member: u64, note: &Note) {
+        self.writers += 1;
+        let own = note.arrival.map(|arrival| Reverse((arrival, note.node.clone(), member)));
+        self.oldest = self.oldest.take().max(own);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden::Samples;
+
+    #[test]
+    fn golden_note_keeps_its_bytes() {
+        let mut samples = Samples::default();
+        samples.add_variants("note", |note: &Note| encode_row(note).to_vec());
+        samples.assert_golden("note-1.txt");
+    }
+}

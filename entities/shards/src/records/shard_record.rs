@@ -1,0 +1,181 @@
+//! The record that a shard keeps for itself: its low watermark, its clock, its era, its history.
+//!
+//! Idempotency keys expire by the **clock of the shard**. While a key is kept, that clock advances
+//! only by time that an owner has measured on its monotonic clock. So no wall clock shortens the
+//! life of a key. The clock stands still without an owner, and a move loses its unsaved part.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ordu_core::internal::Sort as _;
+use ordu_core::{Time, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::ownership::history::History;
+use crate::rows::{decode_row, encode_row};
+use crate::store::Row;
+use crate::stored_calls::message::Stamp;
+
+/// The range of the time between two saves of a running clock.
+const SAVE_PERIOD_MIN: Duration = Duration::from_secs(1);
+const SAVE_PERIOD_MAX: Duration = Duration::from_secs(60);
+
+/// The content of the record of the [shard itself](crate::store::Shard::own_key).
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct ShardRecord {
+    /// That of each entity without a record. It covers the calls of all removed records.
+    low_watermark: u64,
+    clock: WallTime,
+    /// No idempotency key of the shard expires later, by its clock.
+    keys_until: WallTime,
+    /// That of the last [`Stamp`]. Unlike an epoch, it survives a copy into another store.
+    era: u64,
+    /// The kinds to which its entities have sent messages, in their order.
+    receivers: Vec<Arc<str>>,
+    history: History,
+}
+
+impl ShardRecord {
+    /// Reads [`Row::bytes`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the bytes are damaged, or have the format of a later version.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        decode_row(bytes)
+    }
+
+    /// Returns the record as the store keeps it.
+    pub fn encode(&self) -> Row {
+        Row::plain(encode_row(self))
+    }
+
+    /// Returns the record for a shard that has entities of both shards. It forgets no call of them
+    /// earlier than they would.
+    #[must_use]
+    pub fn merge(&self, other: &Self) -> Self {
+        let clocks = [self, other].into_iter().filter(|record| record.has_keys());
+        let slowest = clocks.map(|record| record.clock).min();
+        let mut receivers = [&self.receivers[..], &other.receivers].concat();
+        receivers.order();
+        receivers.dedup();
+        Self {
+            low_watermark: self.low_watermark.max(other.low_watermark),
+            clock: slowest.unwrap_or(self.clock.max(other.clock)),
+            keys_until: self.keys_until.max(other.keys_until),
+            era: self.era.max(other.era),
+            receivers,
+            history: self.history.merge(&other.history),
+        }
+    }
+
+    fn has_keys(&self) -> bool {
+        self.clock < self.keys_until
+    }
+}
+
+/// A [`ShardRecord`] while its shard runs.
+pub(crate) struct LiveShardRecord {
+    /// As it was read or staged last.
+    saved: ShardRecord,
+    /// When the clock has shown the saved time.
+    saved_at: Time,
+    /// How many stamps this epoch has used.
+    stamps: u64,
+}
+
+impl LiveShardRecord {
+    pub(crate) fn new(now: Time, saved: ShardRecord) -> Self {
+        Self { saved, saved_at: now, stamps: 0 }
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.saved.history
+    }
+
+    pub(crate) fn history_mut(&mut self) -> &mut History {
+        &mut self.saved.history
+    }
+
+    pub(crate) fn encode(&self) -> Row {
+        self.saved.encode()
+    }
+
+    pub(crate) fn low_watermark(&self) -> u64 {
+        self.saved.low_watermark
+    }
+
+    pub(crate) fn clock(&self, now: Time) -> WallTime {
+        self.saved.clock.saturating_add(now.since(self.saved_at))
+    }
+
+    /// Covers the calls of a record that goes. The result must commit with that removal.
+    pub(crate) fn raise_watermark(&mut self, now: Time, high_watermark: u64) -> Row {
+        self.saved.low_watermark = self.saved.low_watermark.max(high_watermark);
+        self.save(now)
+    }
+
+    /// Returns the next stamp, for a message to the kind `receiver`. A returned row must commit no
+    /// later than that stamp.
+    pub(crate) fn stamp(&mut self, now: Time, receiver: &Arc<str>) -> (Stamp, Option<Row>) {
+        let mut has_changed = self.stamps == 0;
+        if has_changed {
+            self.saved.era = self.saved.era.saturating_add(1);
+        }
+        if let Err(index) = self.saved.receivers.binary_search(receiver) {
+            self.saved.receivers.insert(index, Arc::clone(receiver));
+            has_changed = true;
+        }
+        self.stamps = self.stamps.saturating_add(1);
+        let stamp = Stamp { era: self.saved.era, number: self.stamps };
+        (stamp, has_changed.then(|| self.save(now)))
+    }
+
+    pub(crate) fn receivers(&self) -> &[Arc<str>] {
+        &self.saved.receivers
+    }
+
+    /// Returns when a new key expires. A returned row must commit no later than that key.
+    pub(crate) fn add_key(
+        &mut self,
+        now: Time,
+        wall: WallTime,
+        retention: Duration,
+    ) -> (WallTime, Option<Row>) {
+        if self.clock(now).saturating_add(retention) <= self.saved.keys_until {
+            return (self.clock(now).saturating_add(retention), None);
+        }
+        self.advance(now);
+        // Without a key, the clock can catch up. So the clocks of all shards stay comparable.
+        if !self.saved.has_keys() {
+            self.saved.clock = self.saved.clock.max(wall);
+        }
+        let expiry = self.clock(now).saturating_add(retention);
+        self.saved.keys_until = expiry.saturating_add(save_period(retention));
+        (expiry, Some(self.saved.encode()))
+    }
+
+    /// Returns the row that saves a running clock, once in each period.
+    pub(crate) fn poll_save(&mut self, now: Time, retention: Duration) -> Option<Row> {
+        let is_due = self.saved.has_keys() && save_period(retention) <= now.since(self.saved_at);
+        is_due.then(|| self.save(now))
+    }
+
+    fn save(&mut self, now: Time) -> Row {
+        self.advance(now);
+        self.saved.encode()
+    }
+
+    /// Counts whole milliseconds, so that frequent saves lose no time.
+    fn advance(&mut self, now: Time) {
+        let clock = self.clock(now);
+        self.saved_at = self.saved_at + clock.since(self.saved.clock);
+        self.saved.clock = clock;
+    }
+}
+
+fn save_period(retention: Duration) -> Duration {
+    (retention / 16).clamp(SAVE_PERIOD_MIN, SAVE_PERIOD_MAX)
+}

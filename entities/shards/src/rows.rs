@@ -1,0 +1,251 @@
+//! The rows of an entity beside its record: where they lie, and how a turn reads and writes them.
+//!
+//! | key of the row | content |
+//! |---|---|
+//! | empty | the record |
+//! | 1, an idempotency key | the call that had this key |
+//! | 2, a generation, the id of a collection, a key | an entry of a map or a log |
+//! | 3, a sender, a stamp | a message |
+//! | 4 | nothing; it is due when a job may begin |
+//! | 5, a member | nothing; that member runs a job |
+//!
+//! The store keeps the rows in order, and knows nothing of their meaning. `due_index.rs` says which
+//! rows have a due time.
+//!
+//! * **A collection** is a random id and a few numbers in the state. An id that has left the state
+//!   makes its rows **garbage**.
+//! * **A read** goes through the machine. The machine lays the unconfirmed writes over the page,
+//!   and ends the epoch if the page has another one.
+//! * **An idempotency key** is read while its call waits in the mailbox. It expires by the clock of
+//!   its shard (`shard_record.rs`).
+//! * **A deletion** raises the generation of the entity, so that its next rows lie beside the old
+//!   ones.
+
+use alloc::string::{String, ToString};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use ordu_core::internal::{Map, decode_state};
+use ordu_core::wire::encode;
+use ordu_core::{Blob, DiscardCause, Name};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::store::{ROW_KEY_BYTES_MAX, RowRange, Selection};
+
+/// The first byte of each row that the machine encodes.
+const FORMAT: u8 = 1;
+
+const IDEMPOTENCY_KEYS: u8 = 1;
+const COLLECTIONS: u8 = 2;
+pub(crate) const MESSAGES: u8 = 3;
+pub(crate) const WAITING_JOBS: u8 = 4;
+pub(crate) const ATTEMPTS: u8 = 5;
+
+/// The longest key within a [`Collection`].
+pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;
+
+/// The largest value in a [`Collection`]. With a full page before it, it fits into a reply.
+pub const ENTRY_BYTES_MAX: usize = 512 << 10;
+
+/// The most that one turn writes to its collections, and sends. Each row counts its key and 64
+/// bytes more.
+pub const TURN_BYTES_MAX: usize = 4 << 20;
+
+/// What a write costs beside its key and its bytes.
+pub(crate) const WRITE_BYTES: usize = 64;
+
+/// Rises with each deletion of an entity. So new rows never collide with those that await removal.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct Generation(u64);
+
+impl Generation {
+    /// Returns the collection `id`. The shell chooses ids, and uses each for one collection.
+    pub fn collection(self, id: u64) -> Collection {
+        let mut prefix = self.prefix();
+        prefix.extend(id.to_be_bytes());
+        Collection { prefix: prefix.into() }
+    }
+
+    pub(crate) fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
+    /// Returns the rows of all its collections.
+    pub fn rows(self) -> RowRange {
+        RowRange { start: self.prefix().into(), end: self.next().prefix().into() }
+    }
+
+    /// The length of the number precedes it, so a higher generation has higher keys.
+    fn prefix(self) -> Vec<u8> {
+        let digits = self.0.to_be_bytes().into_iter().skip_while(|digit| *digit == 0);
+        let mut prefix = vec![COLLECTIONS, digits.clone().count() as u8];
+        prefix.extend(digits);
+        prefix
+    }
+}
+
+/// The rows of one map or log. They have the order of their keys.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Collection {
+    prefix: Blob,
+}
+
+impl Collection {
+    /// Returns the row of the entry `key`.
+    pub fn row(&self, key: &[u8]) -> Blob {
+        [&self.prefix, key].concat().into()
+    }
+
+    /// Returns the key of the entry in `row`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the row belongs to another collection.
+    pub fn key<'a>(&self, row: &'a Blob) -> &'a [u8] {
+        row.strip_prefix(&*self.prefix).expect("the row belongs to this collection")
+    }
+
+    /// Returns all its rows.
+    pub fn rows(&self) -> RowRange {
+        let mut end = self.prefix.to_vec();
+        while end.pop_if(|digit| *digit == u8::MAX).is_some() {}
+        let last = end.last_mut().expect("the first byte is not the highest");
+        *last = last.saturating_add(1);
+        RowRange { start: self.prefix.clone(), end: end.into() }
+    }
+}
+
+pub(crate) fn idempotency_row(key: &Name) -> Blob {
+    [&[IDEMPOTENCY_KEYS], key.as_bytes()].concat().into()
+}
+
+pub(crate) fn idempotency_rows() -> RowRange {
+    RowRange { start: [IDEMPOTENCY_KEYS].into(), end: [COLLECTIONS].into() }
+}
+
+pub(crate) fn encode_row(content: &impl Serialize) -> Blob {
+    encode(&(FORMAT, content)).into()
+}
+
+pub(crate) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let rest = bytes.strip_prefix(&[FORMAT]).ok_or("it has an unknown format; upgrade Ordu")?;
+    decode_state(rest).map_err(|error| error.to_string())
+}
+
+/// What a turn does to the [collections](Collection) of its generation.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct RowChanges {
+    /// Each row occurs once. `None` removes it.
+    pub writes: Vec<(Blob, Option<Blob>)>,
+    /// Rows that no later turn reads or writes. They go in the background.
+    pub garbage: Vec<RowRange>,
+}
+
+impl RowChanges {
+    /// Returns whether the turn leaves all rows as they are.
+    pub fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.garbage.is_empty()
+    }
+
+    /// Returns what the writes count against [`TURN_BYTES_MAX`]. Fails if no row holds one of them.
+    pub(crate) fn check(&self, generation: Generation) -> Result<usize, DiscardCause> {
+        let own = generation.rows();
+        for range in &self.garbage {
+            assert!(own.start <= range.start && range.end <= own.end, "a turn drops its own rows");
+        }
+        let mut bytes = 0;
+        for (row, value) in &self.writes {
+            assert!(own.contains(row), "a turn writes rows of its own generation");
+            assert!(row.len() <= ROW_KEY_BYTES_MAX, "the shell refuses a longer key");
+            let length = value.as_ref().map_or(0, |value| value.len());
+            if ENTRY_BYTES_MAX < length {
+                return Err(DiscardCause::EntryTooLarge { bytes: length, limit: ENTRY_BYTES_MAX });
+            }
+            bytes += WRITE_BYTES + row.len() + length;
+        }
+        Ok(bytes)
+    }
+}
+
+/// The first rows of a [`Selection`].
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Rows {
+    /// The key and the bytes of each row, in the order of the selection.
+    pub found: Vec<(Blob, Blob)>,
+    /// The part of a range that can have further rows, even if none was found.
+    pub rest: Option<RowRange>,
+}
+
+impl Rows {
+    /// Takes the rows of the [page](crate::store::Page) for `selection`.
+    pub fn from_page(selection: &Selection, found: Vec<(Blob, Blob)>) -> Self {
+        let bytes = found.iter().map(|(row, value)| row.len() + value.len()).sum();
+        let last = found.last().filter(|_| selection.is_full(found.len(), bytes));
+        let rest = last.and_then(|(row, _)| beyond(selection, row));
+        Self { found, rest }
+    }
+
+    /// Returns these rows as they are after `writes`, which lie within `selection`.
+    #[must_use]
+    pub fn after(
+        self,
+        selection: &Selection,
+        writes: impl IntoIterator<Item = (Blob, Option<Blob>)>,
+    ) -> Self {
+        let Self { found, rest } = self;
+        let is_covered =
+            |(row, _): &(Blob, _)| !rest.as_ref().is_some_and(|rest| rest.contains(row));
+        let mut writes = writes.into_iter().filter(is_covered).peekable();
+        if writes.peek().is_none() {
+            return Self { found, rest };
+        }
+        let mut merged = Map::from_iter(found);
+        for (row, value) in writes {
+            merged.set(row, value);
+        }
+        let mut merged = Vec::from_iter(merged);
+        if matches!(selection, Selection::Range { is_reversed: true, .. }) {
+            merged.reverse();
+        }
+        let page = Self::from_page(selection, selection.take_page(merged));
+        let bytes = page.found.iter().map(|(row, value)| row.len() + value.len()).sum();
+        if selection.is_full(page.found.len(), bytes) { page } else { Self { rest, ..page } }
+    }
+}
+
+/// Returns the part of a range that a page reaches after `row`, unless it is empty.
+fn beyond(selection: &Selection, row: &Blob) -> Option<RowRange> {
+    let Selection::Range { range, is_reversed, .. } = selection else { return None };
+    let rest = if *is_reversed {
+        RowRange { start: range.start.clone(), end: row.clone() }
+    } else {
+        RowRange { start: [row, &[0][..]].concat().into(), end: range.end.clone() }
+    };
+    (!rest.is_empty()).then_some(rest)
+}
+
+/// The reply that a caller gets for [`Reply::Feed`](crate::Reply::Feed).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct FeedReply {
+    /// What the turn has replied.
+    pub head: Blob,
+    /// The key and the bytes of the first selected rows. A later turn may have removed some.
+    pub rows: Vec<(Blob, Blob)>,
+}
+
+impl FeedReply {
+    /// Reads a [`Response::Reply`](crate::Response::Reply).
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the bytes are another reply.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        decode_state(bytes).map_err(|error| error.to_string())
+    }
+
+    /// Returns it as a reply, for a turn that needs no rows.
+    pub fn encode(&self) -> Blob {
+        encode(self).into()
+    }
+}

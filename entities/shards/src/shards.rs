@@ -1,0 +1,554 @@
+//! The shards of one node, and all that they share.
+//!
+//! The state of the machine has five levels:
+//!
+//! * **The node** has `Shards`: the `StoreClient` with its four `RequestQueue`s, the `Outboxes`,
+//!   the `Attempts` of jobs, and the budgets of memory.
+//! * **A kind** has a `KindState`: the settings, the idle entities, and the `Places` for timers and
+//!   for jobs.
+//! * **A shard** has an `OwnedShard`: its current epoch, and the pause after it was fenced.
+//! * **An epoch** has a `ShardEpoch`: the `Mailboxes`, the running turns, the `CommitQueue`, and a
+//!   `TimerQueue` each for timers and jobs. It also has the `Inboxes`, the `CrashScan`, the
+//!   `Followers`, the `ShardRecord` with its clock, and a `Release`.
+//! * **An entity** has an `Activation`: the value, and the `EntityRecord` with the state, the
+//!   `Timers`, the `Jobs`, the `DedupTable` and the `Cleanup`.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use ordu_core::Time;
+use ordu_core::driver::Now;
+use ordu_core::internal::{Map, Random, Set, Sort as _, hash64};
+use ordu_core::wire::encode;
+
+use crate::calls::protocol::Response;
+use crate::commits::store_client::{Completion, EpochId, StoreClient};
+use crate::epoch::{HOUSEKEEPING_PERIOD, ShardEpoch};
+use crate::interface::event::{KindReport, Loss, MailboxView, Presence, Report, Totals};
+use crate::interface::{Config, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
+use crate::owned_shard::OwnedShard;
+use crate::ownership::release::Release;
+use crate::store::{Commit, Key, Shard};
+use crate::stored_calls::due_index::Band;
+use crate::turns::context::{Context, Outputs, Tickets};
+use crate::turns::gate::{Abandoned, Held, Waiter};
+use crate::turns::idle::IdleEntity;
+use crate::turns::kind::KindState;
+use crate::turns::waiting_requests::MailboxBudget;
+
+/// How often idle shards check their epochs, all in one operation.
+const EPOCH_CHECK_PERIOD: Duration = Duration::from_secs(3);
+
+/// The pause between two batches of idle entities that go to sleep.
+const SLEEP_PAUSE: Duration = Duration::from_millis(10);
+
+/// The state machine of the shards that one node owns. [The module](super) says why it is safe.
+///
+/// After each [input](Self::handle), a shell takes all [outputs](Self::poll_output). It can carry
+/// them out concurrently. It passes [`Input::Flush`] once it has no other input and the machine
+/// [needs one](Self::needs_flush), and [`Input::Tick`] at the [timeout](Self::poll_timeout).
+///
+/// Costs belong to the node: all shards share one budget of memory, and their requests to the store
+/// share operations. An input takes logarithmic time for each entity that it concerns, and copies
+/// each record that it reads or writes. One tick a second visits all shards.
+pub struct Shards<S: Shell> {
+    config: Config,
+    now: Now,
+    random: Random,
+    owned: Map<ShardId, Box<OwnedShard<S>>>,
+    ids: Map<Shard, ShardId>,
+    /// What waits for the last commit of an ended epoch.
+    unsettled: Map<EpochId, (Shard, Vec<Held<S>>)>,
+    timeouts: Timeouts,
+    next_housekeeping: Time,
+    next_epoch_check: Time,
+    next_sleep: Time,
+    is_stopped: bool,
+    kinds: Vec<KindState>,
+    budget: MailboxBudget,
+    inbox_bytes: usize,
+    totals: Totals,
+    store: StoreClient,
+    tickets: Tickets,
+    outputs: Outputs<S>,
+}
+
+impl<S: Shell> Shards<S> {
+    /// Creates the machine of a node that owns no shard. `seed` varies its pauses and its epochs,
+    /// and must differ between nodes.
+    pub fn new(config: Config, seed: u64, now: Now) -> Self {
+        Self {
+            now,
+            random: Random::new(seed),
+            owned: Map::new(),
+            ids: Map::new(),
+            unsettled: Map::new(),
+            timeouts: Timeouts::default(),
+            next_housekeeping: now.time() + HOUSEKEEPING_PERIOD,
+            next_epoch_check: now.time() + EPOCH_CHECK_PERIOD,
+            next_sleep: now.time() + HOUSEKEEPING_PERIOD,
+            is_stopped: false,
+            kinds: config.kinds.iter().cloned().map(KindState::new).collect(),
+            budget: MailboxBudget::new(&config),
+            inbox_bytes: config.max_inbox_bytes,
+            totals: Totals::default(),
+            store: StoreClient::new(hash64(&encode(&(seed, now.wall()))), &config.bounds),
+            tickets: Tickets::default(),
+            outputs: Outputs::new(),
+            config,
+        }
+    }
+
+    /// Handles one input. A late one, such as the end of a cancelled turn, is harmless.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the shell breaks the contract of an [`Input`]: it owns a shard of an unknown kind,
+    /// owns an id twice, ends a start without a value, or writes rows outside its collections.
+    pub fn handle(&mut self, now: Now, input: Input<S>) {
+        self.now = now;
+        match input {
+            Input::Own { id, shard, store_id } => self.own(id, shard, store_id),
+            Input::Release { id, grace } => {
+                self.with_epoch(id, |epoch, cx| epoch.release(Release::new(cx.now, grace)));
+            }
+            Input::Request(id, arrival) if !self.owned.contains_key(&id) => {
+                self.outputs.respond(arrival.caller, Response::NotOwner);
+            }
+            Input::Request(id, arrival) => {
+                self.with_shard(id, |owned, cx| owned.handle_request(cx, arrival));
+            }
+            Input::Hint(id, keys) => self.with_epoch(id, |epoch, _| epoch.handle_hint(&keys)),
+            Input::Seen(id, commit) => self.with_epoch(id, |epoch, _| epoch.handle_seen(commit)),
+            Input::AcceptLoss { id, caller, deadline } => self.accept_loss(id, caller, deadline),
+            Input::Members { own, up } => {
+                if self.outputs.attempts_mut().set_members(own, up) {
+                    self.with_all_epochs(|epoch, _| epoch.handle_lost_member());
+                }
+            }
+            Input::JobEnded(id) => {
+                if let Some(kind) = self.outputs.attempts_mut().end(id) {
+                    self.kinds[kind].jobs().give_back(1);
+                }
+            }
+            Input::Leave => self.outputs.attempts_mut().leave(),
+            Input::AskToCall(turn) => {
+                self.with_epoch(turn.shard, |epoch, _| epoch.handle_ask_to_call(turn));
+            }
+            Input::Read { turn, number, rows } => {
+                self.with_epoch(turn.shard, |epoch, cx| epoch.handle_read(cx, turn, number, rows));
+            }
+            Input::TurnEnded { turn, value, outcome } => self.end_turn(turn, value, outcome),
+            Input::Replied { turn, reply } => {
+                self.with_epoch(turn.shard, |epoch, _| epoch.handle_replied(turn, reply));
+            }
+            Input::Sent(entity, receiver) => {
+                if let Some(next) = self.outputs.outboxes().handle_sent(&entity, receiver) {
+                    self.outputs.push(Output::Send(entity, next));
+                }
+            }
+            Input::Stored { attempt, result: Ok(answer) } => {
+                for (id, completion) in self.store.handle_answer(now.time(), attempt, answer) {
+                    self.complete(id, completion);
+                }
+            }
+            Input::Stored { attempt, result: Err(failure) } => {
+                self.store.handle_failure(now.time(), attempt, &failure);
+            }
+            Input::Flush => self.flush(),
+            Input::Tick => self.tick(),
+            Input::Stop => self.stop(),
+        }
+        self.fire_due();
+        self.evict_excess();
+    }
+
+    /// Returns the next thing that the shell must do.
+    pub fn poll_output(&mut self) -> Option<Output<S>> {
+        self.outputs.pop()
+    }
+
+    /// Returns whether requests to the store wait for [`Input::Flush`].
+    pub fn needs_flush(&self) -> bool {
+        !self.is_stopped && self.store.ready_at().any(|at| at <= self.now.time())
+    }
+
+    /// Returns when the machine needs [`Input::Tick`], which is within a second.
+    pub fn poll_timeout(&self) -> Time {
+        let pauses = self.store.ready_at().filter(|at| self.now.time() < *at);
+        let periodic = self.next_housekeeping.min(self.next_sleep);
+        pauses.chain(self.timeouts.next()).fold(periodic, Time::min)
+    }
+
+    /// Returns why an operation of the store has failed, or takes more than a second.
+    pub fn store_trouble(&self, now: Time) -> Option<String> {
+        self.store.trouble(now)
+    }
+
+    /// Returns the mailboxes that are not empty.
+    pub fn mailboxes(&self, now: Time) -> impl Iterator<Item = MailboxView> {
+        self.owned.values().flat_map(move |owned| owned.epoch().mailboxes(now))
+    }
+
+    /// Returns how many attempts of jobs have not [ended](Input::JobEnded), also those that still
+    /// wait for their commit.
+    pub fn attempts(&self) -> usize {
+        self.outputs.attempts().len()
+    }
+
+    /// Returns numbers for operators. Visits all shards.
+    pub fn report(&self, now: Now) -> Report {
+        let mut report = Report {
+            shards: self.owned.len(),
+            idle_bytes: self.idle_bytes(),
+            running_jobs: self.attempts(),
+            totals: self.totals,
+            ..Report::default()
+        };
+        for owned in self.owned.values() {
+            owned.epoch().add_to(&mut report, now.wall());
+        }
+        report.halted.order();
+        report.receivers.order();
+        report.receivers.dedup();
+        report
+    }
+
+    /// Returns a report for each of the [kinds](Config::kinds), in their order. Visits all shards.
+    pub fn report_kinds(&self, now: Now) -> Vec<KindReport> {
+        let mut reports = alloc::vec![KindReport::default(); self.kinds.len()];
+        for owned in self.owned.values() {
+            owned.epoch().add_to_kind(&mut reports[owned.kind()], now.wall());
+        }
+        reports
+    }
+
+    /// Tells what the entity `key` of the shard `id` does now; `None` once that shard is released.
+    pub fn presence(&self, now: Time, id: ShardId, key: &Key) -> Option<Presence> {
+        let owned = self.owned.get(&id)?;
+        Some(owned.epoch().presence(now, &self.kinds[owned.kind()], key))
+    }
+
+    fn own(&mut self, id: ShardId, shard: Shard, store_id: u64) {
+        assert!(!self.owned.contains_key(&id), "the shell gives each owned shard an id of its own");
+        if self.is_stopped {
+            return self.outputs.push(Output::Released(id));
+        }
+        // Two owners on one node would only fence each other.
+        if let Some(earlier) = self.ids.get(&shard) {
+            self.end_epoch(*earlier, Loss::Released);
+        }
+        let kind = self.kinds.iter().position(|kind| kind.config().name == shard.kind());
+        let kind = kind.expect("the configuration has the kind of each shard");
+        let epoch = EpochId { shard: id, ticket: self.tickets.next() };
+        self.ids.insert(shard.clone(), id);
+        let owned =
+            OwnedShard::new(self.now.time(), epoch, shard, kind, store_id, self.config.bounds);
+        self.owned.insert(id, Box::new(owned));
+        self.follow_up(id);
+    }
+
+    fn accept_loss(&mut self, id: ShardId, caller: S::Caller, deadline: Time) {
+        if !self.owned.contains_key(&id) {
+            return self.outputs.respond(caller, Response::NotOwner);
+        }
+        let waiter = Waiter { caller, deadline, ticket: self.tickets.next() };
+        self.with_epoch(id, |epoch, cx| epoch.accept_loss(cx, waiter));
+    }
+
+    fn end_turn(&mut self, turn: TurnId, value: Option<S::Value>, outcome: Outcome<S>) {
+        if self.owned.get(&turn.shard).is_some_and(|owned| owned.epoch().is_running(turn)) {
+            self.with_epoch(turn.shard, |epoch, cx| {
+                epoch.handle_turn_ended(cx, turn, value, outcome)
+            });
+            return;
+        }
+        self.outputs.drop_value(value);
+        if let Outcome::Finished(finished) = outcome {
+            self.outputs.drop_effects(finished.effects);
+        }
+    }
+
+    fn complete(&mut self, id: EpochId, completion: Completion) {
+        if let Completion::Accepted(commit) = &completion
+            && !commit.writes.is_empty()
+        {
+            self.outputs.push(Output::Confirmed(commit.shard.clone(), commit.id()));
+            self.hint_receivers(commit);
+        }
+        if current(&self.owned, id).is_some() {
+            return self.with_epoch(id.shard, |epoch, cx| epoch.handle_completion(cx, completion));
+        }
+        match completion {
+            Completion::Accepted(_) => {
+                let Some((shard, outputs)) = self.unsettled.remove(&id) else { return };
+                for held in outputs {
+                    held.pass(&shard, &mut self.outputs);
+                }
+            }
+            Completion::Refused { is_in_doubt } => {
+                let Some((shard, outputs)) = self.unsettled.remove(&id) else { return };
+                self.abandon(&shard, outputs, Loss::Fenced, is_in_doubt);
+            }
+            Completion::Opened { .. } | Completion::Read { .. } | Completion::Due(..) => (),
+        }
+    }
+
+    /// Tells the receivers of the messages in `commit` to read, and nothing more (rule 8).
+    fn hint_receivers(&mut self, commit: &Commit) {
+        let count = commit.shard.count();
+        let mut receivers = Map::<(&str, u32), Vec<Key>>::new();
+        for (id, row) in &commit.writes {
+            if row.as_ref().is_some_and(|row| row.due == Some(Band::Messages.start())) {
+                receivers.get_or_default((&id.kind, id.key.shard(count))).push(id.key.clone());
+            }
+        }
+        for ((kind, number), mut keys) in receivers {
+            keys.order();
+            keys.dedup();
+            let shard = Shard::new(kind, number, count);
+            match self.ids.get(&shard) {
+                Some(id) => self.with_epoch(*id, |epoch, _| epoch.handle_hint(&keys)),
+                None => self.outputs.push(Output::Hint(shard, keys)),
+            }
+        }
+    }
+
+    fn flush(&mut self) {
+        self.store.retain_epochs(|id| current(&self.owned, id).is_some());
+        let mut seal = |id: EpochId| {
+            let epoch = self.owned.get_mut(&id.shard)?.epoch_mut();
+            (epoch.id() == id).then(|| epoch.take_commit())
+        };
+        let now = self.now.time();
+        while !self.is_stopped
+            && let Some(attempt) = self.store.poll_attempt(now, self.tickets.next(), &mut seal)
+        {
+            self.outputs.push(Output::Store(attempt));
+        }
+    }
+
+    fn tick(&mut self) {
+        let now = self.now.time();
+        for id in self.timeouts.take_due(now) {
+            self.with_epoch(id, ShardEpoch::handle_timeout);
+        }
+        if self.next_sleep <= now {
+            self.evict_old();
+        }
+        if self.next_housekeeping <= now {
+            self.next_housekeeping = now + HOUSEKEEPING_PERIOD;
+            // This visit also finds the timers that a jump of the wall clock has made due.
+            self.with_all_epochs(ShardEpoch::keep_house);
+            self.store.retain_reads(|id, query| {
+                current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
+            });
+            let is_current = |id| current(&self.owned, id).is_some();
+            for id in
+                self.outputs.attempts_mut().take_checks(self.config.bounds.job_checks, is_current)
+            {
+                self.outputs.push(Output::Job(id, JobStep::Check));
+            }
+        }
+        if self.next_epoch_check <= now {
+            self.next_epoch_check = now + EPOCH_CHECK_PERIOD;
+            self.with_all_epochs(|epoch, _| epoch.check_epoch());
+        }
+    }
+
+    fn stop(&mut self) {
+        self.is_stopped = true;
+        for id in Vec::from_iter(self.owned.keys().copied()) {
+            self.end_epoch(id, Loss::Stopped);
+        }
+        for (_, (shard, outputs)) in mem::take(&mut self.unsettled) {
+            self.abandon(&shard, outputs, Loss::Stopped, true);
+        }
+        for (entity, effects) in self.outputs.outboxes().take_all() {
+            let outputs =
+                effects.into_iter().map(|effect| Held::Effect(entity.key.clone(), effect));
+            self.abandon(&entity.shard, outputs.collect(), Loss::Stopped, true);
+        }
+    }
+
+    fn abandon(&mut self, shard: &Shard, outputs: Vec<Held<S>>, loss: Loss, is_in_doubt: bool) {
+        let why = Abandoned { now: self.now.time(), shard, loss, may_have_committed: is_in_doubt };
+        for held in outputs {
+            held.abandon(&why, &mut self.outputs);
+        }
+    }
+
+    /// Gives the free places to the timers and the jobs that are due.
+    fn fire_due(&mut self) {
+        loop {
+            if let Some(id) = self.kinds.iter_mut().find_map(|kind| kind.timers().pop_shard()) {
+                self.with_shard(id, OwnedShard::fire_timer);
+            } else if let Some(id) = self.kinds.iter_mut().find_map(|kind| kind.jobs().pop_shard())
+            {
+                self.with_shard(id, OwnedShard::fire_job);
+            } else {
+                return;
+            }
+        }
+    }
+
+    /// Puts the least recently used entities to sleep, of any kind, until the others fit.
+    fn evict_excess(&mut self) {
+        while self.config.max_awake_bytes < self.idle_bytes() {
+            let candidates = self.kinds.iter().filter_map(|kind| kind.idle().next_to_evict());
+            let oldest = candidates.min_by_key(|entity| entity.since);
+            self.evict(oldest.expect("idle entities take the memory").clone());
+            // The visit to its shard can have found a due timer.
+            self.fire_due();
+        }
+    }
+
+    /// Puts the entities to sleep that have been idle for the time of their kind.
+    fn evict_old(&mut self) {
+        let now = self.now.time();
+        let next_of = |kind: &KindState| {
+            let is_old =
+                |entity: &&IdleEntity| kind.config().sleep_after <= now.since(entity.since);
+            kind.idle().next_to_evict().filter(is_old).cloned()
+        };
+        for index in 0..self.kinds.len() {
+            for _ in self.kinds[index].stopping()..self.config.bounds.sleeps {
+                let Some(entity) = next_of(&self.kinds[index]) else { break };
+                self.evict(entity);
+            }
+        }
+        let has_more = self.kinds.iter().any(|kind| next_of(kind).is_some());
+        self.next_sleep = now + if has_more { SLEEP_PAUSE } else { HOUSEKEEPING_PERIOD };
+    }
+
+    fn evict(&mut self, entity: IdleEntity) {
+        self.with_epoch(entity.shard, |epoch, cx| epoch.put_to_sleep(cx, &entity.key));
+    }
+
+    fn idle_bytes(&self) -> usize {
+        self.kinds.iter().map(|kind| kind.idle().bytes()).sum()
+    }
+
+    fn with_all_epochs(&mut self, act: fn(&mut ShardEpoch<S>, &mut Context<'_, S>)) {
+        for id in Vec::from_iter(self.owned.keys().copied()) {
+            self.with_epoch(id, act);
+        }
+    }
+
+    fn with_epoch(
+        &mut self,
+        id: ShardId,
+        act: impl FnOnce(&mut ShardEpoch<S>, &mut Context<'_, S>),
+    ) {
+        self.with_shard(id, |owned, cx| act(owned.epoch_mut(), cx));
+    }
+
+    /// The one way to change a shard: it acts, and then asks for all that follows from that.
+    fn with_shard(
+        &mut self,
+        id: ShardId,
+        act: impl FnOnce(&mut OwnedShard<S>, &mut Context<'_, S>),
+    ) {
+        let Some((owned, mut cx)) = self.borrow(id) else { return };
+        act(owned, &mut cx);
+        self.follow_up(id);
+    }
+
+    fn follow_up(&mut self, id: ShardId) {
+        let Some((owned, mut cx)) = self.borrow(id) else { return };
+        if let Some(loss) = owned.epoch_mut().poll_end(&mut cx) {
+            return self.end_epoch(id, loss);
+        }
+        owned.epoch_mut().poll_store(&mut cx);
+        owned.poll_due(&mut cx);
+        if let Some(at) = owned.epoch().poll_timeout(cx.now, cx.wall) {
+            self.timeouts.wake_by(id, at);
+        }
+    }
+
+    /// A fenced shard opens again, unless this node is giving it up.
+    fn end_epoch(&mut self, id: ShardId, loss: Loss) {
+        let (owned, mut cx) = self.borrow(id).expect("the node owns the shard");
+        let ended = owned.epoch().id();
+        let shard = owned.epoch().shard().clone();
+        let stays = loss == Loss::Fenced && !owned.epoch().is_releasing();
+        let unsettled = owned.end_epoch(&mut cx, loss);
+        if !unsettled.is_empty() {
+            self.unsettled.insert(ended, (shard.clone(), unsettled));
+        }
+        if stays {
+            return self.follow_up(id);
+        }
+        self.owned.remove(&id);
+        self.ids.remove(&shard);
+        self.timeouts.remove(id);
+        self.outputs.push(Output::Released(id));
+    }
+
+    fn borrow(&mut self, id: ShardId) -> Option<(&mut OwnedShard<S>, Context<'_, S>)> {
+        let owned = self.owned.get_mut(&id)?;
+        let cx = Context {
+            now: self.now.time(),
+            wall: self.now.wall(),
+            config: &self.config,
+            random: &mut self.random,
+            kind: &mut self.kinds[owned.kind()],
+            kind_index: owned.kind(),
+            budget: &mut self.budget,
+            inbox_bytes: &mut self.inbox_bytes,
+            totals: &mut self.totals,
+            store: &mut self.store,
+            tickets: &mut self.tickets,
+            outputs: &mut self.outputs,
+        };
+        Some((owned, cx))
+    }
+}
+
+/// Returns the epoch `id`, unless it has ended.
+fn current<S: Shell>(
+    owned: &Map<ShardId, Box<OwnedShard<S>>>,
+    id: EpochId,
+) -> Option<&ShardEpoch<S>> {
+    Some(owned.get(&id.shard)?.epoch()).filter(|epoch| epoch.id() == id)
+}
+
+/// When each shard needs a look. An entry can be too early, so that few inputs change it.
+#[derive(Default)]
+struct Timeouts {
+    by_time: Set<(Time, ShardId)>,
+    by_shard: Map<ShardId, Time>,
+}
+
+impl Timeouts {
+    fn wake_by(&mut self, id: ShardId, at: Time) {
+        if self.by_shard.get(&id).is_some_and(|planned| *planned <= at) {
+            return;
+        }
+        self.remove(id);
+        self.by_shard.insert(id, at);
+        self.by_time.insert((at, id));
+    }
+
+    fn remove(&mut self, id: ShardId) {
+        if let Some(at) = self.by_shard.remove(&id) {
+            self.by_time.remove(&(at, id));
+        }
+    }
+
+    fn next(&self) -> Option<Time> {
+        self.by_time.first().map(|(at, _)| *at)
+    }
+
+    fn take_due(&mut self, now: Time) -> Vec<ShardId> {
+        let due = self.by_time.iter().take_while(|(at, _)| *at <= now);
+        let due = Vec::from_iter(due.map(|(_, id)| *id));
+        for id in &due {
+            self.remove(*id);
+        }
+        due
+    }
+}

@@ -1,0 +1,220 @@
+//! Reads the messages of one entity from the store, page by page.
+//!
+//! The rows of one sender appear in the order of their keys, but those of several senders do not.
+//! So the inbox reads in **sweeps**, each from its first row to its last. A sweep takes at most one
+//! page from each [lane](Lane), so no sender starves another. A page ends before the next read
+//! begins, so that read knows all rows that were handled.
+
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem;
+use core::ops::Bound::{Excluded, Unbounded};
+use core::time::Duration;
+
+use ordu_core::internal::Map;
+use ordu_core::{Blob, Time, WallTime};
+
+use crate::bounds::Bounds;
+use crate::rows::Rows;
+use crate::store::{RowRange, Selection};
+use crate::stored_calls::message::{Envelope, Lane, inbox_rows};
+
+/// The number of rows in a read. It adapts, so that its turns take about [`PAGE_TIME`].
+const LIMIT_MIN: usize = 2;
+const LIMIT_FIRST: usize = 32;
+const PAGE_TIME: Duration = Duration::from_millis(200);
+
+/// What a message costs in memory beside its row.
+const MESSAGE_BYTES: usize = 512;
+
+pub(crate) struct Inbox {
+    /// Where the sweep continues. The earlier rows of that lane are handled.
+    position: Blob,
+    /// For the start of a long lane, the row before which all is handled. A read from there passes
+    /// no dead rows of PostgreSQL, and no tombstones of an LSM tree.
+    cursors: Map<Blob, Blob>,
+    /// Whether another sweep must follow.
+    has_more: bool,
+    limit: usize,
+    limit_max: usize,
+    cursors_max: usize,
+    /// The messages of the last read that may run, with the keys of their rows.
+    page: VecDeque<(Blob, Envelope)>,
+    page_bytes: usize,
+    /// How many messages the page has had. A short one tells nothing about the limit.
+    page_length: usize,
+    page_began: Time,
+    /// How long the turns for this page have taken. The calls between them do not count.
+    page_work: Duration,
+}
+
+/// A message that has failed before, or why its row cannot be decoded.
+pub(crate) struct Obstacle {
+    pub(crate) row: Blob,
+    pub(crate) bytes: Blob,
+    pub(crate) cause: String,
+}
+
+impl Inbox {
+    pub(crate) fn new(bounds: &Bounds) -> Self {
+        Self {
+            position: inbox_rows().start,
+            cursors: Map::new(),
+            has_more: false,
+            limit: LIMIT_FIRST.min(bounds.inbox_page),
+            limit_max: bounds.inbox_page,
+            cursors_max: bounds.inbox_cursors,
+            page: VecDeque::new(),
+            page_bytes: 0,
+            page_length: 0,
+            page_began: Time::ZERO,
+            page_work: Duration::ZERO,
+        }
+    }
+
+    /// Records that a row may have appeared.
+    pub(crate) fn hint(&mut self) {
+        self.has_more = true;
+    }
+
+    pub(crate) fn has_ended_sweep(&self) -> bool {
+        inbox_rows().end <= self.position
+    }
+
+    pub(crate) fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// Returns whether a sender has more messages here than a page holds.
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.cursors.is_empty()
+    }
+
+    pub(crate) fn begin_read(&mut self) -> Selection {
+        assert!(self.page.is_empty(), "rule 9: a read knows all rows that were handled");
+        let all = inbox_rows();
+        if self.has_ended_sweep() {
+            self.position = all.start.clone();
+        }
+        if self.position == all.start {
+            self.has_more = false;
+        }
+        let start = self.cursors.get(&self.position).unwrap_or(&self.position).clone();
+        let mut later = self.cursors.range((Excluded(self.position.clone()), Unbounded));
+        let end = later.next().map_or(all.end, |(lane, _)| lane.clone());
+        Selection::Range { range: RowRange { start, end }, is_reversed: false, limit: self.limit }
+    }
+
+    /// Takes the `rows` of `range`, as far as they fit into half of the `free_bytes` of the node.
+    /// Returns the failed messages among them.
+    pub(crate) fn handle_rows(
+        &mut self,
+        (now, wall): (Time, WallTime),
+        range: &RowRange,
+        rows: &Rows,
+        free_bytes: &mut usize,
+    ) -> Vec<Obstacle> {
+        // Each cursor adds a read to each sweep, so it goes once its lane is empty.
+        if rows.found.first().is_none_or(|(row, _)| !row.starts_with(&self.position)) {
+            self.cursors.remove(&self.position);
+        }
+        let mut obstacles = Vec::new();
+        let mut rest = rows.rest.as_ref().map(|rest| &rest.start);
+        let mut last_lane = None;
+        let mut held_lane = None;
+        for (row, bytes) in &rows.found {
+            let lane = Lane::of(row);
+            if held_lane == Some(lane) {
+                continue;
+            }
+            let size = MESSAGE_BYTES + row.len() + bytes.len();
+            if *free_bytes < self.page_bytes + size {
+                rest = Some(row);
+                break;
+            }
+            last_lane = Some(lane);
+            let decoded = Envelope::decode(bytes);
+            let cause = match &decoded {
+                Ok(envelope) => envelope.failure().map(String::from),
+                Err(reason) => Some(alloc::format!("cannot decode its row: {reason}")),
+            };
+            if let Some(cause) = cause {
+                obstacles.push(Obstacle { row: row.clone(), bytes: bytes.clone(), cause });
+            }
+            match decoded.ok().filter(|envelope| envelope.is_due(wall)) {
+                Some(envelope) => {
+                    *free_bytes -= size;
+                    self.page_bytes += size;
+                    self.page.push_back((row.clone(), envelope));
+                }
+                None => held_lane = Some(lane),
+            }
+        }
+        self.page_length = self.page.len();
+        self.page_began = now;
+        self.position = match (rest, last_lane) {
+            (None, _) => range.end.clone(),
+            (Some(rest), Some(lane)) if *rest < lane.end() => {
+                if held_lane != Some(lane) {
+                    self.come_back_to(lane);
+                }
+                lane.end()
+            }
+            (Some(rest), Some(_) | None) => rest.clone(),
+        };
+        obstacles
+    }
+
+    /// Leaves the rest of `lane` to the next sweep.
+    fn come_back_to(&mut self, lane: Lane<'_>) {
+        self.has_more = true;
+        let fills_page = self.page.front().is_some_and(|(row, _)| Lane::of(row) == lane);
+        if fills_page && self.cursors.len() < self.cursors_max {
+            self.cursors.get_or_insert_with(lane.start(), || lane.start());
+        }
+    }
+
+    /// Returns the next message that may run, with the key of its row.
+    pub(crate) fn first(&self) -> Option<&(Blob, Envelope)> {
+        self.page.front()
+    }
+
+    pub(crate) fn page_began(&self) -> Time {
+        self.page_began
+    }
+
+    pub(crate) fn add_work(&mut self, time: Duration) {
+        self.page_work = self.page_work.saturating_add(time);
+    }
+
+    /// Takes the first message. The next commit must remove its row.
+    pub(crate) fn pop_handled(&mut self) -> (Blob, Envelope) {
+        let (row, envelope) = self.page.pop_front().expect("a message has run");
+        if !self.cursors.is_empty()
+            && let Some(cursor) = self.cursors.get_mut(&Lane::of(&row).start())
+        {
+            *cursor = [&row, &[0][..]].concat().into();
+        }
+        (row, envelope)
+    }
+
+    /// Takes the first message, which stays in the store. The later ones of its lane must wait.
+    pub(crate) fn pop_failed(&mut self) -> (Blob, Envelope) {
+        let (row, envelope) = self.page.pop_front().expect("a message has failed");
+        self.page.retain(|(other, _)| Lane::of(other) != Lane::of(&row));
+        (row, envelope)
+    }
+
+    /// Ends the page, and returns its memory.
+    pub(crate) fn end_page(&mut self) -> usize {
+        let took = mem::take(&mut self.page_work);
+        if PAGE_TIME < took {
+            self.limit = LIMIT_MIN.max(self.limit / 4).min(self.limit_max);
+        } else if self.limit / 2 < self.page_length && took < PAGE_TIME / 2 {
+            self.limit = self.limit_max.min(self.limit.saturating_mul(2));
+        }
+        self.page.clear();
+        mem::take(&mut self.page_bytes)
+    }
+}

@@ -1,0 +1,451 @@
+//! Three nodes take two shards from each other, on a store that delays, repeats and fails. They
+//! crash, suspect each other, and lose hints. Callers give up at any moment, and half of the runs
+//! have tiny internal bounds.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::ToString;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use ordu_core::internal::Random;
+use ordu_core::{Backoff, WallTime};
+use proptest::prelude::*;
+
+use crate::bounds::Bounds;
+use crate::store::Shard;
+use crate::tests::model::{Do, JobCode, Transition, ask, carry, code, push, read, tell};
+use crate::tests::world::{Fate, World, action, config, keyed, ms};
+use crate::{Action, Input, JobPolicy, Report, Response};
+
+const NODES: usize = 3;
+const SHARDS: u32 = 2;
+const KEYS: u64 = 3;
+const TIMEOUT_MS: u64 = 3_000;
+
+/// What a timer adds to the token of the call that has set it.
+const FIRED: u64 = 1 << 32;
+
+/// What a call with an idempotency key adds to that key, for its token.
+const KEYED: u64 = 1 << 33;
+
+/// What a message from outside adds to its token.
+const SENT: u64 = 1 << 34;
+
+/// The token of each other message, reply and outcome. The world knows them by their numbers.
+const DELIVERED: u64 = 1 << 35;
+
+/// Both are so small that they often run out.
+const INBOX_BYTES: usize = 4_000;
+const PLACES: usize = 2;
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// One calling node makes a series of calls to one entity.
+    Calls {
+        key: u64,
+        origin: u64,
+        calls: Vec<Call>,
+    },
+    Pass(u64),
+    Own {
+        node: usize,
+        shard: u32,
+    },
+    Release {
+        node: usize,
+        shard: u32,
+        grace: u64,
+    },
+    /// So many of eight operations of the store have a fault.
+    StoreFaults(u64),
+    ClockAhead {
+        node: usize,
+        minutes: u64,
+    },
+    Crash(usize),
+    Leave(usize),
+    Isolate(usize),
+    AnnounceMembers,
+    Break(bool),
+    /// Retries or discards a message that has failed on this node.
+    Repair {
+        node: usize,
+        discards: bool,
+    },
+}
+
+#[derive(Clone, Debug)]
+struct Call {
+    method: Method,
+    takes_ms: u64,
+    patience: Patience,
+}
+
+/// How long a caller waits for its response, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+enum Patience {
+    /// The next step does not wait for this call.
+    Unlimited,
+    /// The shard knows this deadline.
+    TimesOut(u64),
+    /// The call is dropped without notice, as when an HTTP client disconnects.
+    Cancels(u64),
+}
+
+#[derive(Clone, Debug)]
+enum Method {
+    Read,
+    /// Waits for new rows, as the follower of a log does.
+    Follow,
+    /// Like `Write` without extras. Neighbouring calls share their idempotency key.
+    Keyed,
+    /// Adds its token, and then does this.
+    Write(Vec<Do>),
+    Arm {
+        delay: u64,
+    },
+    DeleteItself,
+    /// Neighbouring calls share their idempotency key, if they have one.
+    SendFromOutside {
+        has_key: bool,
+    },
+    /// Sends, and starts or cancels jobs. No other call has its idempotency key.
+    Store {
+        orders: Vec<Do>,
+        has_key: bool,
+    },
+    Other(Action),
+}
+
+fn duration() -> impl Strategy<Value = u64> {
+    prop_oneof![3 => 0..3_u64, 3 => 0..60_u64, 1 => 0..2_500_u64]
+}
+
+/// Returns a message or an order for a job. Its turn can go on in the same way, up to `depth`.
+fn order(depth: u32) -> BoxedStrategy<Do> {
+    let extras = vec![Do::Break, Do::Sleep, Do::ReadRows, Do::Delete];
+    let further = if depth == 0 {
+        Just(Vec::new()).boxed()
+    } else {
+        prop::collection::vec(order(depth - 1), 0..2).boxed()
+    };
+    let turn = (further, prop::sample::subsequence(extras, 0..=1), 0..40_u64);
+    let turn = turn.prop_map(|(further, extras, takes_ms)| {
+        code([vec![Do::Push(DELIVERED)], further, extras].concat()).taking(takes_ms)
+    });
+    let turn = turn.boxed();
+    let limits = (prop::option::of(0..3_u32), prop::option::weighted(0.2, 0..20_000_u64));
+    let policy = limits.prop_map(|(max_attempts, deadline)| JobPolicy {
+        max_attempts,
+        backoff: Backoff { min: ms(50), max: ms(2_000) },
+        deadline: deadline.map(WallTime::from_millis),
+        grace: ms(200),
+    });
+    let job = (duration(), 0..3_u32, policy, turn.clone());
+    let job = job.prop_map(|(takes_ms, failures, policy, on_outcome)| JobCode {
+        takes_ms,
+        failures,
+        policy,
+        on_outcome,
+    });
+    let start = (0..3_u64, job).prop_map(|(name, job)| Do::Start(name, job));
+    prop_oneof![
+        4 => (0..KEYS, turn.clone()).prop_map(|(key, turn)| tell(key, turn)),
+        2 => (0..KEYS, turn.clone(), turn).prop_map(|(key, turn, reply)| ask(key, turn, reply)),
+        3 => start,
+        1 => (0..3_u64).prop_map(Do::Cancel),
+    ]
+    .boxed()
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let extras = [Do::Send, Do::Call, Do::ReadRows, Do::ReplyLater, Do::Sleep, Do::Fail];
+    let edit = Action::Edit(ordu_core::wire::encode(&code([])).into());
+    let others = [Action::Delete, Action::Exists, edit, Action::RetryJob("0".into())];
+    let orders = (prop::collection::vec(order(1), 1..5), any::<bool>());
+    let method = prop_oneof![
+        6 => Just(Method::Read),
+        3 => Just(Method::Follow),
+        3 => (1..4_u64).prop_map(|id| Method::Write(vec![Do::Drop { id }])),
+        4 => Just(Method::Keyed),
+        8 => prop::sample::subsequence(extras.to_vec(), 0..=2).prop_map(Method::Write),
+        2 => prop_oneof![duration(), 0..90_000_u64].prop_map(|delay| Method::Arm { delay }),
+        3 => Just(Method::Write(vec![Do::ReadRows, Do::Count])),
+        1 => Just(Method::DeleteItself),
+        6 => any::<bool>().prop_map(|has_key| Method::SendFromOutside { has_key }),
+        10 => orders.prop_map(|(orders, has_key)| Method::Store { orders, has_key }),
+        1 => (0..3_u64).prop_map(|name| Method::Other(Action::CancelJob(name.to_string()))),
+        2 => prop::sample::select(others.to_vec()).prop_map(Method::Other),
+    ];
+    let patience = prop_oneof![
+        4 => Just(Patience::Unlimited),
+        1 => duration().prop_map(Patience::TimesOut),
+        1 => duration().prop_map(Patience::Cancels),
+    ];
+    let origin = prop_oneof![2 => Just(1), 1 => 2..5_u64];
+    let call = (method, duration(), patience);
+    let call = call.prop_map(|(method, takes_ms, patience)| Call { method, takes_ms, patience });
+    let calls = (0..KEYS, origin, prop::collection::vec(call, 1..4));
+    let incident = prop_oneof![
+        2 => (0..NODES).prop_map(Step::Crash),
+        1 => (0..NODES).prop_map(Step::Leave),
+        2 => (0..NODES).prop_map(Step::Isolate),
+        4 => Just(Step::AnnounceMembers),
+        3 => any::<bool>().prop_map(Step::Break),
+        3 => (0..NODES, any::<bool>()).prop_map(|(node, discards)| Step::Repair { node, discards }),
+    ];
+    let release = (0..NODES, 0..SHARDS, duration());
+    prop_oneof![
+        8 => calls.prop_map(|(key, origin, calls)| Step::Calls { key, origin, calls }),
+        8 => duration().prop_map(Step::Pass),
+        2 => (0..NODES, 0..SHARDS).prop_map(|(node, shard)| Step::Own { node, shard }),
+        1 => release.prop_map(|(node, shard, grace)| Step::Release { node, shard, grace }),
+        1 => (0..=8_u64).prop_map(Step::StoreFaults),
+        1 => (0..NODES, 0..30_u64).prop_map(|(node, minutes)| Step::ClockAhead { node, minutes }),
+        2 => incident,
+    ]
+}
+
+fn shard(number: u32) -> Shard {
+    Shard::new("k0", number, SHARDS)
+}
+
+fn set_faults(world: &mut World, faults: u64) {
+    let mut random = Random::new(world.random.draw());
+    world.fate = Box::new(move |_| {
+        let longest = [20, 300, 5_000][random.below(3) as usize];
+        let delay = random.below(longest);
+        match random.below(5) {
+            _ if faults <= random.below(8) => Fate::Answer(random.below(5), random.below(5)),
+            0 => Fate::Answer(delay, 0),
+            1 => Fate::Answer(0, delay),
+            2 => Fate::Refuse(0),
+            3 => Fate::LoseAnswer(delay),
+            _ => Fate::Repeat(delay),
+        }
+    });
+    let mut random = Random::new(world.random.draw());
+    world.hint_delays = Box::new(move || {
+        if faults <= random.below(8) {
+            return vec![random.below(5)];
+        }
+        (0..random.below(3)).map(|_| random.below(3_000)).collect()
+    });
+    world.loses_verdicts = 0 < faults;
+}
+
+/// An impatient caller returns when it has given up, so that its next call follows at once.
+fn make_call(world: &mut World, key: u64, call: &Call) {
+    if let Patience::TimesOut(millis) = call.patience {
+        world.timeout = millis;
+    }
+    begin_call(world, key, &call.method, call.takes_ms);
+    world.timeout = TIMEOUT_MS;
+    if let Patience::TimesOut(millis) | Patience::Cancels(millis) = call.patience {
+        world.pass(millis);
+        world.give_up(world.calls.len() - 1);
+    }
+}
+
+/// Each call has its index as its token.
+fn begin_call(world: &mut World, key: u64, method: &Method, takes_ms: u64) {
+    let token = world.calls.len() as u64;
+    let code = match method {
+        Method::Read => read(),
+        Method::Follow => {
+            return world.follow_with_retries(key, action(&code([Do::Follow(1_000)])));
+        }
+        Method::Keyed => {
+            return world.begin_with_retries(key, keyed(&push(KEYED + token / 4), token / 4));
+        }
+        Method::Write(extras) => code([&[Do::Push(token)], &extras[..]].concat()),
+        Method::Arm { delay } => {
+            code([Do::Push(token), Do::Arm(token, *delay, push(FIRED + token))])
+        }
+        Method::DeleteItself => code([Do::Delete]),
+        Method::SendFromOutside { has_key } => {
+            let token = outside_token(token, *has_key);
+            let name = token.to_string();
+            let action = world.sending(&push(token), has_key.then_some(&name));
+            return world.begin_with_retries(key, action);
+        }
+        Method::Store { orders, has_key: true } => {
+            let code = code(orders.clone()).taking(takes_ms);
+            return world.begin_with_retries(key, keyed(&code, KEYED + token));
+        }
+        Method::Store { orders, has_key: false } => {
+            code([&[Do::Push(token)], &orders[..]].concat())
+        }
+        Method::Other(action) => return world.begin_with_retries(key, action.clone()),
+    };
+    world.begin_with_retries(key, action(&code.taking(takes_ms)));
+}
+
+fn outside_token(call: u64, has_key: bool) -> u64 {
+    SENT + if has_key { KEYED + call / 4 } else { call }
+}
+
+/// Returns the entity of a message that has failed on `node`, and the request that repairs it.
+fn repair(world: &mut World, node: usize, discards: bool) -> Option<(u64, Action)> {
+    world.node = node;
+    let failed = world.report().failed_messages.pop();
+    world.node = 0;
+    let failed = failed?;
+    let key = failed.to.key.bytes().to_string().parse().unwrap();
+    Some((key, Action::Repair { message: failed.id, discards }))
+}
+
+/// Ends the faults, and gives all shards to the first node.
+fn recover(world: &mut World, leaving: &[usize]) {
+    leaving.iter().for_each(|node| world.crash(*node));
+    world.announce_members();
+    world.is_broken = false;
+    set_faults(world, 0);
+    world.pass(10_000);
+    for number in 0..SHARDS {
+        (1..NODES).for_each(|node| world.release(node, &shard(number), 5_000));
+        world.own(0, &shard(number));
+    }
+    world.ahead[0] = ms(32 * 60_000);
+    world.pass(20_000);
+    world.settle();
+}
+
+/// Checks that a node still has all its places, and all its memory for messages.
+fn check_budgets(world: &mut World, node: usize) {
+    world.move_to(node, &world.shard());
+    let job = JobCode { takes_ms: 1_000, ..JobCode::default() };
+    let mut steps = Vec::from_iter((0..=PLACES as u64).map(|name| Do::Start(name, job.clone())));
+    // It leaves less room than the smallest message needs.
+    steps.push(tell(0, code([carry(INBOX_BYTES - 700)])));
+    world.pass(100);
+    assert!(matches!(world.call(0, &code(steps)), Response::Reply(_)));
+    assert_eq!(world.running_jobs(), PLACES);
+    world.settle();
+}
+
+fn check_calls(world: &World, methods: &[Method]) {
+    for (index, (call, method)) in world.calls.iter().zip(methods).enumerate() {
+        assert_eq!(call.waits_on, None, "call {index} has no response");
+        let history = world.store.history(&call.entity);
+        let mut effects = history.iter().filter(|turn| turn.call == Some(index)).count();
+        if let Method::Keyed = method {
+            let action_of = |turn: &Transition| Some(&world.calls[turn.call?].request.action);
+            let twins = history.iter().filter(|turn| action_of(turn) == Some(&call.request.action));
+            let all = twins.count();
+            assert!(all <= 1, "the key of call {index} has {all} effects");
+            effects = if call.error.is_none() { all } else { effects };
+        }
+        if let Method::SendFromOutside { has_key } = method {
+            let token = outside_token(index as u64, *has_key);
+            let is_new = |turn: &&Transition| {
+                turn.traffic.handled.is_some() && turn.after.last() == Some(&token)
+            };
+            let all = history.iter().filter(is_new).count();
+            assert!(all <= 1, "message {index} has {all} effects");
+            effects = if call.error.is_some() && *has_key { 0 } else { all };
+        }
+        let runs_no_turn = matches!(method, Method::Other(action) if *action != Action::Delete);
+        let only_reads = runs_no_turn || matches!(method, Method::Read | Method::Follow);
+        let allowed = match &call.error {
+            _ if only_reads => 0..=0,
+            None => 1..=1,
+            Some(error) if error.is_safe_to_retry() => 0..=0,
+            Some(_) => 0..=1,
+        };
+        assert!(allowed.contains(&effects), "call {index}: {effects} effects, {:?}", call.error);
+
+        let tokens = world.store.tokens(&call.entity);
+        let count = |wanted| tokens.iter().filter(|token| **token == wanted).count();
+        if let Method::Arm { .. } = method {
+            assert_eq!(count(index as u64), count(FIRED + index as u64), "timer {index}");
+        }
+    }
+    assert_eq!(BTreeSet::from_iter(&world.sent).len(), world.sent.len(), "a send repeats");
+}
+
+/// Deletes all entities and stops all nodes.
+fn check_nothing_is_left(world: &mut World) {
+    for key in 0..KEYS {
+        assert!(matches!(world.call(key, &push(0)), Response::Reply(_)));
+    }
+    for key in 0..KEYS {
+        world.ask(key, Action::Delete);
+    }
+    world.pass(1_000);
+    let mut rows = world.store.rows.keys();
+    assert!(rows.all(|(_, row)| row[0] == 1), "only keys outlast a deletion");
+    (0..NODES).for_each(|node| world.input(node, Input::Stop));
+    world.pass(2_000);
+    assert_eq!(world.alive, 0, "a value or an effect was dropped within the machine");
+    let report = world.report();
+    assert_eq!(report, Report { totals: report.totals, ..Report::default() });
+}
+
+proptest! {
+    #[test]
+    fn calls_are_linearizable_and_take_effect_once(
+        steps in prop::collection::vec(step(), 1..120),
+        seed: u64,
+        has_stop_hook: bool,
+        bounds in prop::option::of(any::<u64>().no_shrink().prop_map(Bounds::tiny_with_limits)),
+        max_awake_bytes in prop::sample::select(&[0, 2_000, 1 << 20][..]),
+    ) {
+        let mut config = config(1);
+        config.bounds = bounds.unwrap_or_default();
+        config.max_awake_bytes = max_awake_bytes;
+        config.mailbox_capacity = 6;
+        config.kinds[0].has_stop_hook = has_stop_hook;
+        config.kinds[0].turn_timeout = ms(2_000);
+        config.kinds[0].max_concurrent_timers = 2;
+        config.kinds[0].max_concurrent_jobs = PLACES;
+        config.max_inbox_bytes = INBOX_BYTES;
+        let mut world = World::new(&config, NODES, SHARDS);
+        world.random = Random::new(seed);
+        world.timeout = TIMEOUT_MS;
+        world.send_ms = 20;
+        world.stop_hook = push(u64::MAX).taking(3);
+        set_faults(&mut world, 1);
+        let mut methods = Vec::new();
+        let mut leaving = Vec::new();
+        for step in steps {
+            match step {
+                Step::Calls { key, origin, calls } => {
+                    world.origin = origin;
+                    for call in calls {
+                        make_call(&mut world, key, &call);
+                        methods.push(call.method);
+                    }
+                }
+                Step::Pass(millis) => world.pass(millis),
+                Step::Own { node, shard: number } => world.own(node, &shard(number)),
+                Step::Release { node, shard: number, grace } => {
+                    world.release(node, &shard(number), grace);
+                }
+                Step::StoreFaults(faults) => set_faults(&mut world, faults),
+                Step::ClockAhead { node, minutes } => world.ahead[node] = ms(minutes * 60_000),
+                Step::Crash(node) => world.crash(node),
+                Step::Leave(node) => {
+                    world.input(node, Input::Leave);
+                    leaving.push(node);
+                }
+                Step::Isolate(node) => world.isolate(node),
+                Step::AnnounceMembers => world.announce_members(),
+                Step::Break(is_broken) => world.is_broken = is_broken,
+                Step::Repair { node, discards } => {
+                    if let Some((key, action)) = repair(&mut world, node, discards) {
+                        world.begin_with_retries(key, action.clone());
+                        methods.push(Method::Other(action));
+                    }
+                }
+            }
+        }
+        recover(&mut world, &leaving);
+        check_calls(&world, &methods);
+        let report = world.report();
+        assert_eq!((report.failed_messages, report.failing_jobs), (Vec::new(), 0));
+        (0..NODES).rev().for_each(|node| check_budgets(&mut world, node));
+        check_nothing_is_left(&mut world);
+    }
+}

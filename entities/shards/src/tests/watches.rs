@@ -1,0 +1,162 @@
+//! The watches of several nodes on one store.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ordu_core::placement::Fitness::{Doubtful, Fit, Unfit};
+use ordu_core::{Blob, NodeId, Time};
+
+use crate::{Obstacle, StoreWatch};
+
+#[derive(Default)]
+struct Watches {
+    now: Time,
+    by_member: BTreeMap<u64, StoreWatch>,
+    notes: BTreeMap<u64, Blob>,
+    unable: Option<u64>,
+}
+
+fn node(member: u64) -> NodeId {
+    NodeId::new(format!("n{member}")).unwrap()
+}
+
+impl Watches {
+    fn formed(members: &[u64]) -> Self {
+        let mut watches = Self::default();
+        assert_eq!(watches.owners_after(3, &[members]), members);
+        watches
+    }
+
+    /// Returns whether `own` may own shards afterwards.
+    fn beat(&mut self, own: u64, up: &[u64]) -> bool {
+        let watch = self.by_member.entry(own).or_insert_with(|| StoreWatch::new(node(own)));
+        watch.tick(self.now);
+        let probe = watch.poll_probe(own, up, self.unable != Some(own)).unwrap();
+        self.notes.retain(|member, _| !probe.heartbeat().removed.contains(member));
+        self.notes.extend(probe.heartbeat().note.clone());
+        watch.handle_success(Duration::ZERO);
+        watch.handle_probe(probe, Some(self.notes.clone().into_iter().collect()));
+        watch.may_own()
+    }
+
+    /// Only the members of these `sides` run.
+    fn owners_after(&mut self, periods: usize, sides: &[&[u64]]) -> Vec<u64> {
+        let mut owners = Vec::new();
+        for _ in 0..periods {
+            self.now = self.now + StoreWatch::PERIOD;
+            owners.clear();
+            for side in sides {
+                owners.extend(side.iter().filter(|member| self.beat(**member, side)));
+            }
+        }
+        owners
+    }
+}
+
+#[test]
+fn larger_side_keeps_the_shards_until_the_split_heals() {
+    let mut watches = Watches::formed(&[1, 2, 3, 4, 5]);
+    assert!(watches.owners_after(1, &[&[1, 2], &[3, 4, 5]]).ends_with(&[3, 4, 5]));
+    for _ in 0..10 {
+        assert_eq!(watches.owners_after(1, &[&[1, 2], &[3, 4, 5]]), [3, 4, 5]);
+    }
+    assert_eq!(watches.by_member[&3].rivals(), [1, 2].map(node));
+    assert_eq!(watches.by_member[&1].obstacle(), Some(Obstacle::Outvoted));
+    assert_eq!(watches.owners_after(2, &[&[1, 2, 3, 4, 5]]).len(), 5);
+}
+
+#[test]
+fn first_of_equal_sides_keeps_the_shards() {
+    let mut watches = Watches::formed(&[2, 3, 1]);
+    assert_eq!(watches.owners_after(2, &[&[1], &[2], &[3]]), [1]);
+    watches.unable = Some(1);
+    assert_eq!(watches.owners_after(4, &[&[1], &[2], &[3]]), [2]);
+}
+
+#[test]
+fn stranger_gains_nothing_from_a_deploy_or_from_lost_notes() {
+    let mut watches = Watches::formed(&[2]);
+    watches.owners_after(3, &[&[2], &[1]]);
+    watches.owners_after(2, &[&[2, 3], &[1]]);
+    for _ in 0..8 {
+        assert_eq!(watches.owners_after(1, &[&[1], &[3]]), [3]);
+    }
+    watches.notes.clear();
+    assert_eq!(watches.owners_after(1, &[&[1], &[3]]), [3]);
+}
+
+#[test]
+fn node_yields_before_it_has_noticed_the_split_itself() {
+    let mut watches = Watches::formed(&[1, 2, 3]);
+    watches.owners_after(1, &[&[2, 3]]);
+    assert!(!watches.beat(1, &[1, 2, 3]));
+}
+
+#[test]
+fn stranger_never_owns_beside_a_lone_node() {
+    for head_start in 0..3 {
+        let mut watches = Watches::default();
+        watches.owners_after(head_start, &[&[2]]);
+        for _ in 0..10 {
+            assert_eq!(watches.owners_after(1, &[&[2], &[1]]), [2]);
+        }
+    }
+}
+
+#[test]
+fn survivor_does_not_wait_for_the_dead_and_removes_their_notes() {
+    let mut watches = Watches::formed(&[1, 2, 3]);
+    watches.beat(1, &[1, 2, 3]);
+    for _ in 0..6 {
+        assert_eq!(watches.owners_after(1, &[&[3]]), [3]);
+        assert_eq!(watches.by_member[&3].rivals(), []);
+    }
+    assert_eq!(watches.notes.len(), 1);
+}
+
+#[test]
+fn start_after_a_crash_waits_until_the_notes_are_stale() {
+    let mut watches = Watches::formed(&[1, 2]);
+    assert!(watches.owners_after(4, &[&[3]]).is_empty());
+    assert_eq!(watches.owners_after(1, &[&[3]]), [3]);
+}
+
+#[test]
+fn smaller_side_takes_over_when_the_larger_one_loses_the_store() {
+    let mut watches = Watches::formed(&[1, 2, 3]);
+    assert_eq!(watches.owners_after(3, &[&[1, 2], &[3]]), [1, 2]);
+    assert_eq!(watches.owners_after(4, &[&[3]]), [3]);
+}
+
+#[test]
+fn fitness_passes_through_doubt_in_both_directions() {
+    let Watches { mut now, mut by_member, .. } = Watches::formed(&[1]);
+    let watch = by_member.get_mut(&1).unwrap();
+    let mut fitness_with = |pause_ms, latency_ms| {
+        now = now + Duration::from_millis(pause_ms);
+        watch.tick(now);
+        watch.handle_success(Duration::from_millis(latency_ms));
+        watch.fitness()
+    };
+    assert_eq!([1_000; 9].map(|pause| fitness_with(pause, 1_500)), [Fit; 9], "the node is late");
+    let falling = [1_500; 5].map(|latency| fitness_with(500, latency));
+    assert_eq!(falling, [Fit, Fit, Doubtful, Doubtful, Unfit]);
+    let rising = [1_499; 6].map(|latency| fitness_with(500, latency));
+    assert_eq!(rising, [Doubtful, Doubtful, Doubtful, Doubtful, Doubtful, Fit]);
+}
+
+#[test]
+fn short_probes_pass_one_that_hangs() {
+    let mut watch = StoreWatch::new(node(1));
+    let poll = |watch: &mut StoreWatch| {
+        watch.tick(Time::ZERO);
+        watch.poll_probe(1, &[1], true)
+    };
+    let probes = [(); 5].map(|()| poll(&mut watch));
+    let [Some(hanging), None, None, Some(short), None] = probes else { panic!("{probes:?}") };
+    assert!(short.timeout() < hanging.timeout());
+    watch.handle_probe(short, Some(Vec::new()));
+    assert!(watch.may_own() && poll(&mut watch).is_some());
+}

@@ -1,0 +1,228 @@
+//! One entity in the memory of its shard.
+//!
+//! ```text
+//!   loading ──▶ asleep ──(start hook)──▶ awake ◀──(turn)──▶ running
+//!                │  ▲                      │
+//!     removed ◀──┘  └──(stop hook, deletion or discarded turn)
+//! ```
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use ordu_core::{Blob, WallTime};
+
+use crate::records::entity_record::EntityRecord;
+use crate::turns::idle::{IdleEntities, IdleEntity};
+use crate::turns::kind::ServiceTimes;
+
+/// What an awake entity costs beside its state.
+const AWAKE_BYTES: usize = 768;
+
+/// An entity with the value `V`.
+pub(crate) struct Activation<V> {
+    /// What the entity is after all its finished turns, or why that cannot be decoded. `None` until
+    /// the store has answered.
+    record: Option<Result<EntityRecord, String>>,
+    record_bytes: usize,
+    /// The read of the record follows all that has a lower ticket. The answer raises it.
+    read_after: u64,
+    /// The sequence of the commit with its last write; 0 while the record is as it was read.
+    last_write: u64,
+    value: Value<V>,
+    wants_to_sleep: bool,
+    /// Whether a step of its cleanup waits for the store.
+    is_cleaning: bool,
+    /// Its ticket among the idle entities.
+    idle: Option<u64>,
+    /// Its own times, so that a slow entity makes no call to another one late.
+    service_times: ServiceTimes,
+    /// The rows of the index of its jobs, as they were read or staged last.
+    job_index: Vec<(Blob, WallTime)>,
+    /// How many microseconds its messages may take before the next call, while both wait.
+    message_credit: i32,
+}
+
+enum Value<V> {
+    Asleep,
+    Awake(V),
+    /// A turn has it.
+    Running,
+}
+
+impl<V> Activation<V> {
+    pub(crate) fn new(ticket: u64) -> Self {
+        Self {
+            record: None,
+            record_bytes: 0,
+            read_after: ticket,
+            last_write: 0,
+            value: Value::Asleep,
+            wants_to_sleep: false,
+            is_cleaning: false,
+            idle: None,
+            service_times: ServiceTimes::default(),
+            job_index: Vec::new(),
+            message_credit: 0,
+        }
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.record.is_none()
+    }
+
+    /// Returns whether the read with `ticket` is of use. One that began before this activation can
+    /// lack the writes of an earlier activation (rule 1).
+    pub(crate) fn accepts_read(&self, ticket: u64) -> bool {
+        self.is_loading() && self.read_after < ticket
+    }
+
+    pub(crate) fn load(&mut self, ticket: u64, record: Result<EntityRecord, String>, bytes: usize) {
+        assert!(self.accepts_read(ticket), "rule 1: a read follows all earlier writes");
+        self.job_index = record.as_ref().map(|record| record.jobs().index()).unwrap_or_default();
+        self.record = Some(record);
+        self.record_bytes = bytes;
+        self.read_after = ticket;
+    }
+
+    /// Returns whether the store has shown this very record after the request with `ticket` had
+    /// arrived. The answer then needs no commit (rule 3).
+    pub(crate) fn is_current_for(&self, ticket: u64) -> bool {
+        self.last_write == 0 && ticket < self.read_after
+    }
+
+    /// Returns why the record cannot be decoded.
+    pub(crate) fn damage(&self) -> Option<&String> {
+        self.record.as_ref()?.as_ref().err()
+    }
+
+    /// Returns the record, once it is read and decoded.
+    pub(crate) fn sound_record(&self) -> Option<&EntityRecord> {
+        self.record.as_ref()?.as_ref().ok()
+    }
+
+    pub(crate) fn record(&self) -> &EntityRecord {
+        let Some(Ok(record)) = &self.record else { panic!("rule 1: a turn needs the record") };
+        record
+    }
+
+    pub(crate) fn record_mut(&mut self) -> &mut EntityRecord {
+        let Some(Ok(record)) = &mut self.record else { panic!("rule 1: a turn needs the record") };
+        record
+    }
+
+    pub(crate) fn last_write(&self) -> u64 {
+        self.last_write
+    }
+
+    pub(crate) fn note_write(&mut self, sequence: u64, bytes: usize) {
+        assert!(self.last_write <= sequence, "rule 2: writes keep the order of their turns");
+        self.last_write = sequence;
+        self.record_bytes = bytes;
+    }
+
+    /// Returns the rows that bring the index of its jobs up to date, each with its due time.
+    pub(crate) fn update_job_index(&mut self) -> Vec<(Blob, Option<WallTime>)> {
+        let new = self.record().jobs().index();
+        let old = mem::replace(&mut self.job_index, new);
+        let new = &self.job_index;
+        let gone = old.iter().filter(|(row, _)| new.iter().all(|(other, _)| other != row));
+        let changed = new.iter().filter(|entry| !old.contains(entry));
+        let gone = gone.map(|(row, _)| (row.clone(), None));
+        gone.chain(changed.map(|(row, due)| (row.clone(), Some(*due)))).collect()
+    }
+
+    /// Returns whether a message precedes the next call. Each side gets half of the time, so
+    /// neither starves the other (Shreedhar and Varghese, "Deficit Round Robin", 1995).
+    pub(crate) fn prefers_message(&self) -> bool {
+        0 < self.message_credit
+    }
+
+    /// Records that a turn has taken `time`, and whether the other side has waited for it.
+    pub(crate) fn charge(&mut self, is_message: bool, time: Duration, has_delayed: bool) {
+        let micros = i32::try_from(time.as_micros()).unwrap_or(i32::MAX).max(1);
+        self.message_credit = match (has_delayed, is_message) {
+            (false, _) => 0,
+            (true, true) => self.message_credit.saturating_sub(micros),
+            // Credit that was left at the end of a page does not add up.
+            (true, false) => self.message_credit.min(0).saturating_add(micros),
+        };
+    }
+
+    pub(crate) fn is_awake(&self) -> bool {
+        matches!(self.value, Value::Awake(_))
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        matches!(self.value, Value::Running)
+    }
+
+    /// Lends the value to a turn.
+    pub(crate) fn begin_turn(&mut self) -> Option<V> {
+        match mem::replace(&mut self.value, Value::Running) {
+            Value::Asleep => None,
+            Value::Awake(value) => Some(value),
+            Value::Running => panic!("rule 1: an entity runs one turn at a time"),
+        }
+    }
+
+    pub(crate) fn end_turn(&mut self, value: Option<V>) {
+        assert!(self.is_running(), "rule 1: only the running turn returns a value");
+        self.value = value.map_or(Value::Asleep, Value::Awake);
+    }
+
+    /// Puts the entity to sleep without a hook.
+    pub(crate) fn take_value(&mut self) -> Option<V> {
+        self.wants_to_sleep = false;
+        match mem::replace(&mut self.value, Value::Asleep) {
+            Value::Awake(value) => Some(value),
+            Value::Asleep | Value::Running => None,
+        }
+    }
+
+    pub(crate) fn ask_to_sleep(&mut self) {
+        self.wants_to_sleep = true;
+    }
+
+    pub(crate) fn wants_to_sleep(&self) -> bool {
+        self.wants_to_sleep
+    }
+
+    pub(crate) fn is_cleaning(&self) -> bool {
+        self.is_cleaning
+    }
+
+    pub(crate) fn set_cleaning(&mut self, is_cleaning: bool) {
+        assert_ne!(self.is_cleaning, is_cleaning, "an entity runs one step at a time");
+        self.is_cleaning = is_cleaning;
+    }
+
+    pub(crate) fn service_times(&self) -> &ServiceTimes {
+        &self.service_times
+    }
+
+    pub(crate) fn service_times_mut(&mut self) -> &mut ServiceTimes {
+        &mut self.service_times
+    }
+
+    /// Returns its estimated memory. The state is there twice: in the record, and as the value.
+    pub(crate) fn bytes(&self) -> usize {
+        AWAKE_BYTES + 2 * self.record_bytes
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.idle.is_some()
+    }
+
+    pub(crate) fn begin_idle(&mut self, idle: &mut IdleEntities, ticket: u64, entry: IdleEntity) {
+        self.idle = Some(ticket);
+        idle.insert(ticket, entry);
+    }
+
+    pub(crate) fn end_idle(&mut self, idle: &mut IdleEntities) {
+        if let Some(ticket) = self.idle.take() {
+            idle.remove(ticket);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! What a shard borrows from its node while it handles an input.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+
+use ordu_core::internal::Random;
+use ordu_core::{Time, WallTime};
+
+use crate::calls::protocol::Response;
+use crate::commits::store_client::StoreClient;
+use crate::interface::event::{Event, EventKind, Totals};
+use crate::interface::{Config, EntityId, Output, Shell};
+use crate::store::{Key, Shard};
+use crate::turns::effects::Outboxes;
+use crate::turns::job_attempts::Attempts;
+use crate::turns::kind::KindState;
+use crate::turns::waiting_requests::MailboxBudget;
+
+pub(crate) struct Context<'a, S: Shell> {
+    pub(crate) now: Time,
+    pub(crate) wall: WallTime,
+    pub(crate) config: &'a Config,
+    pub(crate) random: &'a mut Random,
+    pub(crate) kind: &'a mut KindState,
+    /// The index of that kind.
+    pub(crate) kind_index: usize,
+    pub(crate) budget: &'a mut MailboxBudget,
+    /// The memory that is left for the pages of all inboxes.
+    pub(crate) inbox_bytes: &'a mut usize,
+    pub(crate) totals: &'a mut Totals,
+    pub(crate) store: &'a mut StoreClient,
+    pub(crate) tickets: &'a mut Tickets,
+    pub(crate) outputs: &'a mut Outputs<S>,
+}
+
+/// Numbers epochs, activations, mail, turns and attempts. The numbers rise, so they also tell which
+/// of two things came first.
+#[derive(Default)]
+pub(crate) struct Tickets(u64);
+
+impl Tickets {
+    pub(crate) fn next(&mut self) -> u64 {
+        self.0 = self.0.saturating_add(1);
+        self.0
+    }
+}
+
+/// All that leaves the machine.
+pub(crate) struct Outputs<S: Shell> {
+    queue: VecDeque<Output<S>>,
+    outboxes: Outboxes<S::Effect>,
+    attempts: Attempts,
+}
+
+impl<S: Shell> Outputs<S> {
+    pub(crate) fn new() -> Self {
+        Self { queue: VecDeque::new(), outboxes: Outboxes::new(), attempts: Attempts::default() }
+    }
+
+    pub(crate) fn push(&mut self, output: Output<S>) {
+        self.queue.push_back(output);
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Output<S>> {
+        self.queue.pop_front()
+    }
+
+    pub(crate) fn respond(&mut self, caller: S::Caller, response: Response) {
+        self.push(Output::Respond(caller, response));
+    }
+
+    pub(crate) fn drop_value(&mut self, value: Option<S::Value>) {
+        self.queue.extend(value.map(Output::DropValue));
+    }
+
+    pub(crate) fn drop_effects(&mut self, effects: impl IntoIterator<Item = S::Effect>) {
+        self.queue.extend(effects.into_iter().map(Output::DropEffect));
+    }
+
+    /// Lets the effect of a committed turn leave, after the earlier ones for its receiver.
+    pub(crate) fn send(&mut self, entity: EntityId, effect: S::Effect) {
+        if let Some(effect) = self.outboxes.push(&entity, S::receiver(&effect), effect) {
+            self.push(Output::Send(entity, effect));
+        }
+    }
+
+    pub(crate) fn outboxes(&mut self) -> &mut Outboxes<S::Effect> {
+        &mut self.outboxes
+    }
+
+    pub(crate) fn attempts(&self) -> &Attempts {
+        &self.attempts
+    }
+
+    pub(crate) fn attempts_mut(&mut self) -> &mut Attempts {
+        &mut self.attempts
+    }
+
+    pub(crate) fn report(&mut self, at: Time, shard: &Shard, key: Option<&Key>, kind: EventKind) {
+        let key = key.map(|key| key.bytes().clone());
+        self.push(Output::Event(Box::new(Event { at, shard: shard.clone(), key, kind })));
+    }
+}

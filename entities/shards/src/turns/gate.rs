@@ -1,0 +1,97 @@
+//! What waits for a commit, and what becomes of it (rule 3).
+
+use alloc::boxed::Box;
+
+use ordu_core::Time;
+
+use crate::calls::protocol::Response;
+use crate::interface::event::{EventKind, Loss};
+use crate::interface::{EntityId, JobStep, Output, Shell, TurnId};
+use crate::store::{Key, Shard};
+use crate::stored_calls::jobs::{AttemptId, JobRun};
+use crate::turns::context::Outputs;
+
+/// The caller of a request that has left its mailbox.
+pub(crate) struct Waiter<S: Shell> {
+    pub(crate) caller: S::Caller,
+    pub(crate) deadline: Time,
+    /// The ticket of its mail.
+    pub(crate) ticket: u64,
+}
+
+pub(crate) enum Held<S: Shell> {
+    Response(Waiter<S>, Response),
+    Effect(Key, S::Effect),
+    /// The permission to await calls.
+    Calls(TurnId),
+    /// The permission to work on a later reply.
+    LaterReply(TurnId),
+    /// Stands for a turn of this entity, so that its loss is reported.
+    Turn(Key),
+    /// The start of an attempt of a job of this entity.
+    Attempt(AttemptId, Key, Box<JobRun>),
+    /// The news that an attempt must stop.
+    Stop(AttemptId),
+}
+
+impl<S: Shell> Held<S> {
+    /// The store has accepted its commit.
+    pub(crate) fn pass(self, shard: &Shard, outputs: &mut Outputs<S>) {
+        match self {
+            Self::Response(waiter, response) => outputs.respond(waiter.caller, response),
+            Self::Effect(key, effect) => {
+                outputs.send(EntityId { key, shard: shard.clone() }, effect);
+            }
+            Self::Calls(turn) => outputs.push(Output::CallsAllowed(turn)),
+            Self::LaterReply(turn) => outputs.push(Output::AwaitReply(turn)),
+            Self::Turn(_) => (),
+            Self::Attempt(id, key, run) => {
+                let entity = EntityId { key, shard: shard.clone() };
+                let step = outputs.attempts_mut().begin(id, entity, run);
+                outputs.push(Output::Job(id, step));
+            }
+            // An attempt on another node asks its entity.
+            Self::Stop(id) => {
+                if outputs.attempts().is_running(id) {
+                    outputs.push(Output::Job(id, JobStep::Stop));
+                }
+            }
+        }
+    }
+
+    /// Returns whether it still waits for its commit after the end of its epoch. A caller can ask
+    /// the next owner, but if the commit succeeds, no repetition sends an effect again.
+    pub(crate) fn outlives_epoch(&self) -> bool {
+        matches!(self, Self::Effect(..) | Self::Turn(_) | Self::Attempt(..))
+    }
+
+    /// This node never learns that its commit was accepted.
+    pub(crate) fn abandon(self, why: &Abandoned<'_>, outputs: &mut Outputs<S>) {
+        let Abandoned { now, shard, loss, may_have_committed } = *why;
+        match self {
+            Self::Response(waiter, _) => outputs.respond(waiter.caller, Response::Interrupted),
+            Self::Effect(key, effect) => {
+                outputs.drop_effects([effect]);
+                if may_have_committed {
+                    outputs.report(now, shard, Some(&key), EventKind::EffectLost(loss));
+                }
+            }
+            Self::Turn(key) => outputs.report(now, shard, Some(&key), EventKind::TurnLost(loss)),
+            // The record may name the attempt, and would wait for it while this node is up.
+            Self::Attempt(id, key, _) => {
+                let entity = EntityId { key, shard: shard.clone() };
+                outputs.push(Output::Job(id, JobStep::Withdraw(entity)));
+            }
+            // The end of the epoch cancels these turns, and lets that attempt ask its entity.
+            Self::Calls(_) | Self::LaterReply(_) | Self::Stop(_) => (),
+        }
+    }
+}
+
+/// A commit that this node gives up.
+pub(crate) struct Abandoned<'a> {
+    pub(crate) now: Time,
+    pub(crate) shard: &'a Shard,
+    pub(crate) loss: Loss,
+    pub(crate) may_have_committed: bool,
+}

@@ -1,0 +1,43 @@
+//! The entities of one kind that are in memory, and wait for a message.
+
+use alloc::collections::BTreeMap;
+
+use ordu_core::Time;
+
+use crate::interface::ShardId;
+use crate::store::Key;
+
+#[derive(Default)]
+pub(crate) struct IdleEntities {
+    /// By ticket, so the least recently used one is first.
+    entities: BTreeMap<u64, IdleEntity>,
+    bytes: usize,
+}
+
+#[derive(Clone)]
+pub(crate) struct IdleEntity {
+    pub(crate) shard: ShardId,
+    pub(crate) key: Key,
+    pub(crate) since: Time,
+    /// Its estimated memory.
+    pub(crate) bytes: usize,
+}
+
+impl IdleEntities {
+    pub(crate) fn insert(&mut self, ticket: u64, entity: IdleEntity) {
+        self.bytes += entity.bytes;
+        self.entities.insert(ticket, entity);
+    }
+
+    pub(crate) fn remove(&mut self, ticket: u64) {
+        self.bytes -= self.entities.remove(&ticket).expect("the entity is idle").bytes;
+    }
+
+    pub(crate) fn next_to_evict(&self) -> Option<&IdleEntity> {
+        self.entities.values().next()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}

@@ -1,0 +1,103 @@
+//! The attempts of jobs that run on this node. They outlive the epochs that have begun them.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::ops::Bound::{Excluded, Unbounded};
+
+use ordu_core::internal::{Map, Set};
+
+use crate::commits::store_client::EpochId;
+use crate::interface::{EntityId, JobStep};
+use crate::stored_calls::jobs::{AttemptId, JobRun};
+
+#[derive(Default)]
+pub(crate) struct Attempts {
+    /// The member that this node is; `None` until the shell has said it.
+    own: Option<u64>,
+    /// An attempt counts as running while its member is among these.
+    members: Set<u64>,
+    is_leaving: bool,
+    local: Map<AttemptId, LocalAttempt>,
+    /// The attempt that has asked its entity last.
+    checked: Option<AttemptId>,
+}
+
+struct LocalAttempt {
+    /// The index of its kind.
+    kind: usize,
+    epoch: EpochId,
+    is_running: bool,
+}
+
+impl Attempts {
+    /// Returns whether a runner can have gone since the last list.
+    pub(crate) fn set_members(&mut self, own: u64, members: Vec<u64>) -> bool {
+        let members = Set::from_iter(members.into_iter().chain([own]));
+        let has_lost =
+            !self.knows_members() || self.members.iter().any(|member| !members.contains(member));
+        self.own = Some(own);
+        self.members = members;
+        has_lost
+    }
+
+    pub(crate) fn knows_members(&self) -> bool {
+        self.own.is_some()
+    }
+
+    pub(crate) fn is_gone(&self, runner: u64) -> bool {
+        self.knows_members() && !self.members.contains(&runner)
+    }
+
+    pub(crate) fn may_begin(&self) -> bool {
+        self.knows_members() && !self.is_leaving
+    }
+
+    pub(crate) fn leave(&mut self) {
+        self.is_leaving = true;
+    }
+
+    /// Returns the id of an attempt, which the next commit of `epoch` names.
+    pub(crate) fn claim(&mut self, number: u64, kind: usize, epoch: EpochId) -> AttemptId {
+        let id = AttemptId { runner: self.own.expect("the node may begin attempts"), number };
+        self.local.insert(id, LocalAttempt { kind, epoch, is_running: false });
+        id
+    }
+
+    /// Returns what follows from the commit that names the attempt `id`.
+    pub(crate) fn begin(&mut self, id: AttemptId, entity: EntityId, run: Box<JobRun>) -> JobStep {
+        if self.is_leaving {
+            return JobStep::Withdraw(entity);
+        }
+        self.local.get_mut(&id).expect("the attempt is claimed").is_running = true;
+        JobStep::Run(entity, run)
+    }
+
+    pub(crate) fn is_running(&self, id: AttemptId) -> bool {
+        self.local.get(&id).is_some_and(|attempt| attempt.is_running)
+    }
+
+    /// Returns the index of its kind.
+    pub(crate) fn end(&mut self, id: AttemptId) -> Option<usize> {
+        Some(self.local.remove(&id)?.kind)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.local.len()
+    }
+
+    /// Returns the attempts that must ask their entities now. Only their own epoch can tell them
+    /// that their jobs have changed, so those that have outlived it take turns to ask.
+    pub(crate) fn take_checks(
+        &mut self,
+        limit: usize,
+        is_current: impl Fn(EpochId) -> bool,
+    ) -> Vec<AttemptId> {
+        let start = self.checked.map_or(Unbounded, Excluded);
+        let later = self.local.range((start, Unbounded));
+        let must_ask = |attempt: &LocalAttempt| attempt.is_running && !is_current(attempt.epoch);
+        let asking = later.filter(|(_, attempt)| must_ask(attempt)).map(|(id, _)| *id);
+        let checks = Vec::from_iter(asking.take(limit));
+        self.checked = checks.get(limit - 1).copied();
+        checks
+    }
+}

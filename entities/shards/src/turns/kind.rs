@@ -1,0 +1,153 @@
+//! What the shards of one kind share on a node.
+
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ordu_core::Time;
+use ordu_core::messages::shedding::ServiceTime;
+
+use crate::interface::event::Routine;
+use crate::interface::{KindConfig, ShardId};
+use crate::turns::idle::IdleEntities;
+
+/// After this time without a run, a slow method gets another chance.
+const SERVICE_TIME_EXPIRY: Duration = Duration::from_secs(30);
+
+pub(crate) struct KindState {
+    config: KindConfig,
+    idle: IdleEntities,
+    service_times: ServiceTimes,
+    /// The entities that handle a timer.
+    timers: Places,
+    /// The attempts of jobs, and the entities that are about to begin one.
+    jobs: Places,
+    /// How many run their stop hook.
+    stopping: usize,
+}
+
+impl KindState {
+    pub(crate) fn new(config: KindConfig) -> Self {
+        Self {
+            idle: IdleEntities::default(),
+            service_times: ServiceTimes::default(),
+            timers: Places::new(config.max_concurrent_timers),
+            jobs: Places::new(config.max_concurrent_jobs),
+            stopping: 0,
+            config,
+        }
+    }
+
+    pub(crate) fn config(&self) -> &KindConfig {
+        &self.config
+    }
+
+    pub(crate) fn method_name(&self, routine: Routine) -> Option<Arc<str>> {
+        let Routine::Method(number) = routine else { return None };
+        self.config.methods.get(usize::from(number)).cloned()
+    }
+
+    pub(crate) fn idle(&self) -> &IdleEntities {
+        &self.idle
+    }
+
+    pub(crate) fn idle_mut(&mut self) -> &mut IdleEntities {
+        &mut self.idle
+    }
+
+    /// Returns the times of all entities of the kind together.
+    pub(crate) fn service_times(&mut self) -> &mut ServiceTimes {
+        &mut self.service_times
+    }
+
+    pub(crate) fn timers(&mut self) -> &mut Places {
+        &mut self.timers
+    }
+
+    pub(crate) fn jobs(&mut self) -> &mut Places {
+        &mut self.jobs
+    }
+
+    pub(crate) fn begin_stop_hook(&mut self) {
+        self.stopping += 1;
+    }
+
+    /// Records that a turn does not run any more.
+    pub(crate) fn end_turn(&mut self, routine: Routine) {
+        self.stopping -= usize::from(routine == Routine::Stop);
+    }
+
+    pub(crate) fn stopping(&self) -> usize {
+        self.stopping
+    }
+}
+
+/// Limits how much of some work runs at once.
+pub(crate) struct Places {
+    free: usize,
+    /// The shards with such work. They take turns, so that no backlog starves another shard.
+    waiting: VecDeque<ShardId>,
+}
+
+impl Places {
+    fn new(free: usize) -> Self {
+        Self { free, waiting: VecDeque::new() }
+    }
+
+    pub(crate) fn push_shard(&mut self, shard: ShardId) {
+        self.waiting.push_back(shard);
+    }
+
+    /// Returns the shard that may take one place now.
+    pub(crate) fn pop_shard(&mut self) -> Option<ShardId> {
+        if self.has_room() { self.waiting.pop_front() } else { None }
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        0 < self.free
+    }
+
+    pub(crate) fn take(&mut self) {
+        self.free -= 1;
+    }
+
+    pub(crate) fn give_back(&mut self, count: usize) {
+        self.free += count;
+    }
+}
+
+/// How long each routine has taken lately.
+#[derive(Default)]
+pub(crate) struct ServiceTimes(Vec<Runs>);
+
+struct Runs {
+    routine: Routine,
+    time: ServiceTime,
+    last_end: Time,
+}
+
+impl ServiceTimes {
+    pub(crate) fn record(&mut self, routine: Routine, began: Time, now: Time) {
+        let index = self.0.iter().position(|runs| runs.routine == routine).unwrap_or_else(|| {
+            self.0.push(Runs { routine, time: ServiceTime::default(), last_end: now });
+            self.0.len() - 1
+        });
+        self.0[index].time.record(now.since(began));
+        self.0[index].last_end = now;
+    }
+
+    pub(crate) fn typical(&self, routine: Routine) -> Duration {
+        self.runs_of(routine).map_or(Duration::ZERO, |runs| runs.time.typical())
+    }
+
+    /// Like [`typical`](Self::typical), but zero if the routine has not run for long.
+    pub(crate) fn recent(&self, now: Time, routine: Routine) -> Duration {
+        let runs = self.runs_of(routine).filter(|runs| now <= runs.last_end + SERVICE_TIME_EXPIRY);
+        runs.map_or(Duration::ZERO, |runs| runs.time.typical())
+    }
+
+    fn runs_of(&self, routine: Routine) -> Option<&Runs> {
+        self.0.iter().find(|runs| runs.routine == routine)
+    }
+}
