@@ -21,48 +21,72 @@
 //!
 //! Each has a module `laws`, with functions that check its promises on given values. The feature
 //! `proptest` adds a module `strategies`, which generates such values.
+//!
+//! If you need only these parts, for example to test a conflict rule, set `default-features =
+//! false`. That leaves out the feature `node`, which takes most of the compile time.
 
 #![no_std]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 // Numbers from peers can have any value, so this lint forbids arithmetic that could overflow.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
+#![cfg_attr(
+    not(feature = "node"),
+    allow(dead_code, unreachable_pub, unused_imports, reason = "only the node uses some helpers")
+)]
 
 extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+#[cfg(feature = "node")]
 mod api;
+#[cfg(feature = "node")]
 mod claims;
 mod codec;
+#[cfg(feature = "node")]
 mod conflicts;
 pub mod crdt;
+#[cfg(feature = "node")]
 pub mod driver;
+#[cfg(feature = "node")]
 mod effect;
 #[cfg(feature = "flight")]
 pub mod flight;
 #[cfg(test)]
 #[path = "../tests/golden/samples.rs"]
 mod golden;
+#[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod internal;
+#[cfg(feature = "node")]
 mod leases;
+#[cfg(feature = "node")]
 mod membership;
+#[cfg(feature = "node")]
 pub mod messages;
+#[cfg(feature = "node")]
 mod node;
+#[cfg(feature = "node")]
 pub mod placement;
+#[cfg(feature = "node")]
 mod processes;
 pub mod quorum;
+#[cfg(feature = "node")]
 mod relay;
+#[cfg(feature = "node")]
 #[allow(unreachable_pub, reason = "internal state machine, used only by `Node`")]
 mod replication;
 pub mod resolution;
 pub mod ring;
 mod spec;
+#[cfg(feature = "node")]
 mod supervisor;
 mod testing;
 mod types;
+#[cfg(feature = "node")]
 pub mod wire;
 
+#[cfg(feature = "node")]
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
     ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, DiscardCause, Duty, Event,
@@ -75,6 +99,7 @@ pub use crate::api::{
 #[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;
 pub use crate::crdt::token::CausalToken;
+#[cfg(feature = "node")]
 pub use crate::node::{Node, TimerKind};
 pub use crate::quorum::mode::{Mode, SharedSettings};
 pub use crate::quorum::state::QuorumView;
@@ -87,6 +112,8 @@ pub use crate::types::{
     LawViolation, MemberId, MemberKey, Name, NameError, NodeId, ProcessId, Role, Scope, Stamp,
     Time, WallTime, limits,
 };
+#[cfg(feature = "node")]
 pub use crate::wire::entry::DeletionReason;
+#[cfg(feature = "node")]
 #[doc(inline)]
 pub use crate::wire::message::{CallFailure, ClaimKey, Envelope, Link};
