@@ -21,6 +21,7 @@
 //!
 //! * `TEST: replication` names a test of `ordu-core`: the bug shows in one node, and the rest of
 //!   the cluster compensates for it.
+//! * `SHARDS: tests::timers` names a test of the shard machine, `ordu-shards`.
 //! * `SCENARIO: bootstrap` names a test scenario of the simulator: random schedules do not reach
 //!   the bug.
 //! * `SHELL: engine` names a test of `ordu`: the bug is outside of the core.
@@ -84,8 +85,9 @@ pub struct Suite {
     pub sources: &'static str,
 }
 
-const SUITES: [Suite; 5] = [
+const SUITES: [Suite; 6] = [
     Suite { keyword: "TEST", target: "ordu_core", sources: "core/src" },
+    Suite { keyword: "SHARDS", target: "ordu_shards", sources: "entities/shards/src" },
     Suite { keyword: "SCENARIO", target: "scenarios", sources: "sim/tests/scenarios" },
     Suite { keyword: "SHELL", target: "ordu", sources: "ordu/src" },
     Suite { keyword: "CLUSTER", target: "shell", sources: "tests/shell" },

@@ -28,6 +28,12 @@ error.";
 /// Time limit of one soak or test run: a mutant may make a node loop forever.
 const RUN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
+/// Most mutants fail on the sample of seeds that the gate runs, so that is tried before all seeds.
+const SEED_FACTORS: [&str; 2] = ["0.125", "1"];
+
+/// Stands for the name of the failed test after [`RUN_TIMEOUT`].
+const TIMED_OUT: &str = "time";
+
 /// How the line of a failed test ends.
 const FAILED: &str = " ... FAILED";
 
@@ -45,6 +51,16 @@ struct Workspace {
     programs: BTreeMap<String, (PathBuf, PathBuf)>,
     /// The soak writes its failures here.
     failures: PathBuf,
+    /// The runs of tests that are known to pass without a mutant.
+    clean_runs: Mutex<BTreeSet<TestRun>>,
+}
+
+/// The tests of `suite` with `filter` in their names, on a share of their seeds.
+#[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
+struct TestRun {
+    suite: &'static str,
+    filter: String,
+    seed_factor: &'static str,
 }
 
 /// The result for one mutant, as the columns of its row.
@@ -101,7 +117,6 @@ fn run(options: &Options) -> Result<bool, String> {
     if options.only_builds {
         return Ok(true);
     }
-    workspace.test_without_mutants(&chosen, options.jobs)?;
 
     let names = mutants.iter().chain(&checker_mutants).map(|mutant| mutant.name.len());
     let width = names.max().unwrap_or(0) + 24;
@@ -164,7 +179,7 @@ impl Workspace {
             .args(["test", "--no-run", "--locked", "--quiet"])
             .args(["--message-format", "json-render-diagnostics"])
             .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "-p", "ordu-tests"])
-            .args(["-p", "ordu-store-postgres"])
+            .args(["-p", "ordu-shards", "-p", "ordu-store-postgres"])
             .args(["--no-default-features", "--lib", "--test", "scenarios", "--test", "shell"])
             .output()
             .map_err(|error| format!("cannot run cargo: {error}"))?;
@@ -180,7 +195,11 @@ impl Workspace {
             let name = artifact["target"]["name"].as_str()?;
             Some((name.to_owned(), (executable, package.to_owned())))
         };
-        Ok(Self { programs: built.filter_map(program).collect(), failures: ours.join("found") })
+        Ok(Self {
+            programs: built.filter_map(program).collect(),
+            failures: ours.join("found"),
+            clean_runs: Mutex::default(),
+        })
     }
 
     /// Returns the command that runs `program` with some mutants.
@@ -188,8 +207,10 @@ impl Workspace {
         let (executable, directory) =
             self.programs.get(program).ok_or_else(|| format!("cargo has not built {program}"))?;
         let mut command = Command::new(executable);
-        // A sample of the seeds can miss a mutant.
-        command.current_dir(directory).env(SWITCHED_ON, switched_on).env("ORDU_SEED_FACTOR", "1");
+        command.current_dir(directory).env(SWITCHED_ON, switched_on);
+        // Nobody reads these failures, and a case that one mutant has saved must not help the next.
+        command.env("RUST_BACKTRACE", "0").env("PROPTEST_MAX_SHRINK_ITERS", "0");
+        command.env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
         Ok(command)
     }
 
@@ -205,7 +226,7 @@ impl Workspace {
         let (promises, profile, seeds) = match &mutant.detector {
             Detector::Simulator { promises, profile, seeds } => (promises, profile, *seeds),
             Detector::Tests(suite, name) => {
-                let test = self.failing_test(&switched_on, suite.target, name)?;
+                let test = self.detecting_test(&switched_on, suite.target, name)?;
                 let failure = test.as_ref().map(|_| "a test".to_owned());
                 let remark = test.unwrap_or(format!("passes every test of {name}"));
                 return Ok(Finding { seeds: String::new(), failure, remarks: vec![remark] });
@@ -230,36 +251,57 @@ impl Workspace {
         Ok(Finding { seeds: format!("> {seeds}"), failure: None, remarks })
     }
 
-    /// Runs the tests for `mutants` with all mutants switched off: a test that fails anyway detects
-    /// nothing.
-    fn test_without_mutants(&self, mutants: &[&Mutant], jobs: usize) -> Result<(), String> {
-        let suites = BTreeSet::from_iter(mutants.iter().filter_map(|mutant| {
-            let Detector::Tests(suite, name) = &mutant.detector else { return None };
-            Some((suite.target, name))
-        }));
-        let passes = |(suite, name): (&str, &String)| match self.failing_test("", suite, name)? {
-            Some(failure) => Err(format!("{suite} {name} fails without any mutant: {failure}")),
-            None => Ok(true),
-        };
-        check_all(Vec::from_iter(suites), jobs, passes).map(drop)
-    }
-
-    /// Runs the tests of `suite` with `name` in their names; returns one that fails.
-    fn failing_test(
+    /// Returns a test of `suite` with `filter` in its name that fails only with the mutants.
+    fn detecting_test(
         &self,
         switched_on: &str,
-        suite: &str,
-        name: &str,
+        suite: &'static str,
+        filter: &str,
     ) -> Result<Option<String>, String> {
+        for seed_factor in SEED_FACTORS {
+            let mut run = TestRun { suite, filter: filter.to_owned(), seed_factor };
+            if let Some(test) = self.failing_test(switched_on, &run)? {
+                if test != TIMED_OUT {
+                    run.filter.clone_from(&test);
+                }
+                self.check_without_mutants(run)?;
+                return Ok(Some(test));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Repeats `run` with all mutants switched off, because a test that fails anyway detects
+    /// nothing.
+    fn check_without_mutants(&self, run: TestRun) -> Result<(), String> {
+        let clean_runs = || self.clean_runs.lock().expect("no thread panics with the lock");
+        if clean_runs().contains(&run) {
+            return Ok(());
+        }
+        if let Some(failure) = self.failing_test("", &run)? {
+            return Err(format!("{} fails without any mutant: {failure}", run.suite));
+        }
+        clean_runs().insert(run);
+        Ok(())
+    }
+
+    /// Returns a test of `run` that fails.
+    fn failing_test(&self, switched_on: &str, run: &TestRun) -> Result<Option<String>, String> {
+        let TestRun { suite, filter: name, seed_factor } = run;
         let mut command = self.command(suite, switched_on)?;
+        command.env("ORDU_SEED_FACTOR", seed_factor);
         // `pretty` prints one line for each test.
         command.args(["--format", "pretty", name]);
         let Some((text, errors)) = run_with_timeout(&mut command)? else {
-            return Ok(Some("time".to_owned()));
+            return Ok(Some(TIMED_OUT.to_owned()));
         };
         let ends = |end: &str| {
             let tests = text.lines().filter_map(|line| line.strip_prefix("test "));
-            tests.filter_map(|test| test.strip_suffix(end)).next().map(str::to_owned)
+            // A remark such as "- should panic" can follow the name.
+            tests
+                .filter_map(|test| test.strip_suffix(end)?.split(' ').next())
+                .next()
+                .map(str::to_owned)
         };
         match (ends(FAILED), ends(" ... ok")) {
             (Some(failed), _) => Ok(Some(failed)),
@@ -282,7 +324,7 @@ impl Workspace {
         command.args(["--base-seed", &base.to_string(), "--seeds", &seeds.to_string()]);
         command.arg("--failures").arg(&self.failures);
         let Some((text, errors)) = run_with_timeout(&mut command)? else {
-            return Ok(Some((base, "time".to_owned())));
+            return Ok(Some((base, TIMED_OUT.to_owned())));
         };
         let Ok(summary) = serde_json::from_str::<Value>(&text) else {
             // A mutant that crashes the whole simulator counts as detected.

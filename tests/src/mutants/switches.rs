@@ -62,8 +62,8 @@ pub fn with_switches(root: &Path, mutants: &[Mutant]) -> Result<BTreeMap<PathBuf
     for (file, mutants) in changes {
         let source = read(file)?;
         files.insert(file.to_owned(), add_switches(&source, &mutants)?);
-        let package = file.components().next().ok_or("a mutant names no file")?;
-        let library = Path::new(&package).join("src/lib.rs");
+        let sources = file.ancestors().find(|folder| folder.ends_with("src"));
+        let library = sources.ok_or("a mutant names a file outside `src`")?.join("lib.rs");
         let library_source = files.remove(&library).map_or_else(|| read(&library), Ok)?;
         let end = if library_source.contains(SWITCHES) { "" } else { SWITCHES };
         files.insert(library, library_source + end);
