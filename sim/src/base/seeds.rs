@@ -1,5 +1,6 @@
 //! The seeds of a test, and the command that replays one of them.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::str::FromStr;
 
@@ -13,12 +14,16 @@ pub const SEED_BASE_VARIABLE: &str = "ORDU_SEED_BASE";
 /// fraction, such as `0.2`.
 pub const SEED_FACTOR_VARIABLE: &str = "ORDU_SEED_FACTOR";
 
+/// The environment variable that replaces the number of seeds of every test.
+const SEED_COUNT_VARIABLE: &str = "ORDU_SEED_COUNT";
+
 /// Returns the seeds that a test runs. `ORDU_SEED` selects a single seed. Otherwise there are
-/// `count` times `ORDU_SEED_FACTOR` seeds, rounded up, from `ORDU_SEED_BASE` on.
+/// `ORDU_SEED_COUNT` seeds from `ORDU_SEED_BASE` on. Their number defaults to `count` times
+/// `ORDU_SEED_FACTOR`, rounded up.
 ///
 /// # Panics
 ///
-/// Panics if a variable is not a number, or if the factor is not positive.
+/// Panics if a variable is not a number, or if no seed would run.
 pub fn seeds(count: u64) -> Range<u64> {
     if let Some(seed) = number_in::<u64>(SEED_VARIABLE) {
         return seed..seed + 1;
@@ -26,12 +31,13 @@ pub fn seeds(count: u64) -> Range<u64> {
     let base = number_in(SEED_BASE_VARIABLE).unwrap_or(0);
     let factor: f64 = number_in(SEED_FACTOR_VARIABLE).unwrap_or(1.0);
     assert!(0.0 < factor, "{SEED_FACTOR_VARIABLE} is {factor}, so no seed would run");
-    base..base + (count as f64 * factor).ceil() as u64
+    let given = number_in::<NonZeroU64>(SEED_COUNT_VARIABLE);
+    base..base + given.map_or((count as f64 * factor).ceil() as u64, NonZeroU64::get)
 }
 
 fn number_in<T: FromStr>(variable: &str) -> Option<T> {
     let number = std::env::var(variable).ok()?;
-    Some(number.parse().unwrap_or_else(|_| panic!("{variable} is {number:?}, not a number")))
+    Some(number.parse().unwrap_or_else(|_| panic!("{variable} is {number:?}, not a valid number")))
 }
 
 /// Returns the command that repeats the current test with `seed` alone.
