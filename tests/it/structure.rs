@@ -67,7 +67,7 @@ fn used_paths(code: &str, own: &[&str]) -> Vec<Vec<String>> {
 /// `ARCHITECTURE.md` lists the modules from the bottom up.
 #[test]
 fn modules_import_only_from_lower_modules() {
-    ["core", "ordu", "sim"].into_iter().for_each(check_order);
+    ["core", "entities/shards", "ordu", "sim"].into_iter().for_each(check_order);
 }
 
 fn check_order(package: &str) {
@@ -119,8 +119,12 @@ fn first_column(heading: &str) -> Vec<String> {
 /// A type that needs more files consists of parts, and each of these should be a type.
 #[test]
 fn methods_of_a_core_type_stand_in_few_files() {
+    ["core", "entities/shards"].into_iter().for_each(check_spread);
+}
+
+fn check_spread(package: &str) {
     let mut files = BTreeMap::<_, BTreeSet<_>>::new();
-    for (file, code) in product("core") {
+    for (file, code) in product(package) {
         for block in code.lines().filter(|line| line.starts_with("impl") && !line.contains(" for "))
         {
             let rest = if block.starts_with("impl<") { "> " } else { " " };

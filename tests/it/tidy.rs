@@ -73,7 +73,7 @@ fn only_simulator_uses_madsim() {
 
 #[test]
 fn only_runtimes_use_clocks_and_tasks() {
-    for package in ["core", "ordu", "transport-tcp", "transport-mem", "sim"] {
+    for package in ["core", "entities/shards", "ordu", "transport-tcp", "transport-mem", "sim"] {
         for (file, code) in sources(&format!("{package}/src"), &["rs"]) {
             let file = format!("{package}/src/{file}");
             let is_test =
