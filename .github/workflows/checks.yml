@@ -70,7 +70,7 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/long
+      - run: .ci/long --full
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
