@@ -51,6 +51,7 @@ mod random_fault;
 mod release;
 mod runner;
 mod simulation;
+mod store;
 mod story;
 mod summary;
 mod views;

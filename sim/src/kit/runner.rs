@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use ordu::simulation::idle_node;
-use ordu::store::{self, MemoryStore};
+use ordu::store::MemoryStore;
 use ordu::{Node, NodeBuilder};
 use ordu_core::Time;
 use ordu_core::internal::Random;
@@ -26,14 +26,13 @@ use crate::kit::history::History;
 use crate::kit::moment::Moment;
 use crate::kit::oracle::Case;
 use crate::kit::release::Release;
+use crate::kit::store::{Connect, MakeStore, RunStore};
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
 use crate::plan::shrink::FailedRun;
-use crate::plan::{
-    ClientRequest, Fault, Impatience, Plan, ServiceCondition, StoreCondition, zone_label,
-};
+use crate::plan::{ClientRequest, Fault, Impatience, Plan, ServiceCondition, zone_label};
 use crate::shell::simulation::simulate_quietly;
-use crate::shell::{Cluster, Log, MadsimRuntime, Medium};
+use crate::shell::{Cluster, Log, Medium, MemoryStorage};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const GOAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,8 +42,6 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a repaired cluster must stay as expected.
 const STABLE_FOR: Duration = Duration::from_secs(10);
-/// The time of the way to the store, and of the way back.
-const STORE_DELAY: Duration = Duration::from_millis(2);
 /// A few shards on each node keep a run short.
 const SHARDS: u32 = 6;
 
@@ -61,6 +58,8 @@ pub(super) struct Program {
     pub(super) start_code: Vec<(usize, ClientCode)>,
     pub(super) expectations: Vec<Expectation>,
     pub(super) final_check: Option<ClientCode<Vec<Client>>>,
+    /// `None` for the store in memory.
+    pub(super) make_store: Option<MakeStore>,
     pub(super) medium: Medium,
     pub(super) has_stress: bool,
     pub(super) tokio_tick: Duration,
@@ -86,6 +85,7 @@ impl Trial {
 #[derive(Clone, Default)]
 struct Fixtures {
     witness: Witness,
+    /// The committed rows: the store in memory itself, or the mirror of another store.
     store: MemoryStore,
     values: SharedValues,
     conditions: Arc<Mutex<Conditions>>,
@@ -99,17 +99,21 @@ struct Conditions {
     running: BTreeMap<Host, usize>,
     /// The machines whose start code has not begun since their last boot.
     booted: BTreeSet<Host>,
-    store: BTreeMap<Host, StoreCondition>,
-    has_store_failed: bool,
 }
 
 impl Program {
     pub(super) fn run(&self, plan: &Plan, witness: &Witness) -> Trial {
         let log = Log::default();
-        let fixtures = Fixtures { witness: witness.clone(), ..Fixtures::default() };
+        let memory = MemoryStorage::default();
+        let fixtures =
+            Fixtures { witness: witness.clone(), store: memory.content(), ..Fixtures::default() };
         fixtures.values.get::<Gateway>().connect(witness);
         let ended = simulate_quietly(plan.seed, &log, async || {
-            let mut run = KitRun::new(self, plan, &log, &fixtures);
+            let store = match &self.make_store {
+                Some(make_store) => make_store(fixtures.store.clone()),
+                None => RunStore::in_memory(memory.clone()),
+            };
+            let mut run = KitRun::new(self, plan, &log, &fixtures, store);
             let ended = run.execute(plan).await;
             (ended, witness.finish(&fixtures.store))
         });
@@ -130,7 +134,7 @@ impl Program {
         Trial {
             violation: verdict.and_then(|()| self.judge(case)).err(),
             history,
-            has_store_failed: locked(&fixtures.conditions).has_store_failed,
+            has_store_failed: memory.has_failed(),
             unjudged_merges: unjudged_merges.into_inner(),
             unjudged_entities: unjudged_entities.into_inner(),
             log,
@@ -169,7 +173,14 @@ struct KitRun<'a> {
 }
 
 impl<'a> KitRun<'a> {
-    fn new(program: &'a Program, plan: &Plan, log: &Log, fixtures: &'a Fixtures) -> Self {
+    fn new(
+        program: &'a Program,
+        plan: &Plan,
+        log: &Log,
+        fixtures: &'a Fixtures,
+        store: RunStore,
+    ) -> Self {
+        let RunStore { storage, connect } = store;
         let shared = fixtures.clone();
         let releases = program.releases.clone();
         let tuning = program.has_stress.then_some(plan.setup.tuning);
@@ -182,11 +193,17 @@ impl<'a> KitRun<'a> {
             if let Some(seed) = tiny_bounds {
                 builder = with_tiny_bounds(builder, seed);
             }
-            shared.install(&releases, host, builder)
+            shared.install(&releases, &connect, host, builder)
         };
         let tick = Some(program.tokio_tick);
-        let mut cluster =
-            Cluster::boot_with_tokio(log, program.medium, plan.setup.hosts, tick, describe);
+        let mut cluster = Cluster::boot_with_tokio(
+            log,
+            program.medium,
+            plan.setup.hosts,
+            tick,
+            Some(storage),
+            describe,
+        );
         cluster.inject(&Fault::SetNetwork(Network::lan()));
         let invariants = program
             .expectations
@@ -460,10 +477,6 @@ impl Tier for KitRun<'_> {
             self.fixtures.witness.note(fault.to_string());
         }
         match *fault {
-            Fault::Store(host, condition) => {
-                let hosts = host.map_or(self.cluster.hosts(), |host| vec![host]).into_iter();
-                locked(&self.fixtures.conditions).store.extend(hosts.map(|host| (host, condition)));
-            }
             Fault::Deploy(host, release) => {
                 locked(&self.fixtures.conditions).releases.insert(host, release);
                 self.returning.insert(host);
@@ -492,9 +505,8 @@ impl Tier for KitRun<'_> {
 
     fn repair_links(&mut self) {
         self.fixtures.witness.note("all faults are repaired".to_owned());
-        locked(&self.fixtures.conditions).store.clear();
         self.fixtures.values.get::<Gateway>().set_condition(ServiceCondition::Fine);
-        self.cluster.heal();
+        self.cluster.repair_links();
     }
 
     /// No clock goes back, or the timers of a fast one would be an hour away.
@@ -511,31 +523,20 @@ impl Tier for KitRun<'_> {
 
 impl Fixtures {
     /// Completes the builder of an incarnation.
-    fn install(&self, releases: &[Release], host: Host, mut builder: NodeBuilder) -> NodeBuilder {
+    fn install(
+        &self,
+        releases: &[Release],
+        connect: &Connect,
+        host: Host,
+        mut builder: NodeBuilder,
+    ) -> NodeBuilder {
         let number = locked(&self.conditions).releases.get(&host).copied().unwrap_or(1);
         locked(&self.conditions).running.insert(host, number);
         locked(&self.conditions).booted.insert(host);
         let release = &releases[number - 1];
         let observer = self.witness.of_node(host, number);
         if release.has_entities {
-            let conditions = Arc::clone(&self.conditions);
-            let observer = Arc::clone(&observer);
-            let next_fault = move || {
-                let conditions = &mut *locked(&conditions);
-                // A start fails without its store, which is the same as a later start.
-                let condition = conditions.store.get(&host).filter(|_| observer.has_started());
-                let fault = match condition.copied().unwrap_or(StoreCondition::Fine) {
-                    StoreCondition::Fine => store::Fault::Delay(STORE_DELAY),
-                    StoreCondition::Slow(ms) => store::Fault::Delay(Duration::from_millis(ms / 2)),
-                    StoreCondition::Down => store::Fault::Refuse,
-                    StoreCondition::Mute => store::Fault::LoseAnswer(STORE_DELAY),
-                };
-                conditions.has_store_failed |= !matches!(fault, store::Fault::Delay(_));
-                Some(fault)
-            };
-            // An operation on its way to the store outlives its node.
-            let store = self.store.with_faults(Arc::new(MadsimRuntime::outside()), next_fault);
-            builder = builder.store(store).shards(SHARDS);
+            builder = connect(host, builder).shards(SHARDS);
         }
         release.install(builder.observer(Some(observer)), &Testbed::new(host, self.values.clone()))
     }

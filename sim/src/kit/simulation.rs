@@ -24,13 +24,14 @@ use crate::kit::history::History;
 use crate::kit::random_fault::{self, RandomFault};
 use crate::kit::release::Release;
 use crate::kit::runner::{ClientCode, Program, Trial};
+use crate::kit::store::RunStore;
 use crate::kit::story;
 use crate::kit::summary::Summary;
 use crate::kit::witness::Witness;
 use crate::plan::shrink::{FailedRun, shrink_with};
 use crate::plan::{Action, ClientRequest, Fault, Plan, Step, stress};
-use crate::shell::Medium;
 use crate::shell::simulation::first_difference;
+use crate::shell::{Medium, Storage};
 
 const SHRINK_RUNS: usize = 300;
 /// The number of seeds that run twice under stress.
@@ -43,7 +44,7 @@ const RUNS_MAX: u64 = 10_000;
 /// Each run forms the cluster. Then clients call and faults occur, for one minute of virtual time.
 /// Then all faults are repaired, and dead nodes start again. Messages and jobs get some minutes to
 /// end. The run ends once the cluster has been whole for 10 s after that. Entities have
-/// 6 shards, and a store in memory that takes 4 ms.
+/// 6 shards, and by default a [store](Self::store) in memory that takes 4 ms.
 ///
 /// The closures run on other threads. They must depend only on their arguments.
 #[must_use = "nothing runs before `run` or `check`"]
@@ -172,6 +173,17 @@ impl Simulation {
         check: impl AsyncFn(Vec<Client>) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Self {
         self.program.final_check = Some(boxed(check));
+        self
+    }
+
+    /// Keeps the entities in another store than the one in memory, for example in the Raft store on
+    /// simulated disks. `create` returns an empty [`Storage`] for each run.
+    ///
+    /// All expectations still apply. A [`Moment`](crate::kit::Moment) then shows the commits that
+    /// the store has confirmed, so a commit whose answer was lost appears a little later.
+    pub fn store<S: Storage>(mut self, create: impl Fn() -> S + Send + Sync + 'static) -> Self {
+        self.program.make_store =
+            Some(Arc::new(move |mirror| RunStore::mirrored(create(), mirror)));
         self
     }
 
@@ -478,6 +490,7 @@ impl Simulation {
                 | Fault::BreakSession(..)
                 | Fault::WallOffset(..)
                 | Fault::Store(..)
+                | Fault::EraseDisk(_)
                 | Fault::Services(_)
         )
     }

@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -76,19 +75,16 @@ pub(super) struct NodeWitness {
     witness: Witness,
     host: Host,
     release: usize,
-    has_started: AtomicBool,
     #[cfg(feature = "console")]
     recorder: Mutex<Option<usize>>,
 }
 
 impl Witness {
     pub(super) fn of_node(&self, host: Host, release: usize) -> Arc<NodeWitness> {
-        let has_started = AtomicBool::new(false);
         Arc::new(NodeWitness {
             witness: self.clone(),
             host,
             release,
-            has_started,
             #[cfg(feature = "console")]
             recorder: Mutex::default(),
         })
@@ -327,12 +323,6 @@ impl Testimony {
     }
 }
 
-impl NodeWitness {
-    pub(super) fn has_started(&self) -> bool {
-        self.has_started.load(Ordering::Relaxed)
-    }
-}
-
 impl Observer for NodeWitness {
     fn begin(&self, activity: Activity) -> usize {
         let testimony = &mut *locked(&self.witness.0);
@@ -489,7 +479,6 @@ impl Observer for NodeWitness {
 
     #[cfg_attr(not(feature = "console"), expect(unused_variables, reason = "nothing records"))]
     fn handle_creation(&self, config: &Config, seed: u64, now: Time) {
-        self.has_started.store(true, Ordering::Relaxed);
         #[cfg(feature = "console")]
         if let Some(recorders) = &mut locked(&self.witness.0).recorders {
             *locked(&self.recorder) = Some(recorders.len());

@@ -155,7 +155,7 @@ fn is_possible(action: &Action, tier: &impl Tier) -> bool {
         Action::Fault(Fault::Kill(host) | Fault::CrashSilently(host)) => {
             (host, &[Status::Up, Status::Frozen])
         }
-        Action::Fault(Fault::Boot(host)) => (host, &[Status::Dead]),
+        Action::Fault(Fault::Boot(host) | Fault::EraseDisk(host)) => (host, &[Status::Dead]),
         Action::Fault(Fault::Thaw(host)) => (host, &[Status::Frozen]),
         Action::Fault(_) => return true,
     };

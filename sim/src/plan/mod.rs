@@ -124,11 +124,13 @@ pub struct Step {
 }
 
 impl Step {
-    pub(crate) fn request(at_ms: u64, host: Host, client_request: ClientRequest) -> Self {
+    /// Returns a step that sends a request to the node on `host`.
+    pub fn request(at_ms: u64, host: Host, client_request: ClientRequest) -> Self {
         Self { at_ms, action: Action::ClientRequest { host, client_request } }
     }
 
-    pub(crate) fn fault(at_ms: u64, fault: Fault) -> Self {
+    /// Returns a step that begins or ends a fault.
+    pub fn fault(at_ms: u64, fault: Fault) -> Self {
         Self { at_ms, action: Action::Fault(fault) }
     }
 }
@@ -407,6 +409,8 @@ pub enum Fault {
     FinishChild(u32),
     /// Changes how the store of entities works for one machine, or for all.
     Store(Option<Host>, StoreCondition),
+    /// Gives a machine that is down an empty disk. It only affects a store on the nodes' own disks.
+    EraseDisk(Host),
     /// Makes a node leave, and then starts a release of the user's code. Releases count from 1.
     Deploy(Host, usize),
     /// Changes how the fakes of outside services work.
@@ -433,7 +437,7 @@ pub enum ServiceCondition {
 /// How the store of entities works.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum StoreCondition {
-    /// Each operation takes 4 ms.
+    /// Each operation succeeds. In the default store of the kit, it takes 4 ms.
     Fine,
     /// Each operation fails without an effect.
     Down,
@@ -441,6 +445,10 @@ pub enum StoreCondition {
     Slow(u64),
     /// Each operation takes effect, but its caller sees an error.
     Mute,
+    /// Each write fails without an effect, while reads succeed.
+    ReadOnly,
+    /// This percentage of the operations fails, loses its answer, or stalls for up to 8 s.
+    Flaky(u8),
 }
 
 /// The state of the cluster after the faults.

@@ -76,6 +76,7 @@ fn retain_hosts(action: &mut Action, visit: &mut impl FnMut(&mut Host) -> bool) 
         | Fault::ClockGain(host, _)
         | Fault::SetPace(host, _)
         | Fault::Store(Some(host), _)
+        | Fault::EraseDisk(host)
         | Fault::Deploy(host, _) => visit(host),
         Fault::BreakSession(a, b)
         | Fault::HalfOpen(a, b)

@@ -53,8 +53,13 @@ impl fmt::Display for Fault {
                     StoreCondition::Down => write!(f, "the store is down for {whom}"),
                     StoreCondition::Slow(ms) => write!(f, "the store takes {ms} ms for {whom}"),
                     StoreCondition::Mute => write!(f, "the store's answers to {whom} are lost"),
+                    StoreCondition::ReadOnly => write!(f, "the store is read-only for {whom}"),
+                    StoreCondition::Flaky(percent) => {
+                        write!(f, "{percent} % of store operations fail or stall for {whom}")
+                    }
                 }
             }
+            Self::EraseDisk(host) => write!(f, "{host} gets an empty disk"),
             Self::Services(condition) => match condition {
                 ServiceCondition::Fine => f.write_str("outside services work"),
                 ServiceCondition::Down => f.write_str("outside services are down"),

@@ -160,7 +160,7 @@ impl Tier for PlanRun {
             Fault::CrashChild(child) => self.end_child(*child, Some("it was told to crash")),
             Fault::FinishChild(child) => self.end_child(*child, None),
             // A world has no store and one release.
-            Fault::Store(..) | Fault::Deploy(..) | Fault::Services(_) => {}
+            Fault::Store(..) | Fault::EraseDisk(_) | Fault::Deploy(..) | Fault::Services(_) => {}
             Fault::Restart(_) | Fault::Disconnect(_) | Fault::ResetNetwork => {
                 unreachable!("{fault:?} consists of other faults")
             }

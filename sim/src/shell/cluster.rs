@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use madsim::net::NetSim;
+use madsim::rand::{Rng, thread_rng};
 use ordu::config::{Runtime, Transport};
 use ordu::inspect::MemberStatus;
 use ordu::registry::{Holder, NameEvent};
@@ -18,11 +20,13 @@ use ordu_transport_tcp::{Config as TcpConfig, Tcp};
 use crate::base::host::{Host, pairs};
 use crate::base::locks::locked;
 use crate::base::network::{Links, Network};
-use crate::plan::Fault;
-use crate::plan::interpreter::Status;
+use crate::base::verdict::Violation;
+use crate::plan::interpreter::{Interpreter, Status, Tier};
+use crate::plan::{ClientRequest, Fault, Plan, StoreCondition};
 use crate::shell::lab::Lab;
-use crate::shell::runtime::MadsimRuntime;
+use crate::shell::runtime::{MadsimRuntime, spawn};
 use crate::shell::simulation::Log;
+use crate::shell::storage::Storage;
 use crate::shell::tokio_bridge::TokioBridge;
 
 /// The transport between the nodes of a [`Cluster`].
@@ -56,13 +60,16 @@ pub struct Cluster {
     /// For each direction, when the last frame arrives that an earlier lag has held back.
     drained_at: BTreeMap<(Host, Host), Time>,
     delay: Duration,
+    /// If set, each link draws its own delay up to this one, in place of `delay`.
+    random_delay_max: Option<Duration>,
     loss_per_mille: u16,
 }
 
 /// What the machines share with the cluster.
 struct Site {
     hub: Option<Hub>,
-    describe: Box<Describe>,
+    main: Box<Main>,
+    storage: Option<Arc<dyn Storage>>,
     machines: Mutex<Machines>,
     log: Log,
     /// `None` if the machines have no tokio.
@@ -79,7 +86,26 @@ struct Machines {
     names: BTreeMap<Host, BTreeMap<Name, Holder>>,
     wall_offsets_ms: BTreeMap<Host, Arc<AtomicI64>>,
     bridges: BTreeMap<Host, TokioBridge>,
+    /// The machines whose current node has been asked to leave by a plan.
+    leaving: BTreeSet<Host>,
+    store_conditions: BTreeMap<Host, StoreCondition>,
+    /// The machines for which the store works regardless of its condition, until they have started.
+    starting: BTreeSet<Host>,
 }
+
+/// One boot of a machine, as the program in [`Cluster::boot_programs`] sees it.
+pub struct Machine {
+    site: Arc<Site>,
+    host: Host,
+    /// The name of the node. It differs from `host` only on a copied machine.
+    name: Host,
+    seeds: Vec<String>,
+    tokio: Option<TokioBridge>,
+    runtime: Arc<MadsimRuntime>,
+}
+
+/// The program that a machine runs at each boot.
+type Main = dyn Fn(Machine) -> LocalBoxFuture<'static, ()> + Send + Sync;
 
 /// Completes the configuration of a node, such as its kinds and timeouts.
 type Describe = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
@@ -102,7 +128,26 @@ impl Cluster {
         hosts: u16,
         describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Self {
-        Self::boot_with_tokio(log, medium, hosts, None, describe)
+        Self::boot_with_tokio(log, medium, hosts, None, None, describe)
+    }
+
+    /// Boots the machines `n1` to `n{hosts}` on [`Medium::Mem`], and runs `main` at each boot of a
+    /// machine. Faults of the store and of disks go to `storage`.
+    ///
+    /// Like a real `main`, the program starts its node itself. So it can retry a start that a fault
+    /// has failed, and run callers that die with their machine. The log records only the faults.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a simulation.
+    pub fn boot_programs<F: Future<Output = ()> + 'static>(
+        log: &Log,
+        hosts: u16,
+        storage: Arc<dyn Storage>,
+        main: impl Fn(Machine) -> F + Send + Sync + 'static,
+    ) -> Self {
+        let main: Box<Main> = Box::new(move |machine| Box::pin(main(machine)));
+        Self::new(log, Medium::Mem, hosts, None, Some(storage), main)
     }
 
     /// Like [`boot`](Self::boot). With a `tokio_tick`, each incarnation has a [`TokioBridge`].
@@ -111,7 +156,21 @@ impl Cluster {
         medium: Medium,
         hosts: u16,
         tokio_tick: Option<Duration>,
+        storage: Option<Arc<dyn Storage>>,
         describe: impl Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Self {
+        let describe: Arc<Describe> = Arc::new(describe);
+        let main: Box<Main> = Box::new(move |machine| Box::pin(machine.run_node(describe.clone())));
+        Self::new(log, medium, hosts, tokio_tick, storage, main)
+    }
+
+    fn new(
+        log: &Log,
+        medium: Medium,
+        hosts: u16,
+        tokio_tick: Option<Duration>,
+        storage: Option<Arc<dyn Storage>>,
+        main: Box<Main>,
     ) -> Self {
         let runtime = MadsimRuntime::current();
         let hub = match medium {
@@ -122,13 +181,8 @@ impl Cluster {
                 Some(Hub::new(u64::from_le_bytes(seed)))
             }
         };
-        let site = Site {
-            hub,
-            describe: Box::new(describe),
-            machines: Mutex::default(),
-            log: log.clone(),
-            tokio_tick,
-        };
+        let site =
+            Site { hub, main, storage, machines: Mutex::default(), log: log.clone(), tokio_tick };
         let mut cluster = Self {
             lab: Lab::default(),
             runtime,
@@ -138,6 +192,7 @@ impl Cluster {
             links: Links::new(Network::lan()),
             drained_at: BTreeMap::new(),
             delay: Duration::ZERO,
+            random_delay_max: None,
             loss_per_mille: 0,
         };
         cluster.up().into_iter().for_each(|host| cluster.add_machine(host, host));
@@ -149,7 +204,7 @@ impl Cluster {
         let others = self.up.iter().filter(|&&other| other != host && other != name);
         let seeds = Vec::from_iter(others.map(|&other| Lab::address(other).to_string()));
         let site = Arc::clone(&self.site);
-        self.lab.boot(host, move || Arc::clone(&site).run_node(host, name, seeds.clone()));
+        self.lab.boot(host, move || Arc::clone(&site).run_main(host, name, seeds.clone()));
     }
 
     /// Returns the handle of the current or last incarnation of the node on `host`.
@@ -211,7 +266,8 @@ impl Cluster {
             && is_prompt(b, a)
     }
 
-    pub(crate) fn hosts(&self) -> Vec<Host> {
+    /// Returns all machines, including those that are down.
+    pub fn hosts(&self) -> Vec<Host> {
         self.lab.hosts()
     }
 
@@ -313,6 +369,9 @@ impl Cluster {
     fn end(&mut self, host: Host) {
         self.frozen.remove(&host);
         locked(&self.site.machines).stopped.remove(&host);
+        if let Some(storage) = &self.site.storage {
+            storage.crash(host);
+        }
         self.lab.kill(host);
         if let Some(hub) = &self.site.hub {
             hub.kill(&host.id());
@@ -387,12 +446,35 @@ impl Cluster {
         self.apply_links();
     }
 
-    /// Causes a fault of a machine or of links. Only logs one that madsim or the medium lacks.
+    /// Gives each direction of each link a random delay up to `max`, which is drawn again after
+    /// each fault. Only [`Medium::Mem`] supports this.
+    pub fn randomize_delays(&mut self, max: Duration) {
+        self.random_delay_max = Some(max);
+        self.apply_links();
+    }
+
+    /// Executes the faults and the leaves of `plan`, and then its ending. Wall clocks stay wrong.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the plan is invalid, or has a request other than a leave.
+    pub async fn run_plan(&mut self, plan: &Plan) {
+        plan.check().unwrap_or_else(|error| panic!("invalid plan: {error}"));
+        Interpreter::run(plan, self).await.expect("a cluster checks no promises itself");
+    }
+
+    /// Returns whether a plan has asked the last node that started on `host` to leave.
+    pub fn is_leaving(&self, host: Host) -> bool {
+        locked(&self.site.machines).leaving.contains(&host)
+    }
+
+    /// Causes a fault of a machine, of links or of the store. Only logs one that madsim or the
+    /// medium lacks. `Restart`, `Disconnect` and `ResetNetwork` work only in a plan.
     ///
     /// Of a network, only the delay, the jitter and the loss apply. On [`Medium::Tcp`] loss only
     /// adds delay. On [`Medium::Mem`] every frame has the longest delay, and loss removes frames.
     #[allow(clippy::wildcard_enum_match_arm, reason = "madsim lacks the other faults")]
-    pub(crate) fn inject(&mut self, fault: &Fault) {
+    pub fn inject(&mut self, fault: &Fault) {
         self.note(fault);
         let hosts = self.lab.hosts().last().map_or(0, |host| host.number());
         match fault {
@@ -443,9 +525,21 @@ impl Cluster {
                 let Some(hub) = &self.site.hub else { return };
                 hub.sever(&a.id(), &b.id());
             }
+            Fault::Store(host, condition) => return self.set_store_condition(*host, *condition),
+            Fault::EraseDisk(host) => {
+                let Some(storage) = &self.site.storage else { return };
+                storage.erase_disk(*host);
+            }
             _ => return,
         }
         self.apply_links();
+    }
+
+    fn set_store_condition(&self, host: Option<Host>, condition: StoreCondition) {
+        for host in host.map_or(self.hosts(), |host| vec![host]) {
+            locked(&self.site.machines).store_conditions.insert(host, condition);
+            self.site.apply_store_condition(host);
+        }
     }
 
     fn apply_links(&mut self) {
@@ -459,7 +553,8 @@ impl Cluster {
                 (None, true) => net.clog_link(self.lab.id(from), self.lab.id(to)),
                 (None, false) => net.unclog_link(self.lab.id(from), self.lab.id(to)),
                 (Some(hub), is_cut) => {
-                    hub.delay(&from.id(), &to.id(), self.delay);
+                    let draw = |max| thread_rng().gen_range(Duration::ZERO..=max);
+                    hub.delay(&from.id(), &to.id(), self.random_delay_max.map_or(self.delay, draw));
                     hub.delay_bulk(&from.id(), &to.id(), self.links.bulk_lag(from, to));
                     hub.lose(&from.id(), &to.id(), self.loss_per_mille);
                     if is_cut {
@@ -471,6 +566,45 @@ impl Cluster {
     }
 }
 
+impl Tier for Cluster {
+    fn now(&self) -> Time {
+        Self::now(self)
+    }
+
+    fn status(&self, host: Host) -> Status {
+        Self::status(self, host)
+    }
+
+    async fn pass_until(&mut self, at: Time) -> Result<(), Violation> {
+        self.runtime.sleep_until(at).await;
+        self.take_stopped();
+        Ok(())
+    }
+
+    fn inject(&mut self, fault: &Fault) {
+        Self::inject(self, fault);
+    }
+
+    fn request(&mut self, host: Host, request: &ClientRequest) {
+        assert_eq!(*request, ClientRequest::Leave, "a cluster has no clients of its own");
+        let Some(node) = self.started(host) else { return };
+        self.note(format_args!("{host} starts to leave"));
+        locked(&self.site.machines).leaving.insert(host);
+        spawn(node.leave().into_future());
+    }
+
+    fn repair_links(&mut self) {
+        self.set_store_condition(None, StoreCondition::Fine);
+        self.heal();
+    }
+
+    fn repair_host(&mut self, _: Host) {}
+
+    fn isolate(&mut self, core: &[Host], others: &[Host]) {
+        self.partition(core, others);
+    }
+}
+
 impl Drop for Cluster {
     /// Madsim keeps the site beyond the simulation, and the nodes must not outlive their clock.
     fn drop(&mut self) {
@@ -479,31 +613,58 @@ impl Drop for Cluster {
     }
 }
 
-impl Site {
-    /// Runs the node `name` until it stops or its machine is killed. The name differs from `host`
-    /// only on a copied machine.
-    async fn run_node(self: Arc<Self>, host: Host, name: Host, seeds: Vec<String>) {
-        let offset = Arc::clone(locked(&self.machines).wall_offsets_ms.entry(host).or_default());
-        let tokio = self.tokio_tick.map(TokioBridge::start);
-        locked(&self.machines).bridges.extend(tokio.clone().map(|tokio| (host, tokio)));
-        let runtime = MadsimRuntime::current().with_wall_offset(offset);
-        let runtime = Arc::new(runtime.with_tokio(tokio.clone()));
-        let transport = self.transport(host, name, &runtime).await;
-        let builder = Node::builder(name.to_string()).seeds(&seeds);
+impl Machine {
+    /// Returns which machine this is.
+    pub fn host(&self) -> Host {
+        self.host
+    }
+
+    /// Returns the runtime of this boot. Its wall clock follows [`Fault::WallOffset`].
+    pub fn runtime(&self) -> Arc<dyn Runtime> {
+        self.runtime.clone()
+    }
+
+    /// Returns a builder with the name, the runtime and the transport of the machine's next node.
+    /// It has no seeds. An earlier node of this machine is disconnected.
+    pub async fn builder(&self) -> NodeBuilder {
+        if let Some(hub) = &self.site.hub {
+            hub.kill(&self.name.id());
+        }
+        let transport = self.site.transport(self.host, self.name, &self.runtime).await;
+        Node::builder(self.name.to_string()).transport(transport).runtime(self.runtime())
+    }
+
+    /// Tells the cluster that `node` has started, so that plans and [`Cluster::node`] find it.
+    pub fn set_node(&self, node: &Node) {
+        let mut machines = locked(&self.site.machines);
+        machines.nodes.insert(self.host, node.clone());
+        machines.leaving.remove(&self.host);
+    }
+
+    /// The usual program of a machine: runs one node until it stops, and logs its events.
+    async fn run_node(self, describe: Arc<Describe>) {
+        let Self { host, name, .. } = self;
+        let transport = self.site.transport(host, name, &self.runtime).await;
+        let builder = Node::builder(name.to_string()).seeds(&self.seeds);
         let builder = {
-            let _entered = tokio.as_ref().map(TokioBridge::enter);
-            (self.describe)(name, builder).transport(transport)
+            let _entered = self.tokio.as_ref().map(TokioBridge::enter);
+            describe(name, builder).transport(transport)
         };
-        let node = builder.runtime(Arc::clone(&runtime) as Arc<dyn Runtime>).start().await;
+        // A start fails without its store, which would be the same as a later start.
+        locked(&self.site.machines).starting.insert(host);
+        self.site.apply_store_condition(host);
+        let node = builder.runtime(self.runtime()).start().await;
         let node = node.unwrap_or_else(|error| panic!("{host} failed to start: {error:?}"));
+        locked(&self.site.machines).starting.remove(&host);
+        self.site.apply_store_condition(host);
 
         // There was no `await` since the start, so no event was missed.
         let mut events = node.events();
         let names = node.registry("default").subscribe();
         let mut names = names.expect("every node has the default registry");
-        locked(&self.machines).nodes.insert(host, node.clone());
-        let site = Arc::clone(&self);
-        runtime.spawn(Box::pin(async move {
+        self.set_node(&node);
+        let site = Arc::clone(&self.site);
+        self.runtime.spawn(Box::pin(async move {
             while let Some(change) = names.next().await {
                 site.log.note(format_args!("{host} names: {change:?}"));
                 apply(change, locked(&site.machines).names.entry(host).or_default());
@@ -511,10 +672,32 @@ impl Site {
         }));
         while let Some(event) = events.next().await {
             let event = event.expect("a listener that only logs is never too slow");
-            self.log.note(format_args!("{host} {event:?}"));
+            self.site.log.note(format_args!("{host} {event:?}"));
         }
-        self.log.note(format_args!("{host} has stopped: {:?}", node.wait_stopped().await));
-        locked(&self.machines).stopped.insert(host);
+        self.site.log.note(format_args!("{host} has stopped: {:?}", node.wait_stopped().await));
+        locked(&self.site.machines).stopped.insert(host);
+    }
+}
+
+impl Site {
+    async fn run_main(self: Arc<Self>, host: Host, name: Host, seeds: Vec<String>) {
+        let offset = Arc::clone(locked(&self.machines).wall_offsets_ms.entry(host).or_default());
+        let tokio = self.tokio_tick.map(TokioBridge::start);
+        locked(&self.machines).bridges.extend(tokio.clone().map(|tokio| (host, tokio)));
+        let runtime = MadsimRuntime::current().with_wall_offset(offset);
+        let runtime = Arc::new(runtime.with_tokio(tokio.clone()));
+
+        (self.main)(Machine { site: Arc::clone(&self), host, name, seeds, tokio, runtime }).await;
+    }
+
+    fn apply_store_condition(&self, host: Host) {
+        let Some(storage) = &self.storage else { return };
+        let machines = locked(&self.machines);
+        let condition = match machines.store_conditions.get(&host) {
+            Some(condition) if !machines.starting.contains(&host) => *condition,
+            Some(_) | None => StoreCondition::Fine,
+        };
+        storage.set_condition(host, condition);
     }
 
     async fn transport(

@@ -3,7 +3,7 @@
 //! [`simulate`] runs one simulation. [`replay`] runs it twice and compares the logs. A [`Cluster`]
 //! runs real nodes on either [`Medium`], injects kills, freezes and partitions, and logs what users
 //! observe. A [`Lab`] kills and freezes machines that run other code. [`MadsimRuntime`] is the
-//! runtime and the network of one node.
+//! runtime and the network of one node. A [`Storage`] keeps the entities of a cluster.
 //!
 //! [The kit](crate::kit) runs such clusters under random faults.
 //!
@@ -20,9 +20,11 @@ mod cluster;
 mod lab;
 mod runtime;
 pub(crate) mod simulation;
+mod storage;
 pub(crate) mod tokio_bridge;
 
-pub use crate::shell::cluster::{Cluster, Medium};
+pub use crate::shell::cluster::{Cluster, Machine, Medium};
 pub use crate::shell::lab::Lab;
 pub use crate::shell::runtime::{MadsimRuntime, spawn};
 pub use crate::shell::simulation::{Log, replay, simulate};
+pub use crate::shell::storage::{MemoryStorage, Storage};
