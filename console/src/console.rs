@@ -9,7 +9,6 @@ use ordu::Node;
 use tokio::net::{TcpListener, ToSocketAddrs};
 
 use crate::access::Access;
-use crate::entities::Desk;
 use crate::live::Live;
 use crate::rights::Rights;
 use crate::routes;
@@ -93,6 +92,53 @@ impl Console {
         self
     }
 
+    /// Returns the routes, which work under any prefix. Mount them with [`Router::nest_service`] or
+    /// [`Router::merge`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the token is invalid. Also fails if neither [`token`](Self::token) nor
+    /// [`without_token`](Self::without_token) was called, because a router does not know which
+    /// clients can reach it.
+    pub fn router(self) -> Result<Router, ConsoleError> {
+        let is_valid = |token: &str| {
+            TOKEN_BYTES_MIN <= token.len() && token.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        let access = match self.token {
+            Some(token) if is_valid(&token) => Access::Token(token),
+            Some(_) => return Err(ConsoleError::InvalidToken),
+            None if self.needs_token => return Err(ConsoleError::NoToken),
+            None => Access::SameSite(self.hosts),
+        };
+        #[cfg(feature = "entities")]
+        let entity_routes = crate::entities::router(self.live, self.rights);
+        #[cfg(not(feature = "entities"))]
+        let entity_routes = Router::new();
+        Ok(routes::router(self.source, access, self.rights, entity_routes))
+    }
+
+    /// Serves the console on `address` over plain HTTP, in a task that runs until [`Server::stop`].
+    /// With port 0, the system chooses a port.
+    ///
+    /// The server closes a connection that sends no request for 10 s. It keeps at most 128
+    /// connections: a further one replaces the oldest one that is not a stream.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address cannot be used, or if the token is invalid. Also fails if there is no
+    /// token, and the address is not on loopback.
+    pub async fn serve(self, address: impl ToSocketAddrs) -> Result<Server, ConsoleError> {
+        let listener = TcpListener::bind(address).await.map_err(ConsoleError::Listen)?;
+        let address = listener.local_addr().map_err(ConsoleError::Listen)?;
+        if self.token.is_none() && !address.ip().is_loopback() {
+            return Err(ConsoleError::NotLoopback { address });
+        }
+        Ok(Server::start(listener, address, self.without_token().router()?))
+    }
+}
+
+#[cfg(feature = "entities")]
+impl Console {
     /// Lets clients list the keys of entities, and read their states, entries, timers, messages and
     /// jobs. These often hold personal data.
     pub fn allow_entity_reads(mut self) -> Self {
@@ -116,46 +162,6 @@ impl Console {
     pub fn allow_private_timers(mut self) -> Self {
         self.rights.private_timers = true;
         self
-    }
-
-    /// Returns the routes, which work under any prefix. Mount them with [`Router::nest_service`] or
-    /// [`Router::merge`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the token is invalid. Also fails if neither [`token`](Self::token) nor
-    /// [`without_token`](Self::without_token) was called, because a router does not know which
-    /// clients can reach it.
-    pub fn router(self) -> Result<Router, ConsoleError> {
-        let is_valid = |token: &str| {
-            TOKEN_BYTES_MIN <= token.len() && token.bytes().all(|byte| byte.is_ascii_graphic())
-        };
-        let access = match self.token {
-            Some(token) if is_valid(&token) => Access::Token(token),
-            Some(_) => return Err(ConsoleError::InvalidToken),
-            None if self.needs_token => return Err(ConsoleError::NoToken),
-            None => Access::SameSite(self.hosts),
-        };
-        Ok(routes::router(self.source, access, Desk::new(self.live, self.rights)))
-    }
-
-    /// Serves the console on `address` over plain HTTP, in a task that runs until [`Server::stop`].
-    /// With port 0, the system chooses a port.
-    ///
-    /// The server closes a connection that sends no request for 10 s. It keeps at most 128
-    /// connections: a further one replaces the oldest one that is not a stream.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the address cannot be used, or if the token is invalid. Also fails if there is no
-    /// token, and the address is not on loopback.
-    pub async fn serve(self, address: impl ToSocketAddrs) -> Result<Server, ConsoleError> {
-        let listener = TcpListener::bind(address).await.map_err(ConsoleError::Listen)?;
-        let address = listener.local_addr().map_err(ConsoleError::Listen)?;
-        if self.token.is_none() && !address.ip().is_loopback() {
-            return Err(ConsoleError::NotLoopback { address });
-        }
-        Ok(Server::start(listener, address, self.without_token().router()?))
     }
 }
 

@@ -15,13 +15,20 @@
 //!   [`convert`] and [`Timeline`] contain what all sources have in common.
 //!
 //! The default feature `cli` builds the command line, and a library can leave it out. The feature
-//! `flight` adds the action that writes a flight dump.
+//! `entities` adds the routes and the numbers of entities, and `flight` adds the action that writes
+//! a flight dump.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(
+    not(feature = "entities"),
+    allow(dead_code, reason = "some helpers serve only the routes of entities"),
+    allow(rustdoc::broken_intra_doc_links, reason = "the text also describes entities")
+)]
 
 mod access;
 mod console;
 pub mod convert;
+#[cfg(feature = "entities")]
 mod entities;
 mod feed;
 mod hex;

@@ -13,13 +13,12 @@ use axum::routing::{any, get, post};
 
 use crate::access::Access;
 use crate::convert::{child_id, node_id};
-use crate::entities::{self, Desk};
 use crate::feed::Feed;
 use crate::hex::from_hex;
 use crate::http::{Answer, bad_request, body, json, limit_of, parameters};
 use crate::model::{ApiError, ErrorCode, NameQuery};
 use crate::page::{FILES, HTML, INDEX};
-use crate::rights::Right;
+use crate::rights::{Right, Rights};
 use crate::source::Source;
 
 /// The default and the maximum number of names on a page.
@@ -41,8 +40,12 @@ const HEADERS: [(&str, &str); 4] = [
 type Shared = State<Arc<dyn Source>>;
 
 /// Returns all routes. There is no fallback, because it would conflict with that of a host program.
-pub(crate) fn router(source: Arc<dyn Source>, access: Access, desk: Desk) -> Router {
-    let rights = desk.rights();
+pub(crate) fn router(
+    source: Arc<dyn Source>,
+    access: Access,
+    rights: Rights,
+    entity_routes: Router<Arc<dyn Source>>,
+) -> Router {
     let feed = Arc::new(Feed::new(Arc::clone(&source), rights));
     let routes = [
         ("/metrics", Right::View, get(metrics)),
@@ -58,7 +61,7 @@ pub(crate) fn router(source: Arc<dyn Source>, access: Access, desk: Desk) -> Rou
     ];
     let guarded = rights
         .router(routes)
-        .merge(entities::router(desk))
+        .merge(entity_routes)
         .route("/api", any(unknown_route))
         .route("/api/", any(unknown_route))
         .route("/api/{*unknown}", any(unknown_route))
@@ -164,7 +167,12 @@ async fn control(State(source): Shared, request: Request) -> Answer {
 }
 
 async fn unknown_route() -> ApiError {
-    ApiError::new(ErrorCode::NotFound, "unknown route; the guide lists all routes")
+    let advice = if cfg!(feature = "entities") {
+        "the guide lists all routes"
+    } else {
+        "the routes of entities need the feature `entities` of ordu-console"
+    };
+    ApiError::new(ErrorCode::NotFound, format!("unknown route; {advice}"))
 }
 
 async fn wrong_method() -> ApiError {

@@ -5,6 +5,7 @@
 //!   [`macro@process`]: a struct with methods, which any node calls through a [`Handle`].
 //! * An [`macro@entity`] is a struct with methods and a key, which never loses what it has
 //!   answered. Its state is in a [`store`], and can hold a [`Map`] or a [`Log`] of any size.
+//!   Entities need the Cargo feature `entities`, which the crates of the stores enable.
 //! * A [`Registry`] holds further names that processes register.
 //! * [`Groups`] publish values to subscribers on all nodes.
 //! * [`Node::health`] shows how a node is doing, and [`Node::admin`] operates the cluster.
@@ -65,20 +66,27 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests run on tokio"))]
+#![cfg_attr(
+    not(feature = "entities"),
+    allow(dead_code, reason = "some parts of the node serve only the entity layer"),
+    allow(rustdoc::broken_intra_doc_links, reason = "the text also describes entities")
+)]
 
 mod api;
 mod builder;
 mod call;
-pub mod collections;
 mod driver;
 mod encoding;
 mod engine;
+#[cfg(feature = "entities")]
 mod entity;
 mod instance;
+#[doc(hidden)]
+pub mod internal;
 mod links;
 mod node;
 mod process;
-pub mod store;
+mod samples;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -90,15 +98,58 @@ pub mod fuzz {
     pub use crate::encoding::fuzz::encoding;
 }
 
-/// What `ordu-sim` needs to watch and to repeat the work of processes.
-#[doc(hidden)]
-pub mod simulation {
-    pub use crate::builder::sandbox::{Sandbox, WAITS, entity_sandbox, idle_node, process_sandbox};
-    pub use crate::builder::sandbox_rows::SandboxRows;
-    pub use crate::encoding::message::parts_of;
-    pub use crate::encoding::parts::digest;
-    pub use crate::process::state::fields_of;
-    pub use crate::telemetry::observer::{Activity, Cause, Fact, Observer, Reading, Work};
+/// What operators do to a cluster: joins, drains, evictions, voters, rollouts and credentials.
+pub mod admin {
+    pub use ordu_core::transport::RejectionKind;
+    pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, VoterSet};
+    #[cfg(feature = "entities")]
+    pub use ordu_shards::Pending;
+
+    pub use crate::api::admin::drain::DrainError;
+    pub use crate::api::admin::{Admin, Evict};
+    pub use crate::api::credentials::SetCredentialsError;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::admin::copy::{Copied, CopyError, copy_store};
+    #[cfg(feature = "entities")]
+    pub use crate::entity::admin::{
+        Backlog, EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, KindDeletion,
+        MethodCall, PublicMethod, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState,
+        StoredTimer, VersionReport,
+    };
+    #[cfg(feature = "entities")]
+    pub use crate::entity::collections::stored::StoredCollection;
+    #[cfg(feature = "flight")]
+    pub use crate::telemetry::flight::DumpFlightError;
+}
+
+/// Tests of processes, without a socket or a thread. A [`Network`](test::Network) runs several
+/// nodes.
+///
+/// ```
+/// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// # struct Cart(u64);
+/// # #[ordu::process(kind = "cart")]
+/// # impl Cart { fn add(&mut self, more: u64) -> u64 { self.0 += more; self.0 } }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() {
+/// let cart = ordu::test::start::<Cart>((), ()).await;
+/// assert_eq!(cart.add(2).await, Ok(2));
+/// # }
+/// ```
+///
+/// The node uses tokio's clock, so timers take no time under `#[tokio::test(start_paused = true)]`.
+/// Its wall clock begins at 2030-01-01 00:00 UTC.
+pub mod test {
+    #[cfg(feature = "proptest")]
+    pub use crate::builder::test::laws::{
+        BrokenLaw, check_conflict_rule, check_conflict_rule_with, check_merge,
+        check_merge_of_changes,
+    };
+    pub use crate::builder::test::network::Network;
+    pub use crate::builder::test::{node, start};
+    #[cfg(feature = "entities")]
+    pub use crate::entity::testing::entity;
+    pub use crate::samples::{SampleError, Samples};
 }
 
 /// Operations with more settings than the timeout of an [`Operation`]. Each starts when it is
@@ -154,6 +205,7 @@ pub mod inspect {
         MemberStatus, MemberView, Outcome, Published, Quarantined, QuorumView, Scope, Stamp,
         StateLoss,
     };
+    #[cfg(feature = "entities")]
     pub use ordu_shards::Presence;
 
     pub use crate::api::admin::survey::MemberReport;
@@ -164,13 +216,14 @@ pub mod inspect {
         ChildCounts, Metric, MetricKind, MetricUnit, ProcessStats, Sample, Stats,
     };
     pub use crate::call::monitor::ProcessEnd;
-    pub use crate::call::shard::EntityPlace;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::call::shard::EntityPlace;
     pub use crate::instance::inspection::NoState;
     pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
-    pub use crate::telemetry::entity_gauges::EntityStats;
+    pub use crate::telemetry::entity_reports::EntityStats;
+    pub use crate::telemetry::entity_reports::FailedMessage;
+    pub use crate::telemetry::entity_reports::KindStats;
     pub use crate::telemetry::events::{Events, Missed};
-    pub use crate::telemetry::failed_message::FailedMessage;
-    pub use crate::telemetry::kind_meter::KindStats;
     pub use crate::telemetry::problem::{Problem, Seed, SeedFailure};
     pub use crate::telemetry::queues::QueueView;
 }
@@ -225,23 +278,21 @@ pub mod inspect {
 /// # }
 /// ```
 pub mod manual {
-    #[doc(hidden)]
-    pub use serde;
 
     pub use crate::encoding::versions::value::Versioned;
-    #[doc(hidden)]
-    pub use crate::encoding::versions::value::{Unversioned, VersionOf};
     pub use crate::encoding::versions::{Stored, Versions};
     pub use crate::encoding::{Data, EncodingError};
-    pub use crate::process::entity::feed::LogMethod;
-    pub use crate::process::entity::job::{JobHandler, JobMethod};
-    pub use crate::process::entity::job_call::JobOutput;
-    pub use crate::process::entity::reply_method::ReplyMethod;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::feed::LogMethod;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::job::{JobHandler, JobMethod};
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::job_call::JobOutput;
+    #[cfg(feature = "entities")]
+    pub use crate::entity::api::reply_method::ReplyMethod;
     pub use crate::process::method::{Handler, Method};
     pub use crate::process::state::State;
     pub use crate::process::{Actor, Termination};
-    #[doc(hidden)]
-    pub use crate::process::{IntoStart, NoArguments, WithoutNew};
 }
 
 pub use ordu_core::messages::{EndReason, TraceContext};
@@ -370,7 +421,11 @@ pub use ordu_macros::Versioned;
 /// no name to the path. `*` stands for each key of a map, and for each variant of an enum. The
 /// paths apply to all versions. They do not reach the values of a [`Versioned`](macro@Versioned)
 /// type in an earlier version, nor those in the rows of a map or a log.
+#[cfg(feature = "entities")]
 pub use ordu_macros::entity;
+/// Makes a type an entity. This needs the feature `entities`, which is off in this build.
+#[cfg(not(feature = "entities"))]
+pub use ordu_macros::entity_without_feature as entity;
 /// Makes a type a [`Process`]. Each method in the `impl` block becomes a message.
 ///
 /// For a type `Cart`, the attribute adds the type `CartHandle`. It has the same methods with the
@@ -436,34 +491,47 @@ pub use ordu_macros::entity;
 /// [`StartError`]. Both sides of a merge can have started from the same state, so the hook should
 /// not count the common part twice: a union of sets is right, and a sum of counters is not.
 pub use ordu_macros::process;
+#[cfg(feature = "entities")]
 pub use ordu_shards::{JobEnd, JobId};
 pub use ordu_transport_tcp::Secret;
 
 pub use crate::api::groups::Groups;
 pub use crate::api::groups::subscription::{Gap, Subscription};
+pub use crate::api::registry;
 #[doc(inline)]
 pub use crate::api::registry::Registry;
-pub use crate::api::{admin, registry};
-pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig, test};
+pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig};
 pub use crate::call::Call;
-pub use crate::call::entity_call::EntityCall;
-pub use crate::call::follow::{FollowError, Follower};
 pub use crate::call::recipient::Recipient;
-#[doc(inline)]
-pub use crate::collections::{Log, Map, Position};
 pub use crate::encoding::versions::Upgrade;
+#[cfg(feature = "entities")]
+pub use crate::entity::api::Entity;
+#[cfg(feature = "entities")]
+pub use crate::entity::api::config::EntityConfig;
+#[cfg(feature = "entities")]
+pub use crate::entity::api::handle::EntityHandle;
+#[cfg(feature = "entities")]
+pub use crate::entity::api::job::Job;
+#[cfg(feature = "entities")]
+pub use crate::entity::api::job_call::{JobCall, JobError, JobOutcome, JobResult};
+#[cfg(feature = "entities")]
+pub use crate::entity::api::reply::ReplyTo;
+#[cfg(feature = "cron")]
+pub use crate::entity::api::schedule::{Schedule, ScheduleError};
+#[cfg(feature = "entities")]
+pub use crate::entity::api::turn::Turn;
+#[cfg(feature = "entities")]
+pub use crate::entity::call::entity_call::EntityCall;
+#[cfg(feature = "entities")]
+pub use crate::entity::call::follow::{FollowError, Follower};
+#[doc(inline)]
+#[cfg(feature = "entities")]
+pub use crate::entity::collections::{Log, Map, Position};
+#[cfg(feature = "entities")]
+pub use crate::entity::{collections, store};
 pub use crate::node::Node;
 pub use crate::node::operation::Operation;
 pub use crate::process::context::{Clock, Context, Timer};
-pub use crate::process::entity::Entity;
-pub use crate::process::entity::config::EntityConfig;
-pub use crate::process::entity::handle::EntityHandle;
-pub use crate::process::entity::job::Job;
-pub use crate::process::entity::job_call::{JobCall, JobError, JobOutcome, JobResult};
-pub use crate::process::entity::reply::ReplyTo;
-#[cfg(feature = "cron")]
-pub use crate::process::entity::schedule::{Schedule, ScheduleError};
-pub use crate::process::entity::turn::Turn;
 pub use crate::process::handle::Handle;
 pub use crate::process::method::Later;
 pub use crate::process::supervisor::{StartChild, Supervisor};

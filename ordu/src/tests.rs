@@ -18,16 +18,18 @@ use crate::api::admin::survey::MemberReport;
 use crate::api::health::Finding;
 use crate::builder::sandbox::idle_node;
 use crate::call::recipient::To;
-use crate::call::shard::{
-    EntityPlace, KeysPage, KeysQuery, SHARD_METHOD, SHARDS, ShardReply, ShardRequest,
-};
-use crate::collections::value::encode_key;
-use crate::collections::{Cursor, Log, Map, entry_number};
 use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES, open_pair};
 use crate::encoding::{Data, encode};
-use crate::entity::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
-use crate::entity::shard_kind;
-use crate::entity::sweep::{Sweep, Tally};
+use crate::entity::api::job_call::JobOutcome;
+use crate::entity::call::shard::{
+    EntityPlace, KeysPage, KeysQuery, SHARD_METHOD, ShardReply, ShardRequest,
+};
+use crate::entity::collections::value::encode_key;
+use crate::entity::collections::{Cursor, Log, Map, entry_number};
+use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
+use crate::entity::execution::sweep::{Sweep, Tally};
+use crate::entity::node_state::awaited_reads::Target;
+use crate::entity::store::{CommitId, Key, Shard};
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::Delivery;
 use crate::instance::handover_payload::HandoverPayload;
@@ -35,14 +37,12 @@ use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, MailboxLoad,
 use crate::links::publications::{Author, PublicationStamp};
 use crate::links::{CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER};
 use crate::node::Node;
-use crate::node::awaited_reads::Target;
 use crate::node::decoder::decode_on;
+use crate::node::shard_kind::{SHARDS, ShardKind};
 use crate::node::testing::{SECOND, process};
 use crate::process::Actor;
-use crate::process::entity::job_call::JobOutcome;
 use crate::process::handle::Handle;
 use crate::process::state::UNFINISHED_IMPORT;
-use crate::store::{CommitId, Key, Shard};
 use crate::tests::golden::{Samples, assert_golden, read_golden};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -117,7 +117,7 @@ fn keys_and_shards_keep_their_golden_hashes_and_names() {
     assert_eq!((key.hash(), [1, 7, 64].map(|count| key.shard(count))), (0x51f4_5fbd, [0, 2, 20]));
     let shard = Shard::new("jar", 2, 7);
     assert_eq!(shard.own_key(), Key::from_parts(0x4924_924a, Blob::default()));
-    let names = [SHARDS, &shard.to_string(), &shard_kind("jar"), SHARD_METHOD];
+    let names = [SHARDS, &shard.to_string(), &ShardKind::of("jar").to_string(), SHARD_METHOD];
     assert_eq!(names, ["shards", "jar/shard/2", "jar/shard", "entity"]);
 }
 
@@ -326,7 +326,7 @@ fn golden_stored_values_keep_their_bytes() {
     samples.add("method that awaits a reply", &open_pair(("jar", "paid"), &7_u8).unwrap());
     samples.add("schedule", &bytes(&ordu::Schedule::cron("30 6 * * 1", "Europe/Berlin").unwrap()));
     samples.add("kind of an unfinished import", UNFINISHED_IMPORT.as_bytes());
-    samples.add("kind of an unfinished copy", crate::entity::copy::MARK.as_bytes());
+    samples.add("kind of an unfinished copy", crate::entity::admin::copy::MARK.as_bytes());
     samples.assert_golden("stored-values-1.txt");
     assert_eq!(entry_number(&[0, 0, 0, 0, 0, 0, 1, 2]), Some(258));
 }

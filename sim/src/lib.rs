@@ -46,6 +46,10 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(not(feature = "world"), allow(dead_code, reason = "the tiers share `base` and `plan`"))]
+#![cfg_attr(
+    not(feature = "entities"),
+    allow(rustdoc::broken_intra_doc_links, reason = "the text also describes entities")
+)]
 
 #[cfg(all(feature = "madsim", not(unix)))]
 compile_error!(
@@ -63,8 +67,7 @@ mod base;
 #[cfg(all(feature = "embedding", madsim, unix))]
 pub mod embedding;
 #[cfg(feature = "world")]
-#[doc(hidden)]
-pub mod fuzz;
+mod fuzz;
 #[cfg(feature = "world")]
 pub mod invariants;
 #[cfg(all(feature = "madsim", madsim, unix))]
@@ -116,3 +119,16 @@ pub use crate::state::requests::{REQUEST_TIMEOUT, RequestHandle};
 pub use crate::world::World;
 #[cfg(feature = "world")]
 pub use crate::world::builder::WorldBuilder;
+
+/// What Ordu's own tests and fuzzers need. Any release can change these items.
+#[cfg(feature = "world")]
+#[doc(hidden)]
+pub mod internal {
+    /// The fuzz targets: functions that take bytes and panic on a bug.
+    pub mod fuzz {
+        pub use crate::fuzz::{
+            ConfigRun, DeltaRun, MessageRun, MessagesRun, NodeRun, SpecRun, config, delta, message,
+            messages, node, spec,
+        };
+    }
+}

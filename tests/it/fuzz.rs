@@ -13,7 +13,7 @@ use ordu_core::internal::message::{ChunkId, Envelope, Message, StateChunk, State
 use ordu_core::limits::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use ordu_core::wire::encode_frame;
 use ordu_core::{Blob, Incarnation, MemberKey};
-use ordu_sim::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
+use ordu_sim::internal::fuzz::{self, ConfigRun, DeltaRun, MessageRun, MessagesRun, SpecRun};
 
 use self::files::{corpus, entries, for_random_bytes, inputs};
 

@@ -108,6 +108,33 @@ fn modules_have_no_import_cycle_at_any_depth() {
     }
 }
 
+/// The order of modules already keeps the node from importing `entity`. This rule keeps entity code
+/// from returning to the node behind `#[cfg]`.
+#[test]
+fn only_the_entity_layer_and_its_exports_know_the_feature_entities() {
+    const ALLOWED: [&str; 4] = ["entity/", "internal.rs", "lib.rs", "samples/mod.rs"];
+    for (file, code) in product("ordu") {
+        let knows_entities =
+            code.contains("feature = \"entities\"") || code.contains("ordu_shards::");
+        assert!(
+            !knows_entities || ALLOWED.iter().any(|allowed| file.starts_with(allowed)),
+            "ordu/src/{file} must reach entities through the trait `Layer`"
+        );
+    }
+}
+
+#[test]
+fn hidden_items_are_in_the_module_internal() {
+    for package in ["console", "core/conformance", "ordu", "sim"] {
+        for (file, code) in product(package) {
+            for item in code.split("#[doc(hidden)]").skip(1) {
+                let is_internal = item.trim_start().starts_with("pub mod internal");
+                assert!(is_internal, "move the hidden item of {package}/src/{file} to `internal`");
+            }
+        }
+    }
+}
+
 /// Returns the names in the first column of the table in a section of `ARCHITECTURE.md`.
 fn first_column(heading: &str) -> Vec<String> {
     let document = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();

@@ -99,7 +99,11 @@ async fn execute(node: Node, request: Request, caller: Sender<Response>) {
             if let Command::Start { spec, .. } = &mut command {
                 spec.args = rmp_serde::to_vec(str::from_utf8(&spec.args).unwrap()).unwrap().into();
             }
-            Response::Command(node.execute(command, timeout).await.unwrap_or_else(Reply::Refused))
+            Response::Command(
+                ordu::internal::execute(&node, command, timeout)
+                    .await
+                    .unwrap_or_else(Reply::Refused),
+            )
         }
         Request::Call { to, payload, timeout } => Response::Call(
             handle_of(&node, to).take(payload).timeout(timeout).await.map(Into::into),

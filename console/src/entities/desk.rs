@@ -9,7 +9,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::convert::text::{key_text, parse_key};
 use crate::http::bad_request;
-use crate::live::{Live, kind_names};
+use crate::live::Live;
+use crate::live::entities::kind_names;
 use crate::model::{ApiError, ErrorCode, Kind};
 use crate::rights::Rights;
 
@@ -21,7 +22,7 @@ const CHANGES_MAX: usize = 8;
 
 pub(super) type SharedDesk = State<Arc<Desk>>;
 
-pub(crate) struct Desk {
+pub(super) struct Desk {
     live: Option<Arc<Live>>,
     rights: Rights,
     streams: Arc<Semaphore>,
@@ -36,7 +37,7 @@ pub(super) struct Change {
 }
 
 impl Desk {
-    pub(crate) fn new(live: Option<Arc<Live>>, rights: Rights) -> Self {
+    pub(super) fn new(live: Option<Arc<Live>>, rights: Rights) -> Self {
         Self {
             live,
             rights,
@@ -45,7 +46,7 @@ impl Desk {
         }
     }
 
-    pub(crate) fn rights(&self) -> Rights {
+    pub(super) fn rights(&self) -> Rights {
         self.rights
     }
 

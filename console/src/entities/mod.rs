@@ -16,13 +16,14 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::{get, post};
 
-pub(crate) use crate::entities::desk::Desk;
-use crate::rights::Right;
+use crate::entities::desk::Desk;
+use crate::live::Live;
+use crate::rights::{Right, Rights};
 
 /// The largest JSON of one state. Its encoding has up to 2 MiB, and indentation adds much.
 const VALUE_BYTES_MAX: usize = 32 << 20;
 
-pub(crate) fn router<S>(desk: Desk) -> Router<S> {
+pub(crate) fn router<S>(live: Option<Arc<Live>>, rights: Rights) -> Router<S> {
     let routes = [
         ("/api/kinds", Right::View, get(reads::kinds)),
         ("/api/keys", Right::EntityReads, get(reads::keys)),
@@ -39,5 +40,5 @@ pub(crate) fn router<S>(desk: Desk) -> Router<S> {
         ("/api/delete-kind", Right::EntityChanges, post(changes::delete_kind)),
         ("/api/import", Right::EntityChanges, post(import::import)),
     ];
-    desk.rights().router(routes).with_state(Arc::new(desk))
+    rights.router(routes).with_state(Arc::new(Desk::new(live, rights)))
 }

@@ -18,7 +18,7 @@ use crate::entities::lines::{LineWriter, encode, respond};
 use crate::entities::views;
 use crate::hex::{from_hex, to_hex};
 use crate::http::{Answer, JSON, bad_request, json, limit_of, parameters};
-use crate::live::now_ms;
+use crate::live::recording::now_ms;
 use crate::model::{ApiError, Backlog, Entity, ErrorCode, Json, Keys, Line, Rows};
 
 const PAGE_DEFAULT: usize = 100;

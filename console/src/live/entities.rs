@@ -5,12 +5,16 @@ use std::time::Duration;
 
 use ordu::admin::PublicMethod;
 use ordu::inspect::{EntityStats, KindStats};
+use ordu::internal::ShardKind;
 use ordu::{Blob, Node};
 use tokio::time::Instant;
 
 use crate::convert::text::{key_text, millis};
+use crate::live::Live;
 use crate::live::survey::Reports;
 use crate::model::{ApiError, Entities, ErrorCode, Kind, Method};
+
+pub(super) const ACTIONS: [&str; 1] = ["accept_lost_writes"];
 
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -21,11 +25,11 @@ pub(super) struct Readings(VecDeque<(Instant, EntityStats)>);
 impl Readings {
     pub(super) fn record(&mut self, node: &Node) {
         self.0.retain(|(at, _)| at.elapsed() < WINDOW);
-        self.0.push_back((Instant::now(), node.admin().entity_stats()));
+        self.0.push_back((Instant::now(), ordu::internal::entity_stats(&node.admin())));
     }
 
     pub(super) fn summary(&self, node: &Node, reports: &Reports) -> Entities {
-        let new = node.admin().entity_stats();
+        let new = ordu::internal::entity_stats(&node.admin());
         let old = self.0.front().map_or(&new, |(_, old)| old);
         let commits = new.commit_latency.count() - old.commit_latency.count();
         let mean = |sum: f64| (0 < commits).then(|| rounded(sum / commits as f64));
@@ -38,9 +42,16 @@ impl Readings {
     }
 }
 
+impl Live {
+    pub(crate) async fn kinds(&self) -> Vec<Kind> {
+        let reports = self.surveys.recent(&self.node, Duration::MAX).await;
+        kinds(&self.node, &reports.unwrap_or_default())
+    }
+}
+
 pub(crate) fn kind_names(node: &Node) -> BTreeSet<String> {
     let all = node.members().into_iter().flat_map(|member| member.kinds);
-    all.filter_map(|kind| kind.strip_suffix("/shard").map(String::from)).collect()
+    all.filter_map(|kind| Some(ShardKind::decode(&kind)?.entity_kind().to_owned())).collect()
 }
 
 pub(super) async fn accept_lost_writes(node: &Node) -> Result<String, ApiError> {
@@ -52,7 +63,7 @@ pub(super) async fn accept_lost_writes(node: &Node) -> Result<String, ApiError> 
 }
 
 /// Returns each kind that a member has, with the numbers in `reports`.
-pub(super) fn kinds(node: &Node, reports: &Reports) -> Vec<Kind> {
+fn kinds(node: &Node, reports: &Reports) -> Vec<Kind> {
     let silent = reports.iter().filter(|(_, report)| report.is_none());
     let kind = |name: String| {
         let mut stats = KindStats::default();

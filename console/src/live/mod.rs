@@ -1,7 +1,10 @@
 //! The source that shows a running node.
 
-mod entities;
-mod recording;
+#[cfg(feature = "entities")]
+pub(crate) mod entities;
+#[cfg(not(feature = "entities"))]
+mod no_entities;
+pub(crate) mod recording;
 mod survey;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,13 +21,13 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::convert::text::millis;
 use crate::convert::{self, child_id, node_id};
 use crate::live::entities::Readings;
-pub(crate) use crate::live::entities::kind_names;
-pub(crate) use crate::live::recording::now_ms;
+#[cfg(not(feature = "entities"))]
+use crate::live::no_entities as entities;
 use crate::live::recording::{Recording, read, scope_names};
 use crate::live::survey::Surveys;
 use crate::model::{
-    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Kind, Mailbox, NameQuery, Names,
-    Outcome, Plan, Snapshot,
+    Action, ApiError, Child, ChildDetail, ErrorCode, Health, Mailbox, NameQuery, Names, Outcome,
+    Plan, Snapshot,
 };
 use crate::prometheus;
 use crate::source::Source;
@@ -45,16 +48,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a scrape waits for the state machine, before it uses the last reading.
 const METRICS_TIMEOUT: Duration = Duration::from_millis(500);
 
-const ACTIONS: [&str; 8] = [
-    "restart",
-    "release",
-    "drain",
-    "cordon",
-    "uncordon",
-    "pause_moves",
-    "resume_moves",
-    "accept_lost_writes",
-];
+const ACTIONS: [&str; 7] =
+    ["restart", "release", "drain", "cordon", "uncordon", "pause_moves", "resume_moves"];
 
 pub(crate) struct Live {
     node: Node,
@@ -94,11 +89,6 @@ impl Live {
 
     pub(crate) fn node(&self) -> &Node {
         &self.node
-    }
-
-    pub(crate) async fn kinds(&self) -> Vec<Kind> {
-        let reports = self.surveys.recent(&self.node, Duration::MAX).await;
-        entities::kinds(&self.node, &reports.unwrap_or_default())
     }
 
     /// Shows in the timeline what an operator has done.
@@ -246,14 +236,19 @@ impl Source for Live {
     /// Links, health and cordons change without notice, so the version also rises each second.
     fn version(&self) -> u64 {
         let seconds = self.began.elapsed().as_secs();
-        self.node.admin().view_version() + self.changes.load(Ordering::Relaxed) + seconds
+        ordu::internal::view_version(&self.node.admin())
+            + self.changes.load(Ordering::Relaxed)
+            + seconds
     }
 
     async fn snapshot(&self) -> Result<Snapshot, ApiError> {
         let reports = self.surveys.recent(&self.node, SURVEY_WAIT).await;
         let snapshot = self.recording.lock().await.snapshot(&self.node).await?;
         let own = self.recent_health(&snapshot).await;
-        let can = ACTIONS.into_iter().chain(cfg!(feature = "flight").then_some("dump"));
+        let can = ACTIONS
+            .into_iter()
+            .chain(entities::ACTIONS)
+            .chain(cfg!(feature = "flight").then_some("dump"));
         Ok(Snapshot {
             cluster: self.node.cluster().to_owned(),
             observer: self.node.id().to_string(),
@@ -307,7 +302,7 @@ impl Source for Live {
 
     async fn liveness(&self) -> Result<(), ApiError> {
         probe(async {
-            if self.node.admin().with_machine(|_| ()).await.is_ok() {
+            if ordu::internal::with_machine(&self.node.admin(), |_| ()).await.is_ok() {
                 return Ok(());
             }
             // A restart would undo these two stops.
@@ -324,7 +319,7 @@ impl Source for Live {
         probe(async {
             let read = |core: &ordu_core::Node| (core.is_ready(), core.bootstrap_progress());
             let (is_ready, progress) =
-                self.node.admin().with_machine(read).await.unwrap_or_default();
+                ordu::internal::with_machine(&self.node.admin(), read).await.unwrap_or_default();
             if let Some(progress) = progress {
                 // The probe needs no token, so its answer names no nodes.
                 let received = progress.received();

@@ -48,7 +48,7 @@ impl Recording {
 
     /// Brings the timeline up to date. Reads the children only if the view has changed.
     pub(super) async fn refresh(&mut self, node: &Node) -> Result<(), ApiError> {
-        let version = node.admin().view_version();
+        let version = ordu::internal::view_version(&node.admin());
         if self.last == Some((version, node.is_ready())) {
             self.record_pending();
             return Ok(());
@@ -105,7 +105,7 @@ pub(super) async fn read<T: Send + 'static>(
     node: &Node,
     read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
-    match node.admin().with_machine(read).timeout(READ_TIMEOUT).await {
+    match ordu::internal::with_machine(&node.admin(), read).timeout(READ_TIMEOUT).await {
         Ok(answer) => Ok(answer),
         Err(QueryError::Stopped) => Err(RequestError::NotReady.into()),
         Err(_) => Err(ApiError::new(ErrorCode::TimedOut, ordu::inspect::Problem::Unresponsive)),

@@ -5,6 +5,12 @@ use ordu_core::{ChildId, ClaimKey, Conflict, Event, NodeId};
 use crate::convert::text::{list, name_text};
 use crate::model::Severity::{self, Error, Info, Warning};
 
+/// How the texts refer to a child.
+pub(super) struct Label {
+    pub(super) text: String,
+    pub(super) is_shard: bool,
+}
+
 pub(super) struct Occurrence {
     pub(super) severity: Severity,
     pub(super) text: String,
@@ -20,10 +26,9 @@ impl Occurrence {
     }
 
     /// Returns the event of a child. `what` is a predicate that fits one child and several.
-    pub(super) fn of_child(severity: Severity, child: ChildId, label: &str, what: &str) -> Self {
-        let occurrence = Self::new(severity, format!("{label} {what}"));
-        let is_shard = label.trim_end_matches(|c: char| c.is_ascii_digit()).ends_with("/shard/");
-        let subject = if is_shard { "shards" } else { "children" };
+    pub(super) fn of_child(severity: Severity, child: ChildId, label: &Label, what: &str) -> Self {
+        let occurrence = Self::new(severity, format!("{} {what}", label.text));
+        let subject = if label.is_shard { "shards" } else { "children" };
         Self { child: Some(child), ..occurrence.grouped(format!("{subject} {what}")) }
     }
 
@@ -37,7 +42,7 @@ impl Occurrence {
 }
 
 /// Returns `event` in words. `label` returns the name of a child.
-pub(super) fn describe(event: &Event, label: &dyn Fn(ChildId) -> String) -> Occurrence {
+pub(super) fn describe(event: &Event, label: &dyn Fn(ChildId) -> Label) -> Occurrence {
     let described = of_members(event).or_else(|| of_processes(event, label));
     described.unwrap_or_else(|| Occurrence::new(Info, format!("{event:?}")))
 }
@@ -87,7 +92,7 @@ fn of_members(event: &Event) -> Option<Occurrence> {
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "`of_members` describes the other events")]
-fn of_processes(event: &Event, label: &dyn Fn(ChildId) -> String) -> Option<Occurrence> {
+fn of_processes(event: &Event, label: &dyn Fn(ChildId) -> Label) -> Option<Occurrence> {
     let child =
         |severity, id: &ChildId, what: &str| Occurrence::of_child(severity, *id, &label(*id), what);
     let claim = |severity, claim_key: &ClaimKey, what: &str| match claim_key {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::{Arc, OnceLock};
 
+use ordu::internal::ShardKind;
 use ordu_core::{
     ChildId, ChildView, MemberStatus, MemberView, Name, Node, NodeId, Output, ProcessId, ViewChange,
 };
@@ -13,7 +14,7 @@ use ordu_core::{
 use crate::convert::text::{name_text, variant};
 use crate::convert::{SeenChildren, seen_children};
 use crate::model::{Event, Severity};
-use crate::timeline::describe::{Occurrence, describe};
+use crate::timeline::describe::{Label, Occurrence, describe};
 
 const ENTRIES_MAX: usize = 500;
 /// The maximum number of events in the histories of all children together.
@@ -50,11 +51,21 @@ pub struct Timeline {
 #[derive(Clone, Debug, Default)]
 struct Track {
     name: Option<Name>,
+    is_shard: bool,
     last_process: Option<ProcessId>,
     /// The process before the last one. It can reappear when its member is up again.
     earlier_process: Option<ProcessId>,
     /// Whether the member of the last process was lost while the child did not run.
     has_lost_member: bool,
+}
+
+impl Track {
+    fn identify(&mut self, view: &ChildView) {
+        if self.name != view.name {
+            self.name.clone_from(&view.name);
+        }
+        self.is_shard = ShardKind::decode(&view.kind).is_some();
+    }
 }
 
 impl Timeline {
@@ -117,7 +128,7 @@ impl Timeline {
     /// Remembers the names of `children`, for the texts of the next events.
     pub(crate) fn learn_names(&mut self, children: &SeenChildren) {
         for (_, view) in children {
-            self.children.entry(view.id).or_default().name.clone_from(&view.name);
+            self.children.entry(view.id).or_default().identify(view);
         }
     }
 
@@ -161,9 +172,7 @@ impl Timeline {
     /// predicate of the event.
     fn track(&mut self, view: &ChildView) -> Option<(&'static str, Severity, String)> {
         let track = self.children.entry(view.id).or_default();
-        if track.name != view.name {
-            track.name.clone_from(&view.name);
-        }
+        track.identify(view);
         if track.last_process == view.process {
             track.has_lost_member = false;
             return None;
@@ -197,9 +206,11 @@ impl Timeline {
     }
 
     /// Returns the name of `child`, or else the start of its id.
-    fn label(&self, child: ChildId) -> String {
-        let name = self.children.get(&child).and_then(|track| track.name.as_ref());
-        name.map_or_else(|| format!("child {child:?}"), name_text)
+    fn label(&self, child: ChildId) -> Label {
+        let track = self.children.get(&child);
+        let name = track.and_then(|track| track.name.as_ref());
+        let text = name.map_or_else(|| format!("child {child:?}"), name_text);
+        Label { text, is_shard: track.is_some_and(|track| track.is_shard) }
     }
 
     fn add(&mut self, time_ms: u64, kind: &str, occurrence: Occurrence) {

@@ -65,7 +65,7 @@ async fn snapshot_shows_the_whole_cluster() {
 
     // The other sources read the same children and names from a state machine.
     let admin = a.admin();
-    let converted = admin.with_machine(|machine| {
+    let converted = ordu::internal::with_machine(&admin, |machine| {
         let scopes = ScopeNames::new(["default"], ["default"]);
         let registry = "default".to_owned();
         let prefix = "cart/1".to_owned();

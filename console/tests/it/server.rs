@@ -30,7 +30,9 @@ async fn probes_fail_while_the_state_machine_hangs() {
     let hang = move |_: &ordu_core::Node| enter.send(()).is_ok() && released.recv().is_ok();
     let hanging = node.clone();
     let runtime = Handle::current();
-    thread::spawn(move || runtime.block_on(hanging.admin().with_machine(hang).into_future()));
+    thread::spawn(move || {
+        runtime.block_on(ordu::internal::with_machine(&hanging.admin(), hang).into_future())
+    });
     entered.await.unwrap();
 
     let cordons = node.admin().cordons().timeout(Duration::from_millis(1));

@@ -23,17 +23,17 @@ pub struct TestApp {
     is_disk_full: Arc<AtomicBool>,
 }
 
+/// Creates the application of `node`. Its processes call `block` to block their thread.
+pub fn test_app(node: NodeId, history: History, block: fn(Duration)) -> TestApp {
+    TestApp { node, history, block, is_disk_full: Arc::default() }
+}
+
 impl TestApp {
     /// The kind of all processes. The configurations of the suite list it.
     pub const KIND: &str = KIND;
 
     /// The supervisors of all children. The second one is exclusive.
     pub const SUPERVISORS: [&str; 2] = ["default", EXCLUSIVE];
-
-    #[doc(hidden)]
-    pub fn new(node: NodeId, history: History, block: fn(Duration)) -> Self {
-        Self { node, history, block, is_disk_full: Arc::default() }
-    }
 
     /// Starts a process from the [`args`](ordu_core::Start::args) and the
     /// [`state`](ordu_core::Start::state) of a `Start`.

@@ -12,7 +12,7 @@ use ordu_core::{
     VoterStore, Voters,
 };
 
-use crate::app::TestApp;
+use crate::app::{TestApp, test_app};
 use crate::harness::{Harness, RunningNode as _};
 use crate::history::{EXCLUSIVE, Fact, History, KIND, Message, key, spec, target};
 
@@ -114,7 +114,7 @@ impl<'h, H: Harness> Cluster<'h, H> {
         config.voters = Some(Voters { lease: LEASE, ..Voters::new([id("a")]) });
         config.voter_store = VoterStore::Empty;
         config.modes = [(Scope::named(EXCLUSIVE), Mode::Exclusive)].into();
-        let app = TestApp::new(id(node), self.history.clone(), H::block);
+        let app = test_app(id(node), self.history.clone(), H::block);
         self.nodes.insert(node, self.harness.start(config, app.clone()));
         app
     }

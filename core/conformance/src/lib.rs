@@ -16,8 +16,7 @@ mod app;
 mod checks;
 mod cluster;
 mod harness;
-#[doc(hidden)]
-pub mod history;
+mod history;
 mod tcp;
 
 pub use crate::app::{TestApp, TestProcess};
@@ -25,3 +24,12 @@ pub use crate::checks::check;
 pub use crate::cluster::MissedDuty;
 pub use crate::harness::{Harness, RunningNode};
 pub use crate::tcp::check_tcp;
+
+/// What `ordu-sim` needs to run the suite under random faults. Any release can change these items.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::app::test_app;
+    pub use crate::history::{
+        EXCLUSIVE, Fact, History, KIND, Message, Run, State, key, spec, target,
+    };
+}

@@ -7,7 +7,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use ordu::NodeId;
 use ordu::config::Runtime;
-use ordu::store::{Backoff, Peers, Random, StoreError};
+use ordu::internal::{Backoff, Random};
+use ordu::store::{Peers, StoreError};
 
 use crate::host::{Host, PROBE_TIMEOUT};
 use crate::locks::lock;

@@ -12,7 +12,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 // The store has an embedded part, which the node mounts, runs, and connects to its peers
-// (`ordu/src/store/embedded.rs`). The modules, from the top down:
+// (`ordu/src/entity/store/embedded.rs`). The modules, from the top down:
 //
 // * This file, `store`, `backup`: the public types. Each method becomes an operation.
 // * `client` brings an operation to the leader, and decides when the node is ready.

@@ -83,8 +83,8 @@ fn handle_type(Actor { flavor, ty, name, .. }: &Actor, handle: &Ident) -> TokenS
     });
     quote! {
         #[doc = #about]
-        #[derive(::ordu::manual::serde::Serialize, ::ordu::manual::serde::Deserialize)]
-        #[serde(crate = "::ordu::manual::serde", transparent, bound = #bound)]
+        #[derive(::ordu::internal::serde::Serialize, ::ordu::internal::serde::Deserialize)]
+        #[serde(crate = "::ordu::internal::serde", transparent, bound = #bound)]
         #[allow(private_interfaces, unreachable_pub)]
         pub struct #handle<P = #ty>(#inner<P>);
 
@@ -151,7 +151,7 @@ fn actor_impl(actor: &Actor, handle: &Ident) -> TokenStream {
 
 fn process_impl(actor: &Actor) -> TokenStream {
     let ty = &actor.ty;
-    let default = quote_spanned!(ty.span()=> <#ty as ::ordu::manual::WithoutNew>::create());
+    let default = quote_spanned!(ty.span()=> <#ty as ::ordu::internal::WithoutNew>::create());
     let default = (!has_hook(actor, &Role::New)).then(|| create(&default));
     let hooks = hooks(actor);
     quote! {
@@ -231,7 +231,7 @@ fn create(value: &TokenStream) -> TokenStream {
             value: Self::Args,
             cx: &mut ::ordu::Context<Self>,
         ) -> ::core::result::Result<Self, ::ordu::StartError> {
-            ::ordu::manual::IntoStart::into_start(#value)
+            ::ordu::internal::IntoStart::into_start(#value)
         }
     }
 }
@@ -248,7 +248,7 @@ fn hook(actor: &Actor, function: &Function) -> Option<TokenStream> {
                 &mut self,
                 cx: &mut #context,
             ) -> ::core::result::Result<(), ::ordu::StartError> {
-                ::ordu::manual::IntoStart::into_start(#call)
+                ::ordu::internal::IntoStart::into_start(#call)
             }
         },
         Role::Stop if actor.flavor == Flavor::Entity => quote! {
@@ -303,7 +303,7 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
     let cfgs = &method.cfgs;
     let message = message_name(method);
     let (given, _) = split_parameters(method);
-    let none = given.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments));
+    let none = given.is_empty().then(|| quote!(none: ::ordu::internal::NoArguments));
     let transparent = (method.role == Role::Receive || none.is_some()).then(|| quote!(transparent));
     let fields = given.iter().map(|Parameter { name, ty, serde }| {
         // A parameter keeps its name in messages when a release stops using it.
@@ -314,8 +314,8 @@ fn message(actor: &Actor, method: &Function) -> TokenStream {
     let method_impl = method_impl(actor, method);
     quote_spanned! {place(method)=>
         #(#cfgs)*
-        #[derive(::ordu::manual::serde::Serialize, ::ordu::manual::serde::Deserialize)]
-        #[serde(crate = "::ordu::manual::serde", #transparent)]
+        #[derive(::ordu::internal::serde::Serialize, ::ordu::internal::serde::Deserialize)]
+        #[serde(crate = "::ordu::internal::serde", #transparent)]
         struct #message { #(#fields),* #none }
 
         #(#cfgs)*
@@ -417,7 +417,7 @@ fn handle_method(Actor { flavor, ty, .. }: &Actor, method: &Function) -> TokenSt
     let Function { name, visibility, docs, cfgs, output, .. } = method;
     let (parameters, filled) = split_parameters(method);
     let names = parameters.iter().map(|parameter| &parameter.name);
-    let none = parameters.is_empty().then(|| quote!(none: ::ordu::manual::NoArguments {}));
+    let none = parameters.is_empty().then(|| quote!(none: ::ordu::internal::NoArguments {}));
     let parameters = parameters.iter().map(|Parameter { name, ty, .. }| quote!(#name: #ty));
     let message = message_name(method);
     let reply = reply_type(method);

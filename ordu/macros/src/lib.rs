@@ -24,6 +24,14 @@ pub fn entity(options: TokenStream, item: TokenStream) -> TokenStream {
     attribute(Flavor::Entity, options, item)
 }
 
+/// Takes the place of `entity` if `ordu` is built without entities, and explains what is missing.
+#[proc_macro_attribute]
+pub fn entity_without_feature(_options: TokenStream, _item: TokenStream) -> TokenStream {
+    let advice = "`#[ordu::entity]` needs the feature `entities`; add `features = [\"entities\"]` \
+                  to the dependency `ordu` in Cargo.toml";
+    quote!(::core::compile_error!(#advice);).into()
+}
+
 #[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
 #[proc_macro_derive(Versioned, attributes(ordu, serde))]
 pub fn versioned(item: TokenStream) -> TokenStream {

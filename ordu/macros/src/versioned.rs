@@ -27,7 +27,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
         #[allow(dead_code, unused_qualifications, clippy::all, clippy::use_self)]
         const _: () = {
             use ::core::result::Result as __Result;
-            use ::ordu::manual::serde as __serde;
+            use ::ordu::internal::serde as __serde;
 
             #copy
             #checks
@@ -105,9 +105,9 @@ fn check_earlier_types(input: &DeriveInput, versions: &Versions) -> TokenStream 
         quote_spanned! {name.span()=>
             const _: () = {
                 #[allow(unused_imports)]
-                use ::ordu::manual::Unversioned as _;
+                use ::ordu::internal::Unversioned as _;
                 assert!(
-                    <::ordu::manual::VersionOf<#ty>>::NUMBER == 1,
+                    <::ordu::internal::VersionOf<#ty>>::NUMBER == 1,
                     "remove `version` from the earlier types; only the latest type has the number"
                 );
             };

@@ -102,10 +102,7 @@ impl Health {
             problems.push(Problem::SharedConnection { peer, reason });
         }
         problems.extend(found);
-        problems.extend(node.entity_store().problems(now, node.cluster_time()));
-        let clocks = node.entity_store().clock().wrong_clocks(&**node.runtime()).into_iter();
-        problems.extend(clocks.map(|(node, ahead_ms)| Problem::WrongClock { node, ahead_ms }));
-        problems.extend(node.lack_of_owners());
+        problems.extend(node.layer().problems(node, now));
         let mut queues = node.queues().into_longest();
         queues.retain(QueueView::is_slow);
         problems.extend((!queues.is_empty()).then_some(Problem::SlowQueues { queues }));

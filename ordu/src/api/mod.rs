@@ -1,6 +1,6 @@
 //! The public methods of a node, and the types to which they lead.
 
-pub mod admin;
+pub(crate) mod admin;
 pub(crate) mod credentials;
 pub(crate) mod groups;
 pub(crate) mod health;

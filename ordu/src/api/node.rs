@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use ordu_core::transport::BoxFuture;
 use ordu_core::{
-    Blob, CallError, CausalToken, Command, ExitReason, LeaveError, Name, NameError, ProcessId,
-    Reply, RequestError, WaitError,
+    Blob, CausalToken, Command, ExitReason, LeaveError, ProcessId, Reply, RequestError, WaitError,
 };
 use tokio::select;
 
@@ -18,19 +17,14 @@ use crate::api::groups::Groups;
 use crate::api::health::Health;
 use crate::api::registry::Registry;
 use crate::api::stats::Stats;
-use crate::call::entity::{self, Query};
 use crate::call::monitor::ProcessEnd;
 use crate::call::recipient::Recipient;
-use crate::call::shard::KeysQuery;
 use crate::encoding::encode;
 use crate::engine::lifecycle::Phase;
-use crate::entity::placement::{has_heir, wait_for_first_round};
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, TIMEOUT};
 use crate::process::context::Context;
-use crate::process::entity::Entity;
-use crate::process::entity::handle::EntityHandle;
 use crate::process::handle::Handle;
 use crate::process::runner::{run_function, run_process};
 use crate::process::spawn::{ProcessFnOnce, Spawn};
@@ -96,45 +90,6 @@ impl Node {
         Handle::to(self, address.into().0).into()
     }
 
-    /// Returns a handle to the entity `key`, which has up to 512 bytes. Any node can call it, also
-    /// one without a store. [`NodeBuilder::entity`](crate::NodeBuilder::entity) lets a node run it.
-    ///
-    /// Nothing starts an entity: a call wakes it, and it sleeps when it is idle. Its calls are
-    /// linearizable, and nothing that it has answered is lost while the store keeps its data.
-    ///
-    /// ```
-    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
-    /// # struct Cart(u64);
-    /// # #[ordu::entity(kind = "cart")]
-    /// # impl Cart { fn add(&mut self, more: u64) -> u64 { self.0 += more; self.0 } }
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let store = ordu::store::MemoryStore::new();
-    /// let node = ordu::test::node().store(store).entity::<Cart>(()).start().await?;
-    /// assert_eq!(node.entity::<Cart>("7").add(2).await?, 2);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn entity<E: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> E::Handle {
-        EntityHandle::new(self, Name::new(key)).into()
-    }
-
-    /// Returns keys of the entities that have a stored state, in a fixed but arbitrary order. Pass
-    /// the last key of a page as `after` until a page is empty. A page has at most `limit` keys,
-    /// and at most 1,000. Default timeout: 5 s.
-    pub fn entity_keys<E: Entity>(
-        &self,
-        after: Option<Name>,
-        limit: usize,
-    ) -> Operation<Result<Vec<Name>, CallError>> {
-        entity::operation(
-            self,
-            E::KIND,
-            Name::new(E::KIND),
-            Query::Keys(KeysQuery { after, limit }),
-        )
-    }
-
     /// Waits until `process` has ended, on any node. There is no timeout.
     ///
     /// The reason is [`EndReason::NodeDown`] if this node considers the node of the process down.
@@ -196,7 +151,7 @@ impl Node {
                 }
                 runtime.sleep_until(runtime.now() + Duration::from_millis(10)).await;
             }
-            wait_for_first_round(&node, deadline).await;
+            node.layer().warm_up(&node, deadline).await;
             match node.lifecycle().joined_by(deadline).await {
                 Phase::Ready { .. } => Ok(()),
                 Phase::Stopped(reason) => Err(WaitError::Stopped { reason }),
@@ -280,14 +235,13 @@ impl Node {
         let node = self.clone();
         Operation::new((), MEMBER_TIMEOUT, |(), timeout| async move {
             let began = node.runtime().now();
-            node.entity_store().stop_jobs(began + timeout / 2);
-            if !node.entity_store().has_jobs() || has_heir(&node) {
+            let Some(idle_by) = node.layer().prepare_leave(&node, began, timeout) else {
                 return node.hand_over_and_leave(timeout).await;
-            }
+            };
             // A task of its own continues the leave if this future is dropped.
             let (done, result) = oneshot::async_channel();
             Arc::clone(node.runtime()).spawn(Box::pin(async move {
-                node.until_stopped(node.wait_for_jobs(began + timeout / 8 * 5)).await;
+                node.until_stopped(node.wait_for_idle_layer(idle_by)).await;
                 let rest = (began + timeout).since(node.runtime().now());
                 done.send(node.hand_over_and_leave(rest).await).ok();
             }));
@@ -296,7 +250,7 @@ impl Node {
     }
 
     async fn hand_over_and_leave(&self, timeout: Duration) -> Result<(), LeaveError> {
-        self.entity_store().begin_leave(timeout);
+        self.layer().begin_leave(timeout);
         let reply = self.requests().execute(Command::Leave, None, timeout).await;
         let is_aborted = self.lifecycle().stopped().await.is_none();
         match reply {
@@ -357,16 +311,6 @@ impl Node {
                 reason => Err(LeaveError::Stopped { reason }),
             }
         }) as BoxFuture<_>)
-    }
-
-    /// Passes a command to the state machine, for the conformance suite of shells.
-    #[doc(hidden)]
-    pub async fn execute(
-        &self,
-        command: Command,
-        timeout: Duration,
-    ) -> Result<Reply, RequestError> {
-        self.requests().execute(command, None, timeout).await
     }
 
     /// Returns the methods for operators.

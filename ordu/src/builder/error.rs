@@ -4,7 +4,7 @@ use std::error::Error;
 
 use ordu_core::ConfigError;
 
-use crate::store::StoreError;
+use crate::node::store_error::StoreError;
 
 /// The error of [`NodeBuilder::start`](crate::NodeBuilder::start). After this error, no part of the
 /// node is left running.

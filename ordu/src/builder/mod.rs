@@ -5,8 +5,9 @@ mod modes;
 pub(crate) mod sandbox;
 pub(crate) mod sandbox_rows;
 mod tcp;
-pub mod test;
+pub(crate) mod test;
 
+use std::any::Any;
 use std::error::Error;
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -20,7 +21,6 @@ use ordu_core::resolution::Rule;
 use ordu_core::ring::Weight;
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
 use ordu_core::{Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Scope, Time};
-use ordu_shards::internal::Bounds;
 
 use crate::api::admin::survey::answer_surveys;
 use crate::api::credentials::CredentialFiles;
@@ -34,20 +34,14 @@ use crate::driver::transport_events::forward_events;
 use crate::driver::voter_store::{self, RecordSaver, VoterStorage};
 use crate::driver::watchdog::Watchdog;
 use crate::engine::scopes::Domains;
-use crate::entity::EntitySetup;
-use crate::entity::clock_rounds::start_clock;
-use crate::entity::lost_writes::start_witness;
-use crate::entity::placement::start_retirement;
 use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::links::sessions::Sessions;
+use crate::node::layer::LayerSetup;
 use crate::node::{Node, NodeSetup};
 use crate::process::context::Context;
-use crate::process::entity::Entity;
-use crate::process::entity::config::EntityConfig;
 use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
 use crate::process::{Process, Termination, kind_of};
-use crate::store::Store;
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::flight::Flight;
 #[cfg(feature = "flight")]
@@ -66,7 +60,7 @@ pub struct NodeBuilder {
     /// The first error of a builder method, which [`NodeBuilder::start`] returns.
     error: Option<StartNodeError>,
     kinds: Kinds,
-    entities: EntitySetup,
+    layer: Option<Box<dyn LayerSetup>>,
     metadata: Vec<(String, Name, Blob)>,
     mailbox_capacity: usize,
     domains: Domains,
@@ -101,7 +95,7 @@ impl Node {
             tcp: ordu_transport_tcp::Config::new("ordu", id, listen),
             error: None,
             kinds: Map::new(),
-            entities: EntitySetup::new(),
+            layer: None,
             metadata: Vec::new(),
             mailbox_capacity: 1_024,
             domains: Domains::default(),
@@ -123,7 +117,7 @@ impl Node {
 impl NodeBuilder {
     /// Returns the value of the setting `what`, or `None` if the value is invalid.
     /// [`NodeBuilder::start`] returns the first invalid setting as an error.
-    fn valid<T>(
+    pub(crate) fn valid<T>(
         &mut self,
         what: impl Into<String>,
         value: Result<T, impl Into<Box<dyn Error + Send + Sync>>>,
@@ -157,49 +151,13 @@ impl NodeBuilder {
         self.add_kind(Kind::function(kind), function_code(process))
     }
 
-    /// Lets the node run [entities](Node::entity) of type `E`, with the environment `env`. The node
-    /// needs a [store](Self::store).
-    pub fn entity<E: Entity>(self, env: E::Env) -> Self {
-        self.entity_with::<E>(env, EntityConfig::new())
+    /// Returns the settings of the entity layer, which `create` makes on first use.
+    pub(crate) fn layer_setup<S: LayerSetup>(&mut self, create: fn() -> S) -> &mut S {
+        let setup: &mut dyn Any = &mut **self.layer.get_or_insert_with(|| Box::new(create()));
+        setup.downcast_mut().expect("a node has only one type of layer")
     }
 
-    /// Like [`entity`](Self::entity), with other settings than the default ones.
-    pub fn entity_with<E: Entity>(mut self, env: E::Env, config: EntityConfig) -> Self {
-        self.valid(format!("settings of entity {:?}", E::KIND), config.check());
-        let added = self.entities.add::<E>(env, config);
-        let Some((kind, code)) = self.valid(format!("entity {:?}", E::KIND), added) else {
-            return self;
-        };
-        self.config.versions.extend((1 < E::VERSION).then(|| (kind.name().to_owned(), E::VERSION)));
-        self.add_kind(kind, code)
-    }
-
-    /// Sets where entities keep their records. All nodes that run entities need the same store.
-    /// [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait for a
-    /// store that runs [inside the nodes](crate::store::Embedded).
-    pub fn store(mut self, store: impl Store) -> Self {
-        self.entities.store = Some(Arc::new(store));
-        self
-    }
-
-    /// Sets the number of shards of each kind of entity, from 1 to 1,024. The store keeps it from
-    /// its first use. Choose about four for each node that the cluster may get. Default: 64.
-    pub fn shards(mut self, shards: u32) -> Self {
-        let is_valid = (1..=1_024).contains(&shards);
-        self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 1024"));
-        self.entities.settings.shards = shards;
-        self
-    }
-
-    /// Sets the memory for the idle entities of all kinds together. Above it, the least recently
-    /// used ones sleep early. An entity counts as twice its encoded record, and 768 bytes more.
-    /// Default: 256 MiB.
-    pub fn max_awake_bytes(mut self, bytes: usize) -> Self {
-        self.entities.settings.max_awake_bytes = bytes;
-        self
-    }
-
-    fn add_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
+    pub(crate) fn add_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
         let name = kind.name().to_owned();
         self.valid(format!("kind {name:?}"), Name::new(name.as_str()));
         if self.kinds.insert(name.clone(), (kind, code)).is_some() {
@@ -440,20 +398,6 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets a simulation shrink the internal bounds of the shards.
-    #[doc(hidden)]
-    pub fn shard_bounds(mut self, bounds: Bounds) -> Self {
-        self.entities.settings.bounds = bounds;
-        self
-    }
-
-    /// Lets a simulation watch the node.
-    #[doc(hidden)]
-    pub fn observer(mut self, observer: Option<Arc<dyn Observer>>) -> Self {
-        self.observer = observer;
-        self
-    }
-
     /// Starts the node. The node joins the cluster in the background; [`Node::wait_ready`] waits
     /// until it has joined.
     ///
@@ -470,7 +414,7 @@ impl NodeBuilder {
             .await
             .map_err(|source| StartNodeError::VoterStore { source })?;
         self.check()?;
-        self.prepare_entities().await?;
+        self.prepare_layer().await?;
         self.tcp.node.clone_from(&self.config.id);
         let (transport, runtime) = self.bind().await?;
         let own_runtime = self.parts.own_runtime().unwrap_or_else(|| Arc::clone(&runtime));
@@ -486,7 +430,8 @@ impl NodeBuilder {
         runtime.fill_random(&mut seed);
         let seed = u64::from_le_bytes(seed);
         let created_at = runtime.now();
-        let flight = self.flight.map(|make| make(&config, seed, created_at, Arc::clone(&runtime)));
+        let mut flight =
+            self.flight.map(|make| make(&config, seed, created_at, Arc::clone(&runtime)));
         self.observer
             .iter()
             .for_each(|observer| observer.handle_creation(&config, seed, created_at));
@@ -500,7 +445,6 @@ impl NodeBuilder {
             cluster: self.tcp.cluster,
             address: address.into(),
             domains: self.domains,
-            entity_store: self.entities.entity_store(config.id.clone()),
             tcp: self.parts.transport.clone(),
             mailbox_capacity: self.mailbox_capacity,
             always_encodes: cfg!(debug_assertions) || runtime.is_simulated(),
@@ -510,16 +454,16 @@ impl NodeBuilder {
         };
         let node = Node::new(&config, [&runtime, &own_runtime], links, setup);
         let core = ordu_core::Node::new(config, seed, created_at);
-        self.entities.start(&node, flight.as_ref().map(Flight::entity_trace));
+        if let Some(layer) = self.layer {
+            layer.attach(&node, flight.as_mut());
+        }
         let record_saver = self.voter_store.map(|store| RecordSaver::new(store, node.clone()));
         let kinds = self.kinds;
         let effects = Effects::new(node.clone(), kinds, record_saver, watchdog);
         let machine = Machine::new(node.clone(), core, flight, effects);
         node.engine().start(Box::new(machine));
         self.parts.start(&node);
-        start_retirement(&node);
-        start_witness(&node);
-        start_clock(&node);
+        node.layer().start(&node);
         answer_surveys(&node);
         DiscoveryTask::start_all(&node, seeds, self.discoveries);
         let own = node.clone();
@@ -528,12 +472,13 @@ impl NodeBuilder {
         Ok(node)
     }
 
-    async fn prepare_entities(&mut self) -> Result<(), StartNodeError> {
+    async fn prepare_layer(&mut self) -> Result<(), StartNodeError> {
         let runtime = match &self.runtime {
             Some(runtime) => Arc::clone(runtime),
             None => tcp::runtime()?,
         };
-        let prepared = self.entities.prepare(&self.tcp.cluster, &self.config.id, &runtime).await;
+        let Some(layer) = &mut self.layer else { return Ok(()) };
+        let prepared = layer.prepare(&self.tcp.cluster, &self.config.id, &runtime).await;
         prepared.map_err(|source| StartNodeError::Store { source })
     }
 
@@ -560,6 +505,11 @@ impl NodeBuilder {
         }
         Ok(())
     }
+}
+
+/// Lets a simulation watch the node.
+pub fn with_observer(builder: NodeBuilder, observer: Option<Arc<dyn Observer>>) -> NodeBuilder {
+    NodeBuilder { observer, ..builder }
 }
 
 impl fmt::Debug for NodeBuilder {

@@ -1,4 +1,4 @@
-//! Runs the code of a process or an entity outside a cluster, one call of a function at a time.
+//! Runs the code of a process outside a cluster, one call of a function at a time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -9,13 +9,12 @@ use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::Either;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
-use ordu_core::{
-    Address, Blob, DiscardCause, Name, NodeId, ProcessEvent, ProcessId, Time, WallTime,
-};
+use ordu_core::{Address, Blob, Name, NodeId, ProcessEvent, ProcessId, Time, WallTime};
 
 use crate::builder::sandbox_rows::SandboxRows;
-use crate::collections::turn_rows::{Purpose, TurnRows};
-use crate::encoding::message::Message;
+use crate::builder::with_observer;
+use crate::encoding::EncodingError;
+use crate::encoding::message::{AnyData, Message};
 use crate::encoding::unknown::Unknown;
 use crate::engine::lifecycle::Phase;
 use crate::instance::current::{Caller, run_as};
@@ -26,8 +25,7 @@ use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;
 use crate::process::context::Context;
-use crate::process::entity::Entity;
-use crate::process::entity::turn::{Turn, TurnEnd};
+use crate::process::method::{Later, MethodFuture};
 use crate::process::state::StateOwner;
 use crate::process::{Actor, Process, StartError, kind_of};
 use crate::telemetry::observer::Observer;
@@ -46,7 +44,7 @@ pub trait Sandbox: Send {
     fn relocate(&mut self, node: &Node, process: &ProcessId);
 
     /// Lets the next calls of an entity form one turn, with these `rows` and this `seed`.
-    fn begin_turn(&mut self, rows: &SandboxRows, seed: u64);
+    fn begin_turn(&mut self, _rows: &SandboxRows, _seed: u64) {}
 
     /// Replaces the value by the packed `state`, or else by a new one from `args`.
     fn load(&mut self, state: Option<&[u8]>, args: &[u8]) -> Result<(), String>;
@@ -61,7 +59,7 @@ pub trait Sandbox: Send {
     fn run(&mut self, message: &Blob, missed_periods: u64) -> Result<Option<Blob>, String>;
 
     /// Merges a packed state, if the process has a merge hook.
-    fn merge(&mut self, loser: &[u8]);
+    fn merge(&mut self, _loser: &[u8]) {}
 
     /// Returns the packed state; `None` if the value is deleted or stateless. An entity writes its
     /// rows now.
@@ -78,252 +76,129 @@ pub fn process_sandbox<P: Process>(
     let kind = kind_of::<P>(env);
     let local =
         LocalProcess::detached(node.clone(), process.clone(), Arc::clone(&kind), name.clone());
-    Box::new(Boxed::<P> { kind, name, value: None, cx: Context::new(local), turn: None })
+    Box::new(ProcessSandbox::<P> { kind, name, value: None, cx: Context::new(local) })
 }
 
-/// Returns a sandbox for the entity `key`, without a value. `node` comes from [`idle_node`].
-pub fn entity_sandbox<E: Entity>(node: &Node, key: Name, env: E::Env) -> Box<dyn Sandbox> {
-    let kind = kind_of::<E>(env);
-    let cx = Turn::new(node.clone(), Arc::clone(&kind), key.clone());
-    let turn = Some(SandboxTurn::new(node, SandboxRows::default(), 0, None));
-    Box::new(Boxed::<E> { kind, name: key, value: None, cx, turn })
-}
-
-/// The steps of a [`Sandbox`] that differ between a process and an entity.
-trait Hooks<P: Actor>: StateOwner<P> {
-    fn move_to(&mut self, local: LocalProcess);
-
-    async fn create(&mut self, args: P::Args) -> Result<P, StartError>;
-
-    async fn run_start(&mut self, value: &mut P) -> Result<(), StartError>;
-
-    async fn run_stop(&mut self, _value: &mut P) {}
-
-    fn run_merge(&mut self, _value: &mut P, _loser: &[u8]) {}
-
-    fn set_missed_periods(&mut self, _periods: u64) {}
-
-    /// Returns what the code has asked of its context.
-    fn take_end(&mut self) -> Option<TurnEnd>;
-}
-
-impl<P: Process> Hooks<P> for Context<P> {
-    fn move_to(&mut self, local: LocalProcess) {
-        self.relocate(local);
-    }
-
-    async fn create(&mut self, args: P::Args) -> Result<P, StartError> {
-        P::create(args, self).await
-    }
-
-    async fn run_start(&mut self, value: &mut P) -> Result<(), StartError> {
-        value.start(self).await
-    }
-
-    fn run_merge(&mut self, value: &mut P, loser: &[u8]) {
-        self.merge(value, loser);
-    }
-
-    fn take_end(&mut self) -> Option<TurnEnd> {
-        let instance = self.local().instance();
-        let end = instance.end_requested().now_or_never()?;
-        // An instance keeps its end, so the next call needs a new one.
-        let kind = Arc::clone(instance.kind());
-        let name = instance.name()?.clone();
-        self.relocate(LocalProcess::detached(
-            self.node().clone(),
-            instance.id().clone(),
-            kind,
-            name,
-        ));
-        let ProcessEvent::Exited { failure } = end else { return None };
-        failure.map(TurnEnd::Fail)
-    }
-}
-
-impl<E: Entity> Hooks<E> for Turn<E> {
-    fn move_to(&mut self, local: LocalProcess) {
-        self.relocate(local.node().clone());
-    }
-
-    async fn create(&mut self, (): ()) -> Result<E, StartError> {
-        Ok(E::default())
-    }
-
-    async fn run_start(&mut self, value: &mut E) -> Result<(), StartError> {
-        value.start(self).await
-    }
-
-    async fn run_stop(&mut self, value: &mut E) {
-        value.stop(self).await;
-    }
-
-    fn set_missed_periods(&mut self, periods: u64) {
-        self.begin(self.timers().clone(), periods);
-    }
-
-    fn take_end(&mut self) -> Option<TurnEnd> {
-        Self::take_end(self)
-    }
-}
-
-struct Boxed<P: Actor> {
+struct ProcessSandbox<P: Process> {
     kind: Arc<Kind>,
-    /// The name of the child, or the key of the entity.
     name: Name,
     value: Option<P>,
-    cx: P::Context,
-    /// `None` for a process.
-    turn: Option<SandboxTurn>,
+    cx: Context<P>,
 }
 
-/// What the collections of an entity need.
-struct SandboxTurn {
-    store: SandboxRows,
-    seed: u64,
-    /// The last state that the sandbox has loaded or returned.
-    state: Option<Blob>,
-    rows: Arc<TurnRows>,
-}
-
-impl SandboxTurn {
-    fn new(node: &Node, store: SandboxRows, seed: u64, state: Option<Blob>) -> Self {
-        Self { rows: store.begin_turn(node, seed, state.clone()), store, seed, state }
+impl<P: Process> ProcessSandbox<P> {
+    /// Fails if the code has asked its context to end the process with a failure.
+    fn check_end(&mut self) -> Result<(), String> {
+        let instance = self.cx.local().instance();
+        let Some(end) = instance.end_requested().now_or_never() else { return Ok(()) };
+        // An instance keeps its end, so the next call needs a new one.
+        let process = instance.id().clone();
+        let node = self.cx.node().clone();
+        self.relocate(&node, &process);
+        let ProcessEvent::Exited { failure: Some(reason) } = end else { return Ok(()) };
+        Err(format!("it fails: {reason}"))
     }
 }
 
-/// Runs `work` as a part of the turn with `rows`, if there is one.
-fn within<T>(
-    rows: Option<Arc<TurnRows>>,
-    purpose: Purpose,
-    work: impl FnOnce() -> Result<T, String>,
-) -> Result<T, String> {
-    let Some(rows) = rows else { return work() };
-    rows.enter(|| rows.with(purpose, work)).map_err(|cause| format!("it fails: {cause}"))?
-}
-
-impl<P: Actor<Context: Hooks<P>>> Boxed<P> {
-    /// The gate never opens, so it also keeps the outputs of a process in the sandbox.
-    fn caller(&self) -> Caller {
-        Caller::of_entity(P::KIND, &self.name, None, Gate::new(Arc::<Idle>::default()))
-    }
-
-    fn rows(&self) -> Option<Arc<TurnRows>> {
-        Some(Arc::clone(&self.turn.as_ref()?.rows))
-    }
-
-    fn set_state(&mut self, state: Option<Blob>) {
-        if let Some(turn) = &mut self.turn {
-            *turn = SandboxTurn::new(self.cx.as_ref(), turn.store.clone(), turn.seed, state);
-        }
-    }
-
-    /// Applies what the code has asked of its context.
-    fn finish_turn(&mut self) -> Result<(), String> {
-        match self.cx.take_end() {
-            Some(TurnEnd::Fail(reason)) => return Err(format!("it fails: {reason}")),
-            Some(TurnEnd::Delete) => self.value = None,
-            Some(TurnEnd::Sleep) | None => (),
-        }
-        Ok(())
-    }
-}
-
-const NO_VALUE: &str = "it has no value";
-
-impl<P: Actor<Context: Hooks<P>>> Sandbox for Boxed<P> {
+impl<P: Process> Sandbox for ProcessSandbox<P> {
     fn relocate(&mut self, node: &Node, process: &ProcessId) {
         let kind = Arc::clone(&self.kind);
         let name = self.name.clone();
-        self.cx.move_to(LocalProcess::detached(node.clone(), process.clone(), kind, name));
-    }
-
-    fn begin_turn(&mut self, rows: &SandboxRows, seed: u64) {
-        if let Some(turn) = &mut self.turn {
-            *turn = SandboxTurn::new(self.cx.as_ref(), rows.clone(), seed, turn.state.take());
-        }
+        self.cx.relocate(LocalProcess::detached(node.clone(), process.clone(), kind, name));
     }
 
     fn load(&mut self, state: Option<&[u8]>, args: &[u8]) -> Result<(), String> {
-        self.set_state(state.map(Blob::from));
-        let undecodable = |error| format!("it cannot decode {error}");
-        let value = within(self.rows(), Purpose::State, || match state {
-            Some(state) => self.cx.unpack(state).map_err(undecodable),
+        let value = match state {
+            Some(state) => self.cx.unpack(state).map_err(undecodable)?,
             None => {
                 *self.cx.unknown() = Unknown::default();
-                let args = decode_on(self.cx.as_ref(), args).map_err(undecodable)?;
-                let created = finish(self.caller(), self.cx.create(args))?;
-                created.map_err(|error| format!("it does not start: {error}"))
+                let args = decode_on(self.cx.node(), args).map_err(undecodable)?;
+                finish(P::KIND, &self.name, P::create(args, &mut self.cx))?.map_err(not_started)?
             }
-        });
-        self.value = Some(value?);
+        };
+        self.value = Some(value);
         Ok(())
     }
 
     fn start(&mut self) -> Result<(), String> {
-        let caller = self.caller();
-        let started = within(self.rows(), Purpose::Code, || {
-            finish(caller, self.cx.run_start(self.value.as_mut().ok_or(NO_VALUE)?))
-        });
-        started?.map_err(|error| format!("it does not start: {error}"))?;
-        self.finish_turn()
+        let value = self.value.as_mut().ok_or(NO_VALUE)?;
+        finish(P::KIND, &self.name, value.start(&mut self.cx))?.map_err(not_started)?;
+        self.check_end()
     }
 
     fn stop(&mut self) -> Result<(), String> {
-        let caller = self.caller();
-        within(self.rows(), Purpose::Code, || {
-            finish(caller, self.cx.run_stop(self.value.as_mut().ok_or(NO_VALUE)?))
-        })?;
-        self.finish_turn()
+        self.value.as_ref().ok_or(NO_VALUE)?;
+        self.check_end()
     }
 
-    fn run(&mut self, message: &Blob, missed_periods: u64) -> Result<Option<Blob>, String> {
-        let message = Message::Encoded(message.clone().into());
-        let caller = self.caller();
-        let refused = |failure| format!("it refuses the message: {failure:?}");
-        let (method, offset) = self.kind.accept(&message).map_err(refused)?;
-        self.cx.set_missed_periods(missed_periods);
-        let rows = self.rows();
-        let value = self.value.as_mut().ok_or(NO_VALUE)?;
-        let turn = (P::METHODS[method].begin)(message.into_arguments(offset), value, &mut self.cx);
-        let turn = turn.map_err(|error| format!("it cannot decode {error}"))?;
-        let reply = within(rows, Purpose::Code, || finish(caller, turn))?;
-        self.finish_turn()?;
-        let Either::Left(reply) = reply.into_inner() else { return Ok(None) };
-        let reply = reply.encode_after(Vec::new());
-        reply.map(|reply| Some(reply.into())).map_err(|error| format!("it cannot encode {error}"))
+    fn run(&mut self, message: &Blob, _missed_periods: u64) -> Result<Option<Blob>, String> {
+        let method = begin_method(&self.kind, message, self.value.as_mut(), &mut self.cx)?;
+        let reply = finish(P::KIND, &self.name, method)?;
+        self.check_end()?;
+        encode_reply(reply)
     }
 
     fn merge(&mut self, loser: &[u8]) {
         if let Some(value) = &mut self.value {
-            self.cx.run_merge(value, loser);
+            self.cx.merge(value, loser);
         }
     }
 
     fn state(&mut self) -> Result<Option<Blob>, String> {
         let Some(value) = &self.value else { return Ok(None) };
-        let Some(turn) = &self.turn else {
-            return self.cx.pack(value, false).map_err(|error| format!("it cannot encode {error}"));
-        };
-        let unencodable = |reason| DiscardCause::Unencodable { reason };
-        let codec = P::STATE.expect("an entity has a state");
-        let visit = || {
-            codec.encode_current(value).map(drop).map_err(|error| unencodable(error.to_string()))
-        };
-        let pack = || {
-            let state =
-                self.cx.pack(value, false).map_err(|error| unencodable(error.to_string()))?;
-            Ok(state.expect("an entity has a state"))
-        };
-        let finished = turn.rows.enter(|| turn.rows.finish(visit, pack)).and_then(|result| result);
-        let (state, changes) = finished.map_err(|cause| format!("it fails: {cause}"))?;
-        turn.store.commit(changes.writes);
-        self.set_state(Some(state.clone()));
-        Ok(Some(state))
+        self.cx.pack(value, false).map_err(|error| format!("it cannot encode {error}"))
     }
 }
 
-fn finish<T>(caller: Caller, work: impl Future<Output = T>) -> Result<T, String> {
+/// Returns the value in a packed state, outside any process.
+///
+/// # Errors
+///
+/// Fails if `P` cannot read the state.
+pub fn unpack_state<P: Actor>(node: &Node, packed: &[u8]) -> Result<P, String> {
+    let codec = P::STATE.ok_or_else(|| format!("the kind {:?} is stateless", P::KIND))?;
+    codec.unpack(node, packed).map(|(state, _)| state).map_err(|error| error.to_string())
+}
+
+pub(crate) const NO_VALUE: &str = "it has no value";
+
+pub(crate) fn undecodable(error: EncodingError) -> String {
+    format!("it cannot decode {error}")
+}
+
+pub(crate) fn not_started(error: StartError) -> String {
+    format!("it does not start: {error}")
+}
+
+/// Decodes `message`, and returns its method without polling it.
+pub(crate) fn begin_method<'a, P: Actor>(
+    kind: &Kind,
+    message: &Blob,
+    value: Option<&'a mut P>,
+    cx: &'a mut P::Context,
+) -> Result<MethodFuture<'a>, String> {
+    let message = Message::Encoded(message.clone().into());
+    let refused = |failure| format!("it refuses the message: {failure:?}");
+    let (method, offset) = kind.accept(&message).map_err(refused)?;
+    let value = value.ok_or(NO_VALUE)?;
+    (P::METHODS[method].begin)(message.into_arguments(offset), value, cx).map_err(undecodable)
+}
+
+/// Returns `None` for a reply that comes later.
+pub(crate) fn encode_reply(reply: Later<Box<dyn AnyData>>) -> Result<Option<Blob>, String> {
+    let Either::Left(reply) = reply.into_inner() else { return Ok(None) };
+    let reply = reply.encode_after(Vec::new());
+    reply.map(|reply| Some(reply.into())).map_err(|error| format!("it cannot encode {error}"))
+}
+
+/// Runs users' code to its end, behind a gate that never opens, so that nothing it sends leaves the
+/// sandbox.
+pub(crate) fn finish<T>(
+    kind: &str,
+    name: &Name,
+    work: impl Future<Output = T>,
+) -> Result<T, String> {
+    let caller = Caller::of_entity(kind, name, None, Gate::new(Arc::<Idle>::default()));
     complete(run_as(caller, pin!(work))).ok_or_else(|| WAITS.to_owned())
 }
 
@@ -338,7 +213,8 @@ fn complete<T>(work: impl Future<Output = T>) -> Option<T> {
 
 /// Returns a node that runs no task. Its clocks begin at zero, and only a sleep advances them.
 pub fn idle_node(id: &NodeId, observer: Option<Arc<dyn Observer>>) -> Node {
-    let builder = Node::builder(id.as_str()).runtime(Arc::<Idle>::default()).observer(observer);
+    let builder = Node::builder(id.as_str()).runtime(Arc::<Idle>::default());
+    let builder = with_observer(builder, observer);
     let node = complete(builder.transport(Arc::new(NoNetwork)).start());
     let node = node.and_then(Result::ok).expect("a node without a store starts at once");
     node.lifecycle().set(Phase::Ready { is_alone: true });

@@ -34,17 +34,11 @@
 //! * **Mailboxes.** `Router` leaves them to its embedder. So only this shell has their limits,
 //!   credits and `GoAway`, and only `tests/shell` simulates these.
 
-pub(crate) mod deadlock;
-pub(crate) mod entity;
-pub(crate) mod entity_call;
-pub(crate) mod fence;
-pub(crate) mod follow;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod recipient;
 mod remote;
 pub(crate) mod route;
-pub(crate) mod shard;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -250,7 +244,7 @@ impl Call<()> {
 }
 
 /// Runs `call` on the simulated machine of `node`, unless the observer has an outcome for it.
-async fn simulate<T: Data>(
+pub(crate) async fn simulate<T: Data>(
     node: Node,
     watch: Watch,
     call: BoxFuture<Result<T, CallError>>,

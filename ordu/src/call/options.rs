@@ -14,16 +14,16 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct CallOptions {
     /// `None` if the sender waits for no answer.
-    pub(super) until: Option<AnswerWhen>,
-    pub(super) began: Time,
-    pub(super) timeout: Duration,
-    pub(super) deadline: Time,
-    pub(super) trace: Option<TraceContext>,
-    pub(super) fails_fast: bool,
+    pub(crate) until: Option<AnswerWhen>,
+    pub(crate) began: Time,
+    pub(crate) timeout: Duration,
+    pub(crate) deadline: Time,
+    pub(crate) trace: Option<TraceContext>,
+    pub(crate) fails_fast: bool,
     /// Whether a leave already waits for this message, so that it must not refuse it.
-    pub(super) is_admitted: bool,
+    pub(crate) is_admitted: bool,
     /// Whether a leave waits for its answer. A follower can stop to poll its call.
-    pub(super) delays_leave: bool,
+    pub(crate) delays_leave: bool,
 }
 
 impl CallOptions {
@@ -47,7 +47,7 @@ impl CallOptions {
     /// Returns the options of a message that begins now. By default, a call has the trace of the
     /// call that the current task handles, and ends no later.
     #[inline]
-    pub(super) fn for_message(
+    pub(crate) fn for_message(
         node: &Node,
         until: Option<AnswerWhen>,
         mut timeout: Option<Duration>,
@@ -62,7 +62,7 @@ impl CallOptions {
     }
 
     /// Returns the options of a message that a committed turn has sent.
-    pub(super) fn for_output(
+    pub(crate) fn for_output(
         node: &Node,
         timeout: Option<Duration>,
         trace: Option<TraceContext>,
@@ -74,20 +74,20 @@ impl CallOptions {
 
     /// Adds a call that ends now to the metrics.
     #[inline]
-    pub(super) fn count_call(&self, node: &Node, error: Option<&CallError>) {
+    pub(crate) fn count_call(&self, node: &Node, error: Option<&CallError>) {
         let latency = || node.runtime().now().since(self.began);
         node.reporter().counters().count_call(error, latency);
     }
 
     /// A call of an entity must not reveal an earlier turn that can still be lost.
-    pub(super) async fn wait_for_earlier_turns(&self, node: &Node) -> Result<(), CallError> {
+    pub(crate) async fn wait_for_earlier_turns(&self, node: &Node) -> Result<(), CallError> {
         let Some(gate) = current_gate() else { return Ok(()) };
         let durable = node.scheduler().limit(self.deadline, gate.begin_call()).await;
         durable.ok_or(CallError::TimedOut { timeout: self.timeout })
     }
 
     /// `answer` is `None` if the timeout has passed, and an error if this node has stopped.
-    pub(super) fn in_time<T, E>(&self, answer: Option<Result<T, E>>) -> Result<T, CallError> {
+    pub(crate) fn in_time<T, E>(&self, answer: Option<Result<T, E>>) -> Result<T, CallError> {
         match answer {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(_)) => Err(RequestError::Interrupted.into()),

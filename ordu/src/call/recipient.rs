@@ -8,10 +8,10 @@ use ordu_core::{
     CausalToken, ChildId, Command, Name, ProcessId, RequestError, Scope, Target, Time, WriteError,
     wire,
 };
-use ordu_shards::Receiver;
 use serde::{Deserialize, Serialize};
 
 use crate::instance::current::current_process;
+use crate::instance::gate::Receiver;
 use crate::node::Node;
 
 /// The address of a process, without its type. A [`ProcessId`] and a reference to a

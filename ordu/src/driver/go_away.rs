@@ -6,7 +6,6 @@ use futures_util::future::join_all;
 use ordu_core::{CallError, CallFailure, Input, LeaveError, Time};
 
 use crate::engine::mail::Mail;
-use crate::entity::heartbeats;
 use crate::links::Link;
 use crate::node::Node;
 
@@ -16,18 +15,14 @@ pub(super) async fn end_calls(node: Node, halfway: Time) {
     let node = &node;
     let runtime = node.runtime();
     let half = halfway.since(runtime.now());
-    node.entity_store().stop_jobs(halfway);
-    node.wait_for_jobs(halfway + half / 4).await;
+    node.layer().end_work(halfway);
+    node.wait_for_idle_layer(halfway + half / 4).await;
     node.open_calls().close();
     // The calls get half of the rest. The store and the peers get a further quarter.
     let rest = (halfway + half).since(runtime.now());
     let deadline = runtime.now() + rest / 4 * 3;
     node.scheduler().until(runtime.now() + rest / 2, node.open_calls().ended()).await;
-    if let Some(store) = node.entity_store().embedded() {
-        node.scheduler().until(deadline, store.hand_over()).await;
-    } else {
-        heartbeats::end(node, deadline).await;
-    }
+    node.layer().hand_over(node, deadline).await;
     let go_aways = node.links().all().into_iter().map(|link| async move {
         (!close_link(node, &link, deadline).await).then(|| link.node.clone())
     });

@@ -104,7 +104,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn state_machine_learns_of_a_lag_and_of_its_end() {
         let lags = Arc::new(Lags::default());
-        let node = test::node().observer(Some(lags.clone())).start().await.unwrap();
+        let builder = crate::builder::with_observer(test::node(), Some(lags.clone()));
+        let node = builder.start().await.unwrap();
         node.wait_ready().await.unwrap();
         node.engine().post(arrived_at(node.runtime().now()));
         tokio::time::advance(2 * SECOND).await;

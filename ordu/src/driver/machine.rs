@@ -145,7 +145,7 @@ impl Machine {
         if let Some(until) = self.core.held_leave()
             && !self.is_ending_calls.replace(true)
         {
-            if !self.node.entity_store().has_jobs() {
+            if !self.node.layer().is_busy() {
                 self.node.open_calls().close();
             }
             self.node.runtime().spawn(Box::pin(end_calls(self.node.clone(), until)));
@@ -230,7 +230,7 @@ impl MailHandler<Mail> for Machine {
             if reason.is_some() {
                 self.effects.stop_all(self.node.runtime().now() + Self::EXIT_GRACE).await;
             }
-            if let Some(loss) = self.node.entity_store().stop()
+            if let Some(loss) = self.node.layer().stop()
                 && self.node.lifecycle().check_leave().is_ok()
             {
                 self.node.lifecycle().set_leave_loss(loss);

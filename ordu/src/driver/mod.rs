@@ -5,6 +5,7 @@ pub(crate) mod effects;
 mod go_away;
 mod lag;
 pub(crate) mod machine;
+pub(crate) mod retirement;
 pub(crate) mod transport_events;
 pub(crate) mod voter_store;
 pub(crate) mod watchdog;

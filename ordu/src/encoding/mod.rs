@@ -7,7 +7,7 @@
 //!
 //! The core treats these values as bytes. `process/state.rs` adds the kind and the version to a
 //! state. `versions` converts earlier versions, and `unknown` keeps the fields that the running
-//! code does not know. `entity/sweep.rs` counts and rewrites the versions in a store.
+//! code does not know. `entity/execution/sweep.rs` counts and rewrites the versions in a store.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
 use ordu_core::{BootstrapProgress, ExitReason, LeaveError, Time};
-use tokio::sync::{Notify, SetOnce};
+use tokio::sync::Notify;
 
 use crate::util::locks::{lock, wait_for};
 use crate::util::scheduler::Scheduler;
@@ -29,8 +29,6 @@ pub(crate) enum Phase {
 /// Waiting tasks are woken in the order in which they began to wait. Tokio's watch channel wakes
 /// tasks in random order, which would make simulations irreproducible.
 pub(crate) struct Lifecycle {
-    /// Set when the node has tried once to create each missing shard of its entities.
-    shards_created: SetOnce<()>,
     scheduler: Arc<Scheduler>,
     phase: Mutex<Phase>,
     /// Whether the phase is [`Phase::Ready`], for callers that need nothing else.
@@ -51,7 +49,6 @@ impl Lifecycle {
             progress: Mutex::default(),
             leave_loss: Mutex::default(),
             votes_again_at: Mutex::default(),
-            shards_created: SetOnce::new(),
         }
     }
 
@@ -122,18 +119,6 @@ impl Lifecycle {
             return Some(());
         }
         matches!(self.joined_by(deadline).await, Phase::Ready { .. }).then_some(())
-    }
-
-    pub(crate) fn set_shards_created(&self) {
-        self.shards_created.set(()).ok();
-    }
-
-    pub(crate) fn has_created_shards(&self) -> bool {
-        self.shards_created.initialized()
-    }
-
-    pub(crate) async fn shards_created(&self) {
-        self.shards_created.wait().await;
     }
 
     /// Like [`Lifecycle::joined`], but waits only until `deadline`. The future is boxed, because

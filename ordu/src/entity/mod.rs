@@ -1,6 +1,23 @@
-//! The shell of [`ordu_core::entity`], which makes all decisions about entities.
+//! The entity layer: the shell of [`ordu_shards`], which makes all decisions about entities.
 //!
-//! Each kind has its shards, which are children. No journal mentions an entity.
+//! Each kind has its shards, which are children. No journal mentions an entity. This module builds
+//! on the rest of the crate, which reaches it only through the [seam](crate::node::layer).
+//!
+//! | module | content |
+//! |---|---|
+//! | `store`, `store_calls` | The trait `Store`, a store in memory, and calls with deadlines. |
+//! | `collections` | `Map` and `Log`. |
+//! | `telemetry` | Gauges, rates, and the events for flight dumps. |
+//! | `node_state` | What one node knows about its store, its clock and its open calls. |
+//! | `call` | The way from a handle to an entity. Followers of logs. |
+//! | `api` | What users write against: `Entity`, `Turn`, `Job` and handles. |
+//! | `execution` | Runs users' code for a turn or a job. |
+//! | `cluster` | Placement of shards, clock rounds, lost writes and stranded messages. |
+//! | `driver` | Feeds the shard machine, and carries out its outputs. |
+//! | `ownership` | The child of a shard, and the checks of a node's fitness. |
+//! | `admin` | What operators read and repair. |
+//! | `setup`, `layer` | The builder's settings, and the implementation of the seam. |
+//! | `testing` | Runs an entity without a cluster, for tests and simulations. |
 //!
 //! # The path of a call
 //!
@@ -13,12 +30,12 @@
 //! core   Retries        └──▶ mailbox ────┘   └─▶ commit queue ────┘   └──▶ gate ─────┘
 //! ```
 //!
-//! 1. `call/entity.rs` gives the call an id, and calls the shard of its key like any child.
-//! 2. `shard.rs` passes the request to the machine, through `driver/mod.rs`.
+//! 1. `call/route.rs` gives the call an id, and calls the shard of its key like any child.
+//! 2. `ownership/shard.rs` passes the request to the machine, through `driver/mod.rs`.
 //! 3. Core: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps. It
 //!    answers a repeated call from the dedup table, refuses a late one, and otherwise returns
 //!    `Run`.
-//! 4. `turn.rs` runs the method, and encodes the state and the reply.
+//! 4. `execution/turn.rs` runs the method, and encodes the state and the reply.
 //! 5. Core: `epoch/staging.rs` stages the record with the id of the call and the rows of the turn.
 //!    It holds the reply in the same batch.
 //! 6. Core: `store_client.rs` joins the batches of all shards in one operation, and repeats it
@@ -33,7 +50,7 @@
 //!
 //! This is `cx.send(bob.deposit(5))`:
 //!
-//! 1. `process/entity/turn.rs` encodes the call, and keeps it until the turn ends.
+//! 1. `api/turn.rs` encodes the call, and keeps it until the turn ends.
 //! 2. Core: `epoch/staging.rs` stamps the message, and stages it as a row of Bob, in the batch of
 //!    the sender.
 //! 3. Core: `shards.rs` hints Bob's shard after the commit. If another node has that shard, the
@@ -52,218 +69,79 @@
 //! the shards. Safety depends on none of this.
 
 pub(crate) mod admin;
-pub(crate) mod clock_rounds;
-pub(crate) mod copy;
-mod decoded;
+pub(crate) mod api;
+pub(crate) mod call;
+mod cluster;
+pub mod collections;
 mod driver;
-pub(crate) mod edit;
-mod events;
-pub(crate) mod heartbeats;
-mod job;
-mod kind;
-pub(crate) mod lost_writes;
-mod peers;
-pub(crate) mod placement;
-mod shard;
+pub(crate) mod execution;
+mod layer;
+pub(crate) mod node_state;
+mod ownership;
+pub(crate) mod setup;
+pub mod store;
 mod store_calls;
-pub(crate) mod stranded;
-pub(crate) mod sweep;
-mod trial;
-mod turn;
+mod telemetry;
+pub(crate) mod testing;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join, join3};
-use ordu_core::NodeId;
-use ordu_core::transport::Runtime;
-use ordu_shards::internal::Bounds;
-use ordu_shards::{Config, Input};
-use tokio::sync::SetOnce;
+use ordu_core::{CallError, Name, NameError, WallTime};
 
-use crate::call::shard::SHARD_METHOD;
-use crate::encoding::EncodingError;
-use crate::entity::copy::is_unfinished_copy;
-use crate::entity::driver::ShardDriver;
-use crate::entity::kind::EntityKind;
-use crate::entity::peers::NodePeers;
-use crate::instance::kind::Kind;
+use crate::entity::api::Entity;
+use crate::entity::api::handle::EntityHandle;
+use crate::entity::call::route::{self, Query};
+use crate::entity::call::shard::KeysQuery;
+use crate::entity::node_state::EntityStore;
 use crate::node::Node;
-use crate::node::entity_store::EntityStore;
-use crate::process::entity::Entity;
-use crate::process::entity::config::EntityConfig;
-use crate::process::runner::ProcessFn;
-use crate::store::{Manifest, Store, StoreError};
-use crate::telemetry::entity_trace::EntityTrace;
+use crate::node::operation::Operation;
 
-pub(crate) use crate::entity::placement::shard_kind;
-
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long one check of an embedded store may take at first, and the pause before the next one.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-const CHECK_PAUSE: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Copy)]
-pub(crate) struct EntitySettings {
-    pub(crate) shards: u32,
-    pub(crate) max_awake_bytes: usize,
-    pub(crate) bounds: Bounds,
-}
-
-/// The entities of a node that has not started yet.
-pub(crate) struct EntitySetup {
-    pub(crate) settings: EntitySettings,
-    pub(crate) store: Option<Arc<dyn Store>>,
-    /// Known from the start of the node, unless the store is embedded.
-    store_id: Arc<SetOnce<u64>>,
-    kinds: Vec<Arc<EntityKind>>,
-    started: shard::Started,
-}
-
-impl EntitySetup {
-    pub(crate) fn new() -> Self {
-        let max_awake_bytes = 256 << 20;
-        let settings = EntitySettings { shards: 64, max_awake_bytes, bounds: Bounds::default() };
-        Self {
-            settings,
-            store: None,
-            store_id: Arc::default(),
-            kinds: Vec::new(),
-            started: Arc::default(),
-        }
+impl Node {
+    /// Returns a handle to the entity `key`, which has up to 512 bytes. Any node can call it, also
+    /// one without a store. [`NodeBuilder::entity`](crate::NodeBuilder::entity) lets a node run it.
+    ///
+    /// Nothing starts an entity: a call wakes it, and it sleeps when it is idle. Its calls are
+    /// linearizable, and nothing that it has answered is lost while the store keeps its data.
+    ///
+    /// ```
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Cart(u64);
+    /// # #[ordu::entity(kind = "cart")]
+    /// # impl Cart { fn add(&mut self, more: u64) -> u64 { self.0 += more; self.0 } }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let store = ordu::store::MemoryStore::new();
+    /// let node = ordu::test::node().store(store).entity::<Cart>(()).start().await?;
+    /// assert_eq!(node.entity::<Cart>("7").add(2).await?, 2);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn entity<E: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> E::Handle {
+        EntityHandle::new(self, Name::new(key)).into()
     }
 
-    /// Returns the kind and the code of the shards of `P`.
-    pub(crate) fn add<P>(
-        &mut self,
-        env: P::Env,
-        config: EntityConfig,
-    ) -> Result<(Arc<Kind>, Arc<ProcessFn>), EncodingError>
-    where
-        P: Entity,
-    {
-        let kind = Arc::new(EntityKind::new::<P>(env, config)?);
-        self.kinds.push(Arc::clone(&kind));
-        let code = shard::code(kind, Arc::clone(&self.started));
-        Ok((Kind::new(&shard_kind(P::KIND), vec![SHARD_METHOD], ()), code))
+    /// Returns keys of the entities that have a stored state, in a fixed but arbitrary order. Pass
+    /// the last key of a page as `after` until a page is empty. A page has at most `limit` keys,
+    /// and at most 1,000. Default timeout: 5 s.
+    pub fn entity_keys<E: Entity>(
+        &self,
+        after: Option<Name>,
+        limit: usize,
+    ) -> Operation<Result<Vec<Name>, CallError>> {
+        route::operation(self, E::KIND, Name::new(E::KIND), Query::Keys(KeysQuery { after, limit }))
     }
 
-    fn has_kinds(&self) -> bool {
-        !self.kinds.is_empty()
+    /// Returns the layer of this node. A node without a store creates it on first use.
+    fn entity_store(&self) -> &EntityStore {
+        self.layer_slot()
+            .get_or_init(|| EntityStore::new(self.id().clone(), Arc::default(), false, None))
     }
 
-    pub(crate) fn entity_store(&self, node: NodeId) -> EntityStore {
-        let embedded = self.store.as_ref().and_then(|store| store.embedded());
-        EntityStore::new(node, Arc::clone(&self.store_id), self.has_kinds(), embedded)
-    }
-
-    /// Checks that the store is there, and belongs to this cluster. Of an embedded store, it checks
-    /// only the files of this node.
-    pub(crate) async fn prepare(
-        &mut self,
-        cluster: &str,
-        node: &NodeId,
-        runtime: &Arc<dyn Runtime>,
-    ) -> Result<(), StoreError> {
-        let refuse = |reason: &str| Err(StoreError::new(reason));
-        let Some(store) = &self.store else {
-            let advice = "there is none; add `.store(..)` to the builder";
-            return if self.has_kinds() { refuse(advice) } else { Ok(()) };
-        };
-        let proposed = self.propose(cluster, &**runtime);
-        if let Some(embedded) = store.embedded() {
-            return embedded.mount(node, &proposed, runtime).await;
-        }
-        tokio::select! {
-            biased;
-            admitted = self.admit(&**store, &proposed) => admitted,
-            () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
-                refuse("it does not answer; check its address and its load")
-            }
-        }
-    }
-
-    fn propose(&self, cluster: &str, runtime: &dyn Runtime) -> Manifest {
-        let shards = self.settings.shards;
-        let mut id = [0; 8];
-        runtime.fill_random(&mut id);
-        Manifest { cluster: cluster.to_owned(), shards, id: u64::from_le_bytes(id) }
-    }
-
-    /// Lets the shards of this node use the store, if it fits.
-    async fn admit(&self, store: &dyn Store, proposed: &Manifest) -> Result<(), StoreError> {
-        let found = store.prepare(proposed).await?;
-        found.admit(proposed)?;
-        if is_unfinished_copy(store, found.shards).await? {
-            return Err(StoreError::new("a copy into it has not finished; repeat that copy"));
-        }
-        self.store_id.set(found.id).ok();
-        Ok(())
-    }
-
-    /// Repeats [`admit`](Self::admit) until it succeeds. Health shows its last error meanwhile.
-    async fn admit_embedded(&self, node: &Node, store: &dyn Store) {
-        let runtime = node.runtime();
-        let proposed = self.propose(node.cluster(), &**runtime);
-        let gauges = node.entity_store().gauges();
-        let mut timeout = CHECK_TIMEOUT;
-        while let Err(failure) =
-            store_calls::limited(node, runtime.now() + timeout, self.admit(store, &proposed)).await
-        {
-            gauges.set_check_failure(Some(failure.to_string()));
-            timeout = PREPARE_TIMEOUT.min(2 * timeout);
-            runtime.sleep_until(runtime.now() + CHECK_PAUSE).await;
-        }
-        gauges.set_check_failure(None);
-    }
-
-    fn start_driver(&self, node: &Node, store: Arc<dyn Store>, trace: Option<Arc<EntityTrace>>) {
-        let mut config =
-            Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
-        config.mailbox_capacity = node.mailbox_capacity();
-        config.max_awake_bytes = self.settings.max_awake_bytes;
-        config.bounds = self.settings.bounds;
-        let driver = ShardDriver::new(node, store, &self.kinds, config, trace);
-        self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
-        node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);
-        let own = node.clone();
-        let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
-        node.runtime().spawn(Box::pin(async move {
-            let stranded = stranded::watch(&own, &**driver.store());
-            let heartbeats = (!kinds.is_empty()).then(|| heartbeats::run(&own, &driver, &kinds));
-            own.until_stopped(join3(driver.run(), stranded, OptionFuture::from(heartbeats))).await;
-            // A node that has panicked has not done this yet.
-            driver.handle(Input::Stop);
-        }));
-    }
-
-    /// Must precede the first start of a child.
-    pub(crate) fn start(self, node: &Node, trace: Option<Arc<EntityTrace>>) {
-        let Some(store) = self.store.clone() else { return };
-        node.entity_store().set_shards(self.settings.shards);
-        self.start_driver(node, Arc::clone(&store), trace);
-        let node = node.clone();
-        let embedded = node.entity_store().embedded().cloned();
-        let run_store = embedded.map(|store| store.run(Arc::new(NodePeers(node.clone()))));
-        Arc::clone(node.runtime()).spawn(Box::pin(async move {
-            let run_shards = async {
-                if node.entity_store().embedded().is_some() && self.has_kinds() {
-                    self.admit_embedded(&node, &*store).await;
-                }
-                let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
-                let store_id = *self.store_id.wait().await;
-                let checks = async {
-                    node.lifecycle().joined().await;
-                    if self.has_kinds() {
-                        placement::check_store(&node).await;
-                        trial::run(&node, &*store, &self.kinds).await;
-                    }
-                };
-                let shards = self.settings.shards;
-                join(placement::ensure_shards(&node, &kinds, shards, store_id), checks).await;
-            };
-            node.until_stopped(join(OptionFuture::from(run_store), run_shards)).await;
-        }));
+    /// Returns the date and time for entities, which one wrong wall clock does not change.
+    fn cluster_time(&self) -> WallTime {
+        self.layer().wall_time(&**self.runtime())
     }
 }
+
+#[cfg(test)]
+mod tests;

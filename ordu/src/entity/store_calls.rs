@@ -7,8 +7,8 @@ use ordu_shards::store::{Answer, Attempt, Failure, Operation};
 use ordu_shards::{Obstacle, StoreWatch};
 use tokio::select;
 
+use crate::entity::store::{Store, StoreError};
 use crate::node::Node;
-use crate::store::{Store, StoreError};
 use crate::telemetry::repeats::counted;
 use crate::util::panics::catch_future;
 

@@ -3,10 +3,13 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use ordu_core::transport::BoxFuture;
-use ordu_shards::Receiver;
 
 use crate::links::publications::Author;
 use crate::util::locks::lock;
+
+/// Identifies the target of an effect. Effects with the same receiver keep their order.
+#[derive(Clone, Copy)]
+pub(crate) struct Receiver(pub(crate) u64);
 
 /// A message to a child, or a publication.
 pub(crate) struct Effect {

@@ -1,12 +1,11 @@
 //! Passes the messages of peers to the processes of a node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use ordu_core::internal::routing::{self, Carriage, Mailboxes};
 use ordu_core::internal::{Arrival, RemoteCall};
 use ordu_core::messages::{CallInfo, EndReason, Payload};
-use ordu_core::wire::{self, WireError};
+use ordu_core::wire::WireError;
 use ordu_core::{Blob, CallFailure, Event, Name, NodeId, Scope, Time};
 
 use crate::encoding::message::Message;
@@ -17,6 +16,7 @@ use crate::instance::watchers::Watcher;
 use crate::links::credit::CREDITS;
 use crate::links::{CLOCK_NUMBER, Link, REPORT_NUMBER, STORE_NUMBER, Waiter};
 use crate::node::Node;
+use crate::node::layer::StoreRequest;
 
 /// Handles a frame of the data plane. Returns whether a mailbox that got a message is more than
 /// half full.
@@ -29,11 +29,12 @@ pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<b
     let arrival = link.handle_frame(node.identity().key(), frame)?;
     if let Arrival::Message { number: STORE_NUMBER, payload, call: Some((call, info, _)) } = arrival
     {
-        answer_for_store(node, link, call, payload, info.remaining);
+        let request = StoreRequest { link, call, payload, timeout: info.remaining };
+        node.layer().answer_store(node, request);
         return Ok(false);
     }
     if let Arrival::Message { number: CLOCK_NUMBER, call: Some((call, ..)), .. } = arrival {
-        link.reply(call, Ok(&wire::encode(&node.entity_store().clock().answer(&**node.runtime()))));
+        link.reply(call, Ok(&node.layer().answer_clock(&**node.runtime())));
         return Ok(false);
     }
     if let Arrival::Message { number: REPORT_NUMBER, call: Some((call, ..)), .. } = arrival {
@@ -57,24 +58,6 @@ pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<b
         Some(_) | None => (),
     }
     Ok(inbound.is_filling)
-}
-
-fn answer_for_store(
-    node: &Node,
-    link: Arc<Link>,
-    call: RemoteCall,
-    request: Payload,
-    time: Duration,
-) {
-    let Some(store) = node.entity_store().embedded().cloned() else {
-        return link.reply(call, Err(CallFailure::NoProcess));
-    };
-    let deadline = node.runtime().now() + time;
-    let node = node.clone();
-    Arc::clone(node.runtime()).spawn(Box::pin(async move {
-        let answer = node.scheduler().limit(deadline, store.answer(&link.node, &request));
-        link.reply(call, answer.await.as_deref().ok_or(CallFailure::Ended));
-    }));
 }
 
 /// The mailboxes of a node while it handles one frame.

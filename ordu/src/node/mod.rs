@@ -1,33 +1,27 @@
 //! The handle of a running node, and its parts.
 //!
-//! Each part owns its state, and knows nothing of the node. `Identity`, `EntityStore` and `Tails`
-//! are here, and lower modules have further parts. `dispatch` brings arriving messages to
+//! Each part owns its state, and knows nothing of the node. `Identity` and the slot of the entity
+//! [`Layer`] are here, and lower modules have further parts. `dispatch` brings arriving messages to
 //! mailboxes, and `LocalProcess` reports the start and the end of a process.
 
-pub(crate) mod awaited_reads;
-pub(crate) mod call_ids;
-pub(crate) mod clock;
 pub(crate) mod decoder;
 pub(crate) mod dispatch;
-pub(crate) mod entity_store;
 mod identity;
+pub(crate) mod layer;
 pub(crate) mod local;
 pub(crate) mod operation;
-pub(crate) mod seen_commits;
-pub(crate) mod standing;
+pub(crate) mod shard_kind;
+pub(crate) mod store_error;
 mod surveys;
-pub(crate) mod tails;
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, Once, Weak};
 use std::time::Duration;
 
 use futures_util::future::select;
-use ordu_core::placement::Fitness;
 use ordu_core::transport::Runtime;
-use ordu_core::{Address, Config, MemberStatus, MemberView, NodeId, Time, WallTime};
-use ordu_shards::CallIds;
+use ordu_core::{Address, Config, MemberView, NodeId, Time};
 use ordu_transport_tcp::{Tcp, TokioNet};
 
 use crate::engine::Engine;
@@ -40,10 +34,9 @@ use crate::instance::processes::Processes;
 use crate::links::Links;
 use crate::links::open_calls::OpenCalls;
 use crate::links::publications::Publications;
-use crate::node::entity_store::{EntityStore, SHARD_SUFFIX};
 use crate::node::identity::Identity;
+use crate::node::layer::{Layer, LayerSlot};
 use crate::node::surveys::Surveys;
-use crate::node::tails::Tails;
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::events::Events;
 use crate::telemetry::observer::{Activity, Fact, Observer, Watch};
@@ -82,11 +75,12 @@ struct NodeParts {
     processes: Processes,
     links: Links,
     open_calls: Arc<OpenCalls>,
-    call_ids: Mutex<CallIds>,
-    tails: Tails,
     publications: Mutex<Publications>,
     reporter: Reporter,
     surveys: Surveys,
+    layer: LayerSlot,
+    /// Guards the start of the task that retires shards.
+    retirement: Once,
     setup: NodeSetup,
 }
 
@@ -94,7 +88,6 @@ pub(crate) struct NodeSetup {
     pub(crate) cluster: String,
     pub(crate) address: Mutex<Address>,
     pub(crate) domains: Domains,
-    pub(crate) entity_store: EntityStore,
     /// The default transport, if the node runs it.
     pub(crate) tcp: Weak<Tcp<TokioNet>>,
     pub(crate) mailbox_capacity: usize,
@@ -194,11 +187,11 @@ impl Node {
             processes: Processes::default(),
             links,
             open_calls: Arc::default(),
-            call_ids: Mutex::default(),
-            tails: Tails::default(),
             publications: Mutex::default(),
             reporter: Reporter::new(config, setup.repeats.clone()),
             surveys: Surveys::default(),
+            layer: LayerSlot::default(),
+            retirement: Once::new(),
             setup,
         };
         Self { parts: Arc::new(parts) }
@@ -210,10 +203,6 @@ impl Node {
 
     pub(crate) fn surveys(&self) -> &Surveys {
         &self.parts.surveys
-    }
-
-    pub(crate) fn tails(&self) -> &Tails {
-        &self.parts.tails
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -255,10 +244,6 @@ impl Node {
         &self.parts.open_calls
     }
 
-    pub(crate) fn call_ids(&self) -> &Mutex<CallIds> {
-        &self.parts.call_ids
-    }
-
     pub(crate) fn publications(&self) -> &Mutex<Publications> {
         &self.parts.publications
     }
@@ -277,13 +262,16 @@ impl Node {
         &self.parts.setup.domains
     }
 
-    /// Returns the date and time for entities, which one wrong wall clock does not change.
-    pub(crate) fn cluster_time(&self) -> WallTime {
-        self.entity_store().clock().now(&**self.runtime()).wall()
+    pub(crate) fn layer(&self) -> &dyn Layer {
+        self.parts.layer.get()
     }
 
-    pub(crate) fn entity_store(&self) -> &EntityStore {
-        &self.parts.setup.entity_store
+    pub(crate) fn layer_slot(&self) -> &LayerSlot {
+        &self.parts.layer
+    }
+
+    pub(crate) fn retirement(&self) -> &Once {
+        &self.parts.retirement
     }
 
     pub(crate) fn tcp(&self) -> Option<Arc<Tcp<TokioNet>>> {
@@ -325,16 +313,16 @@ impl Node {
     /// Returns the queues of all processes and entities. Takes time in proportion to the processes.
     pub(crate) fn queues(&self) -> Queues {
         let now = self.runtime().now();
-        let mut queues = self.entity_store().queues(now);
+        let mut queues = self.layer().queues(now);
         self.processes().add_queues(now, &mut queues);
         queues
     }
 
-    /// Waits until all attempts of jobs have reported their ends, or until `deadline`.
-    pub(crate) async fn wait_for_jobs(&self, deadline: Time) {
+    /// Waits until the layer is no longer [busy](Layer::is_busy), or until `deadline`.
+    pub(crate) async fn wait_for_idle_layer(&self, deadline: Time) {
         const CHECK_PERIOD: Duration = Duration::from_millis(20);
         let runtime = self.runtime();
-        while self.entity_store().has_jobs() && runtime.now() < deadline {
+        while self.layer().is_busy() && runtime.now() < deadline {
             runtime.sleep_until(runtime.now() + CHECK_PERIOD).await;
         }
     }
@@ -361,31 +349,9 @@ impl Node {
     pub(crate) fn readiness_delay(&self) -> Option<String> {
         let now = self.runtime().now();
         let abstains = self.lifecycle().abstains(now);
-        let store = self.entity_store();
-        let entities = store.delay(now).or_else(|| store.decoding_doubt());
-        let problem = || self.lack_of_owners().or(abstains.then_some(Problem::Abstaining));
-        entities.or_else(|| Some(problem()?.to_string()))
-    }
-
-    /// Returns the problem of a node that only calls entities, if no member can serve them.
-    pub(crate) fn lack_of_owners(&self) -> Option<Problem> {
-        if !self.entity_store().only_calls() {
-            return None;
-        }
-        let mut has_owners = false;
-        for member in self.view().read().members.values() {
-            for kind in member.kinds.iter().filter(|kind| kind.ends_with(SHARD_SUFFIX)) {
-                let is_unfit = member.fitness_for(kind) == Some(Fitness::Unfit);
-                // Members that do not hear this node fall silent only after their own timeout.
-                let is_silent = matches!(member.status, MemberStatus::Suspect | MemberStatus::Down);
-                if !is_silent && !is_unfit {
-                    return None;
-                }
-                has_owners = true;
-            }
-        }
-        let reason = "each member with entities is silent or unfit; see their health";
-        has_owners.then(|| Problem::StoreUnavailable { reason: reason.into() })
+        self.layer()
+            .readiness_delay(self)
+            .or_else(|| abstains.then(|| Problem::Abstaining.to_string()))
     }
 }
 

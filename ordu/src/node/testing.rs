@@ -20,7 +20,6 @@ use crate::instance::Instance;
 use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::links::sessions::Sessions;
-use crate::node::entity_store::EntityStore;
 use crate::node::{Node, NodeSetup};
 use crate::telemetry::callbacks::CallbackPanics;
 use crate::telemetry::repeats::Repeats;
@@ -164,7 +163,6 @@ pub(crate) fn test_node() -> (Node, Arc<TestTransport>) {
         cluster: String::new(),
         address: config.address.clone().into(),
         domains: Domains::default(),
-        entity_store: EntityStore::new(config.id.clone(), Arc::default(), false, None),
         tcp: Weak::new(),
         mailbox_capacity: 8,
         always_encodes: false,

@@ -21,8 +21,8 @@ use crate::encoding::unknown::footprint::Footprint;
 use crate::encoding::{Data, EncodingError};
 use crate::instance::current::{current_call, current_trace};
 use crate::node::Node;
-use crate::node::clock::NodeClock;
 use crate::node::decoder::decode_on;
+use crate::node::layer::LayerSlot;
 use crate::node::local::LocalProcess;
 use crate::process::Process;
 use crate::process::handle::Handle;
@@ -312,15 +312,15 @@ impl<P> fmt::Debug for Context<P> {
 /// The clock of a process: real, or virtual in a simulation.
 #[derive(Clone)]
 pub struct Clock {
-    cluster: Arc<NodeClock>,
+    layer: LayerSlot,
     runtime: Arc<dyn Runtime>,
     observer: Option<Arc<dyn Observer>>,
 }
 
 impl Clock {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(crate) fn new(node: &Node) -> Self {
         Self {
-            cluster: Arc::clone(node.entity_store().clock()),
+            layer: node.layer_slot().clone(),
             runtime: Arc::clone(node.runtime()),
             observer: node.observer().cloned(),
         }
@@ -337,7 +337,7 @@ impl Clock {
     }
 
     fn cluster_time(&self) -> WallTime {
-        self.cluster.now(&*self.runtime).wall()
+        self.layer.get().wall_time(&*self.runtime)
     }
 
     fn observed(&self) -> Option<Reading> {

@@ -49,7 +49,7 @@ impl<P: Process> Handle<P> {
 }
 
 /// A method that has its arguments.
-type MethodFuture<'a> = BoxFuture<'a, Later<Box<dyn AnyData>>>;
+pub(crate) type MethodFuture<'a> = BoxFuture<'a, Later<Box<dyn AnyData>>>;
 
 type Begin<P> = for<'a> fn(
     Value,

@@ -1,10 +1,9 @@
-//! The types that users write: [`Process`], `Entity`, and the [`Actor`] that both build on.
+//! The types that users write: [`Process`], and the [`Actor`] that it shares with entities.
 //!
 //! This module also runs the code of processes, with a supervisor or without. The settings of a
 //! child are in `supervisor/start.rs`.
 
 pub(crate) mod context;
-pub(crate) mod entity;
 mod gaps;
 pub(crate) mod handle;
 pub(crate) mod method;

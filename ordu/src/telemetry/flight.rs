@@ -15,7 +15,7 @@ use ordu_core::transport::Runtime;
 use ordu_core::{Config, Input, NodeId, Time};
 use tokio::sync::oneshot;
 
-use crate::telemetry::entity_trace::EntityTrace;
+use crate::telemetry::FlightNotes;
 use crate::util::blocking::run_blocking;
 
 /// A flight recorder: keeps the latest inputs of the node's state machine in memory, and dumps them
@@ -82,7 +82,7 @@ impl FlightRecorder {
 
 pub(crate) struct Flight {
     recorder: Recorder,
-    entity_trace: Arc<EntityTrace>,
+    notes: FlightNotes,
     files: Arc<DumpFiles>,
     runtime: Arc<dyn Runtime>,
     last_conflict_dump: Option<Time>,
@@ -101,11 +101,11 @@ impl Flight {
         let FlightRecorder { directory, settings, max_files } = described;
         let recorder = Recorder::new(config.clone(), seed, created_at, settings);
         let files = Arc::new(DumpFiles { directory, stem: stem_of(&config.id), max_files });
-        Self { recorder, entity_trace: Arc::default(), files, runtime, last_conflict_dump: None }
+        Self { recorder, notes: Box::new(Vec::new), files, runtime, last_conflict_dump: None }
     }
 
-    pub(crate) fn entity_trace(&self) -> Arc<EntityTrace> {
-        Arc::clone(&self.entity_trace)
+    pub(crate) fn set_notes(&mut self, notes: FlightNotes) {
+        self.notes = notes;
     }
 
     fn take_dump(
@@ -114,8 +114,7 @@ impl Flight {
         machine: Option<&ordu_core::Node>,
     ) -> Result<Dump, DumpError> {
         let mut dump = self.recorder.dump(reason, machine)?;
-        dump.notes =
-            self.entity_trace.events().iter().map(|event| (event.at, event.to_string())).collect();
+        dump.notes = (self.notes)();
         Ok(dump)
     }
 

@@ -7,17 +7,13 @@
 pub(crate) mod callbacks;
 pub(crate) mod counters;
 pub(crate) mod drops;
-pub(crate) mod entity_gauges;
-pub(crate) mod entity_trace;
+pub(crate) mod entity_reports;
 pub(crate) mod events;
-pub(crate) mod failed_message;
 #[cfg(feature = "flight")]
 pub(crate) mod flight;
-#[cfg(not(feature = "flight"))]
-#[path = "no_flight.rs"]
-pub(crate) mod flight;
-pub(crate) mod kind_meter;
 pub(crate) mod log;
+#[cfg(not(feature = "flight"))]
+pub(crate) mod no_flight;
 pub(crate) mod observer;
 pub(crate) mod problem;
 pub(crate) mod queues;
@@ -25,3 +21,9 @@ pub(crate) mod repeats;
 pub(crate) mod reporter;
 pub(crate) mod spans;
 pub(crate) mod symptoms;
+
+#[cfg(not(feature = "flight"))]
+pub(crate) use self::no_flight as flight;
+
+/// Returns the lines that a flight dump lists beside the inputs, each with its time.
+pub(crate) type FlightNotes = Box<dyn Fn() -> Vec<(ordu_core::Time, String)> + Send + Sync>;

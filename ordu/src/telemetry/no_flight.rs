@@ -1,16 +1,14 @@
 //! Replaces the flight recorder if the feature `flight` is off.
 
-use std::sync::Arc;
-
 use ordu_core::{Input, Node, Time};
 
-use crate::telemetry::entity_trace::EntityTrace;
+use crate::telemetry::FlightNotes;
 
 /// A flight recorder. The type has no values, because no node has a recorder.
 pub(crate) enum Flight {}
 
 impl Flight {
-    pub(crate) fn entity_trace(&self) -> Arc<EntityTrace> {
+    pub(crate) fn set_notes(&mut self, _: FlightNotes) {
         match *self {}
     }
 

@@ -6,9 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use ordu_core::{Blob, CallError, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
-use ordu_shards::{JobId, JobReport};
-
-use crate::store::Shard;
 
 /// Learns what the code of users does on one node.
 ///
@@ -85,8 +82,8 @@ pub enum Activity {
     Attempt {
         /// The kind and the key of its entity.
         entity: (String, Name),
-        /// The same in each attempt.
-        job: JobId,
+        /// The id of the job, which is the same in each attempt.
+        job: String,
         /// Counts the attempts, from 1.
         number: u32,
         /// The encoded function with its arguments.
@@ -142,12 +139,8 @@ pub enum Fact {
     Staged {
         /// The encoded state; `None` if the entity has none after the turn.
         state: Option<Blob>,
-        /// The shard of the entity.
-        shard: Shard,
-        /// The epoch in which this node has opened the shard.
-        epoch: u64,
-        /// The number of the commit within the epoch.
-        sequence: u64,
+        /// The commit that carries the turn.
+        commit: StagedCommit,
     },
     /// A turn has run for the timer with this name.
     Fired(String),
@@ -155,8 +148,8 @@ pub enum Fact {
     Ordered(String),
     /// A turn has no effect, for this reason.
     Discarded(String),
-    /// The code of an attempt has returned.
-    Returned(JobReport),
+    /// The code of an attempt has returned this encoded result, or has failed for this reason.
+    Returned(Result<Blob, String>),
     /// A call goes to an entity as this request.
     Request(Cause),
     /// An entity has replied this.
@@ -167,6 +160,16 @@ pub enum Fact {
     Undecodable(String),
     /// The activity is over, or was dropped.
     Ended,
+}
+
+/// Identifies a commit, so that a simulation can ask its store whether the commit took effect.
+#[derive(Clone, Debug)]
+pub struct StagedCommit {
+    pub(crate) kind: String,
+    pub(crate) shard_number: u32,
+    pub(crate) shard_count: u32,
+    pub(crate) epoch: u64,
+    pub(crate) sequence: u64,
 }
 
 /// An activity until its drop. Without an observer, it does nothing.

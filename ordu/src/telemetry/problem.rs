@@ -5,7 +5,7 @@ use std::fmt;
 use ordu_core::{Address, BootstrapProgress, ChildId, Delay, ExitReason, NodeId};
 use serde::Serialize;
 
-use crate::telemetry::failed_message::FailedMessage;
+use crate::telemetry::entity_reports::FailedMessage;
 use crate::telemetry::queues::QueueView;
 
 /// Something that needs the attention of an operator, from [`Node::health`](crate::Node::health).

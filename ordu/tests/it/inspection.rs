@@ -67,12 +67,12 @@ async fn every_supervisor_with_children_can_be_addressed() {
     assert_eq!(b.admin().registries(), ["default", "tills"]);
 
     pass(2).await;
-    let version = b.admin().view_version();
+    let version = ordu::internal::view_version(&b.admin());
     pass(5).await;
-    assert_eq!(b.admin().view_version(), version, "heartbeats change nothing");
+    assert_eq!(ordu::internal::view_version(&b.admin()), version, "heartbeats change nothing");
     a.supervisor("toys").start::<Puppet>(()).await.unwrap();
     b.wait_converged().await.unwrap();
-    assert!(version < b.admin().view_version());
+    assert!(version < ordu::internal::view_version(&b.admin()));
 
     assert_eq!(a.admin().supervisors(), [eventual("default"), eventual("toys")]);
     let (hash, _) = b.admin().supervisors().remove(0);

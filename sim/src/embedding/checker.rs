@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu_conformance::history::{EXCLUSIVE, Fact, Message, Run, State, key};
+use ordu_conformance::internal::{EXCLUSIVE, Fact, Message, Run, State, key};
 use ordu_core::{Event, Incarnation, MemberId, NodeId, ProcessId};
 
 use crate::base::host::Host;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fmt, mem};
 
 use madsim::time::TimeHandle;
-use ordu_conformance::history::{EXCLUSIVE, Fact, History, Message, key, spec, target};
+use ordu_conformance::internal::{EXCLUSIVE, Fact, History, Message, key, spec, target, test_app};
 use ordu_conformance::{RunningNode as _, TestApp};
 use ordu_core::driver::{Request, Response};
 use ordu_core::internal::Random;
@@ -196,7 +196,7 @@ impl EmbeddedRun<'_> {
         config.kinds = vec![TestApp::KIND.into()];
         config.voters = Some(Voters::new(self.plan.hosts().map(Host::id)));
         config.modes = [(Scope::named(EXCLUSIVE), Mode::Exclusive)].into();
-        let app = TestApp::new(host.id(), self.history.clone(), madsim::time::advance);
+        let app = test_app(host.id(), self.history.clone(), madsim::time::advance);
         self.nodes.insert(host, self.machines.boot(host, config, app));
     }
 

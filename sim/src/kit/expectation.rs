@@ -1,6 +1,6 @@
 //! What each run of a simulation must meet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,11 +102,14 @@ impl Expectation {
 
     /// Returns the check that must come to pass after the repair, with its time limit.
     pub(super) fn goal(&self) -> Option<(MomentCheck, Duration)> {
-        let excepted = self.excepted.clone();
         match self.sort.clone() {
             Sort::Eventually(holds, limit) => Some((Box::new(move |moment| holds(moment)), limit)),
-            Sort::MessagesArrive(limit) => Some((no_failed_message(excepted), limit)),
-            Sort::JobsEnd(limit) => Some((no_old_job(limit, excepted), limit)),
+            #[cfg(feature = "entities")]
+            Sort::MessagesArrive(limit) => Some((no_failed_message(self.excepted.clone()), limit)),
+            #[cfg(feature = "entities")]
+            Sort::JobsEnd(limit) => Some((no_old_job(limit, self.excepted.clone()), limit)),
+            #[cfg(not(feature = "entities"))]
+            Sort::MessagesArrive(_) | Sort::JobsEnd(_) => None,
             Sort::Always(_)
             | Sort::AtMostOne
             | Sort::OnePerSide(_)
@@ -170,6 +173,7 @@ pub fn messages_arrive() -> Expectation {
     Expectation::new("messages_arrive()", Sort::MessagesArrive(EVENTUALLY_WITHIN))
 }
 
+#[cfg(feature = "entities")]
 fn no_failed_message(excepted: Vec<&'static str>) -> MomentCheck {
     Box::new(move |moment| {
         let nodes = moment.nodes();
@@ -186,11 +190,12 @@ pub fn jobs_end() -> Expectation {
     Expectation::new("jobs_end()", Sort::JobsEnd(JOBS_END_WITHIN))
 }
 
+#[cfg(feature = "entities")]
 fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
     let mut half_time = None;
-    let mut old = BTreeSet::new();
+    let mut old = std::collections::BTreeSet::new();
     Box::new(move |moment| {
-        let mut jobs = moment.jobs();
+        let mut jobs = moment.store.jobs();
         jobs.retain(|(entity, _)| !excepted.contains(&&*entity.kind));
         if moment.now() <= *half_time.get_or_insert(moment.now() + limit / 2) {
             old.extend(jobs.iter().map(|(_, job)| job.id));

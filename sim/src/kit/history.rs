@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu::simulation::{Cause, Reading, Work, digest, fields_of, parts_of};
-use ordu::store::Shard;
+use ordu::internal::{Cause, Reading, StagedCommit, Work, digest, fields_of, parts_of};
 use ordu_core::{Blob, CallError, ChildId, Name, ProcessId, Scope, Time};
-use ordu_shards::{JobId, JobReport};
 use rmpv::Value;
 use rmpv::decode::read_value;
 
@@ -66,7 +64,7 @@ pub(super) struct TurnRecord {
     /// Why it has no effect.
     pub(super) discarded: Option<String>,
     /// The state that the turn has added to a commit, with its shard, epoch and sequence.
-    pub(super) staged: Option<(Option<Blob>, Shard, u64, u64)>,
+    pub(super) staged: Option<(Option<Blob>, StagedCommit)>,
     /// Only the end of a run sets it.
     pub(super) has_committed: bool,
 }
@@ -76,10 +74,10 @@ pub(super) struct AttemptRecord {
     pub(super) began: Tick,
     pub(super) host: Host,
     pub(super) entity: EntityId,
-    pub(super) job: JobId,
+    pub(super) job: String,
     pub(super) number: u32,
     pub(super) message: Blob,
-    pub(super) report: Option<JobReport>,
+    pub(super) report: Option<Result<Blob, String>>,
     pub(super) ended: Option<Tick>,
 }
 

@@ -1,7 +1,7 @@
 //! Simulations of your own processes under faults, in an ordinary `#[test]`.
 //!
 //! A [`Simulation`] runs the code that ships, on complete nodes and on virtual time. It needs the
-//! feature `madsim` and the flag `--cfg madsim`.
+//! feature `madsim` and the flag `--cfg madsim`. Entities also need the feature `entities`.
 //!
 //! ```
 //! use std::time::Duration;
@@ -42,15 +42,20 @@
 mod client;
 mod counterexample;
 mod diagram;
+#[cfg(feature = "entities")]
+mod entities;
 mod expectation;
 mod fake;
 mod history;
 mod moment;
+#[cfg(not(feature = "entities"))]
+mod no_store;
 mod oracle;
 mod random_fault;
 mod release;
 mod runner;
 mod simulation;
+#[cfg(feature = "entities")]
 mod store;
 mod story;
 mod summary;
@@ -66,6 +71,8 @@ pub use crate::kit::expectation::{
 };
 pub use crate::kit::fake::{Fake, FakeError, Service};
 pub use crate::kit::moment::Moment;
+#[cfg(not(feature = "entities"))]
+use crate::kit::no_store as store;
 pub use crate::kit::random_fault::RandomFault;
 pub use crate::kit::simulation::Simulation;
 pub use crate::kit::summary::Summary;

@@ -2,21 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::iter::Sum;
 use std::sync::Arc;
 
-use futures_util::FutureExt;
+use ordu::internal::unpack_state;
 use ordu::manual::Actor;
-use ordu::simulation::SandboxRows;
-use ordu::store::{MemoryStore, Row, RowId, Store};
-use ordu::{Entity, Node, Process};
+use ordu::{Node, Process};
 use ordu_core::{ChildId, Scope, Time};
-use ordu_shards::{EntityName, EntityRecord, JobView};
 
 use crate::base::host::Host;
 use crate::kit::client::SharedValues;
 use crate::kit::fake::{Gateway, Service};
 use crate::kit::history::ChildRecord;
+use crate::kit::store::Committed;
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::Status;
 use crate::shell::Cluster;
@@ -30,7 +27,7 @@ pub struct Moment<'a> {
     /// The machines that are cut off for good.
     pub(super) isolated: &'a [Host],
     pub(super) witness: &'a Witness,
-    pub(super) store: &'a MemoryStore,
+    pub(super) store: &'a Committed,
     pub(super) values: &'a SharedValues,
     /// The node to which the handles in a decoded state belong.
     pub(super) reader: &'a Node,
@@ -47,21 +44,6 @@ impl Moment<'_> {
     pub fn nodes(&self) -> BTreeMap<Host, Node> {
         let hosts = self.cluster.up().into_iter().filter(|host| !self.isolated.contains(host));
         hosts.filter_map(|host| Some((host, self.cluster.started(host)?))).collect()
-    }
-
-    /// Returns the committed state of each entity of the kind `P`, by key. Its maps and logs have
-    /// all their entries in memory, so the futures of their reads are ready at once.
-    pub fn entities<P: Entity>(&self) -> BTreeMap<String, P> {
-        let entities = SandboxRows::of_kind(self.store, P::KIND).into_iter();
-        let entities = entities.map(|(key, (state, rows))| {
-            (String::from_utf8_lossy(key.bytes()).into_owned(), self.decode_with(&state, &rows))
-        });
-        entities.collect()
-    }
-
-    /// Returns the sum of `value` over all [entities](Self::entities) of the kind `P`.
-    pub fn sum<P: Entity, N: Sum>(&self, value: impl FnMut(&P) -> N) -> N {
-        self.entities().values().map(value).sum()
     }
 
     /// Returns a copy of the state of the [fake](crate::kit::Testbed::fake) `T`.
@@ -112,25 +94,7 @@ impl Moment<'_> {
 
     /// Returns whether a message waits, a job has no outcome, or a request travels to a fake.
     pub(super) fn has_open_work(&self) -> bool {
-        // Beside the records with timers, only the rows of messages and jobs have a due time.
-        self.values.get::<Gateway>().is_busy()
-            || self.rows().iter().any(|(id, row)| row.due.is_some() && !id.is_record())
-    }
-
-    /// Returns the jobs that have no outcome.
-    pub(super) fn jobs(&self) -> Vec<(EntityName, JobView)> {
-        let mut jobs = Vec::new();
-        for (id, row) in self.rows().into_iter().filter(|(id, _)| id.is_record()) {
-            let Ok(record) = EntityRecord::decode(&row.bytes) else { continue };
-            let entity = EntityName { kind: id.kind, key: id.key };
-            jobs.extend(record.open_jobs().into_iter().map(|job| (entity.clone(), job)));
-        }
-        jobs
-    }
-
-    fn rows(&self) -> Vec<(RowId, Row)> {
-        let rows = self.store.export(None, usize::MAX).now_or_never().and_then(Result::ok);
-        rows.expect("a store without faults answers at once")
+        self.values.get::<Gateway>().is_busy() || self.store.has_open_work()
     }
 
     fn live<T>(&self, select: impl FnMut(&ChildRecord) -> Option<T>) -> Vec<T> {
@@ -142,11 +106,7 @@ impl Moment<'_> {
     }
 
     fn decode<P: Actor>(&self, state: &[u8]) -> P {
-        self.decode_with(state, &SandboxRows::default())
-    }
-
-    fn decode_with<P: Actor>(&self, state: &[u8], rows: &SandboxRows) -> P {
-        rows.unpack(self.reader, state).unwrap_or_else(|error| panic!("cannot decode {error}"))
+        unpack_state(self.reader, state).unwrap_or_else(|error| panic!("cannot decode {error}"))
     }
 }
 

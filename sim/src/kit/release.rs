@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ordu::simulation::{Sandbox, entity_sandbox, process_sandbox};
-use ordu::{Entity, EntityConfig, Name, Node, NodeBuilder, Process, ProcessId};
+use ordu::internal::{Sandbox, process_sandbox};
+use ordu::{Name, Node, NodeBuilder, Process, ProcessId};
 
 use crate::kit::client::Testbed;
 
 #[derive(Clone, Default)]
 pub(super) struct Release {
-    kinds: BTreeMap<&'static str, Arc<dyn KindCode>>,
+    pub(super) kinds: BTreeMap<&'static str, Arc<dyn KindCode>>,
     settings: Vec<Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>>,
     pub(super) has_entities: bool,
 }
@@ -22,7 +22,7 @@ pub(super) trait KindCode: Send + Sync {
     fn sandbox(&self, place: (&Node, &ProcessId), name: Name, on: &Testbed) -> Box<dyn Sandbox>;
 }
 
-type MakeEnv<Env> = Box<dyn Fn(&Testbed) -> Env + Send + Sync>;
+pub(super) type MakeEnv<Env> = Box<dyn Fn(&Testbed) -> Env + Send + Sync>;
 
 struct ProcessKind<P: Process> {
     env: MakeEnv<P::Env>,
@@ -38,29 +38,9 @@ impl<P: Process> KindCode for ProcessKind<P> {
     }
 }
 
-struct EntityKind<E: Entity> {
-    env: MakeEnv<E::Env>,
-    config: EntityConfig,
-}
-
-impl<E: Entity> KindCode for EntityKind<E> {
-    fn install(&self, builder: NodeBuilder, testbed: &Testbed) -> NodeBuilder {
-        builder.entity_with::<E>((self.env)(testbed), self.config)
-    }
-
-    fn sandbox(&self, place: (&Node, &ProcessId), name: Name, on: &Testbed) -> Box<dyn Sandbox> {
-        entity_sandbox::<E>(place.0, name, (self.env)(on))
-    }
-}
-
 impl Release {
     pub(super) fn add_process<P: Process>(&mut self, env: MakeEnv<P::Env>) {
         self.kinds.insert(P::KIND, Arc::new(ProcessKind::<P> { env }));
-    }
-
-    pub(super) fn add_entity<E: Entity>(&mut self, env: MakeEnv<E::Env>, config: EntityConfig) {
-        self.kinds.insert(E::KIND, Arc::new(EntityKind::<E> { env, config }));
-        self.has_entities = true;
     }
 
     pub(super) fn add_setting(

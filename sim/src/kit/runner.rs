@@ -7,12 +7,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use ordu::simulation::idle_node;
-use ordu::store::MemoryStore;
+use ordu::internal::{idle_node, with_observer};
 use ordu::{Node, NodeBuilder};
 use ordu_core::Time;
 use ordu_core::internal::Random;
-use ordu_shards::internal::Bounds;
 
 use crate::base::host::{Host, N1};
 use crate::base::locks::locked;
@@ -26,13 +24,13 @@ use crate::kit::history::History;
 use crate::kit::moment::Moment;
 use crate::kit::oracle::Case;
 use crate::kit::release::Release;
-use crate::kit::store::{Connect, MakeStore, RunStore};
+use crate::kit::store::{Committed, MakeStore, RunStore, with_tiny_shard_bounds};
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
 use crate::plan::shrink::FailedRun;
 use crate::plan::{ClientRequest, Fault, Impatience, Plan, ServiceCondition, zone_label};
 use crate::shell::simulation::simulate_quietly;
-use crate::shell::{Cluster, Log, Medium, MemoryStorage};
+use crate::shell::{Cluster, Log, Medium};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const GOAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,8 +40,6 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a repaired cluster must stay as expected.
 const STABLE_FOR: Duration = Duration::from_secs(10);
-/// A few shards on each node keep a run short.
-const SHARDS: u32 = 6;
 
 pub(super) type ClientCode<C = Client> =
     Arc<dyn Fn(C) -> LocalBoxFuture<'static, Result<(), Box<dyn Error>>> + Send + Sync>;
@@ -85,8 +81,7 @@ impl Trial {
 #[derive(Clone, Default)]
 struct Fixtures {
     witness: Witness,
-    /// The committed rows: the store in memory itself, or the mirror of another store.
-    store: MemoryStore,
+    store: Committed,
     values: SharedValues,
     conditions: Arc<Mutex<Conditions>>,
 }
@@ -104,15 +99,10 @@ struct Conditions {
 impl Program {
     pub(super) fn run(&self, plan: &Plan, witness: &Witness) -> Trial {
         let log = Log::default();
-        let memory = MemoryStorage::default();
-        let fixtures =
-            Fixtures { witness: witness.clone(), store: memory.content(), ..Fixtures::default() };
+        let fixtures = Fixtures { witness: witness.clone(), ..Fixtures::default() };
         fixtures.values.get::<Gateway>().connect(witness);
         let ended = simulate_quietly(plan.seed, &log, async || {
-            let store = match &self.make_store {
-                Some(make_store) => make_store(fixtures.store.clone()),
-                None => RunStore::in_memory(memory.clone()),
-            };
+            let store = fixtures.store.open(self.make_store.as_ref());
             let mut run = KitRun::new(self, plan, &log, &fixtures, store);
             let ended = run.execute(plan).await;
             (ended, witness.finish(&fixtures.store))
@@ -134,7 +124,7 @@ impl Program {
         Trial {
             violation: verdict.and_then(|()| self.judge(case)).err(),
             history,
-            has_store_failed: memory.has_failed(),
+            has_store_failed: fixtures.store.has_failed(),
             unjudged_merges: unjudged_merges.into_inner(),
             unjudged_entities: unjudged_entities.into_inner(),
             log,
@@ -180,7 +170,7 @@ impl<'a> KitRun<'a> {
         fixtures: &'a Fixtures,
         store: RunStore,
     ) -> Self {
-        let RunStore { storage, connect } = store;
+        let storage = store.storage();
         let shared = fixtures.clone();
         let releases = program.releases.clone();
         let tuning = program.has_stress.then_some(plan.setup.tuning);
@@ -193,7 +183,7 @@ impl<'a> KitRun<'a> {
             if let Some(seed) = tiny_bounds {
                 builder = with_tiny_bounds(builder, seed);
             }
-            shared.install(&releases, &connect, host, builder)
+            shared.install(&releases, &store, host, builder)
         };
         let tick = Some(program.tokio_tick);
         let mut cluster = Cluster::boot_with_tokio(
@@ -201,7 +191,7 @@ impl<'a> KitRun<'a> {
             program.medium,
             plan.setup.hosts,
             tick,
-            Some(storage),
+            storage,
             describe,
         );
         cluster.inject(&Fault::SetNetwork(Network::lan()));
@@ -429,7 +419,7 @@ async fn with_impatience(
 /// because a start hook may wait for another child to start.
 fn with_tiny_bounds(builder: NodeBuilder, seed: u64) -> NodeBuilder {
     let mut random = Random::new(seed);
-    builder.shard_bounds(Bounds::tiny(random.draw())).configure(|config| {
+    with_tiny_shard_bounds(builder, random.draw()).configure(|config| {
         let tuning = &mut config.tuning;
         for bound in
             [&mut tuning.delta_entries_max, &mut tuning.heartbeat_rows, &mut tuning.batch_max]
@@ -526,7 +516,7 @@ impl Fixtures {
     fn install(
         &self,
         releases: &[Release],
-        connect: &Connect,
+        store: &RunStore,
         host: Host,
         mut builder: NodeBuilder,
     ) -> NodeBuilder {
@@ -536,8 +526,11 @@ impl Fixtures {
         let release = &releases[number - 1];
         let observer = self.witness.of_node(host, number);
         if release.has_entities {
-            builder = connect(host, builder).shards(SHARDS);
+            builder = store.install(host, builder);
         }
-        release.install(builder.observer(Some(observer)), &Testbed::new(host, self.values.clone()))
+        release.install(
+            with_observer(builder, Some(observer)),
+            &Testbed::new(host, self.values.clone()),
+        )
     }
 }

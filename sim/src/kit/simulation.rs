@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{Entity, EntityConfig, NodeBuilder, Process};
+use ordu::{NodeBuilder, Process};
 use ordu_core::Time;
 use ordu_core::internal::{Random, Sort as _};
 
@@ -24,14 +24,13 @@ use crate::kit::history::History;
 use crate::kit::random_fault::{self, RandomFault};
 use crate::kit::release::Release;
 use crate::kit::runner::{ClientCode, Program, Trial};
-use crate::kit::store::RunStore;
 use crate::kit::story;
 use crate::kit::summary::Summary;
 use crate::kit::witness::Witness;
 use crate::plan::shrink::{FailedRun, shrink_with};
 use crate::plan::{Action, ClientRequest, Fault, Plan, Step, stress};
+use crate::shell::Medium;
 use crate::shell::simulation::first_difference;
-use crate::shell::{Medium, Storage};
 
 const SHRINK_RUNS: usize = 300;
 /// The number of seeds that run twice under stress.
@@ -49,7 +48,7 @@ const RUNS_MAX: u64 = 10_000;
 /// The closures run on other threads. They must depend only on their arguments.
 #[must_use = "nothing runs before `run` or `check`"]
 pub struct Simulation {
-    program: Program,
+    pub(super) program: Program,
     machines: u16,
     seeds: u64,
     duration: Duration,
@@ -93,25 +92,6 @@ impl Simulation {
             may_roll_back: true,
             shrinks: true,
         }
-    }
-
-    /// Adds a kind of entity, like [`NodeBuilder::entity`]. `env` creates the environment, at each
-    /// start of a node.
-    pub fn entity<E: Entity>(
-        self,
-        env: impl Fn(&Testbed) -> E::Env + Send + Sync + 'static,
-    ) -> Self {
-        self.entity_with::<E>(env, EntityConfig::new())
-    }
-
-    /// Like [`entity`](Self::entity), with other settings than the default ones.
-    pub fn entity_with<E: Entity>(
-        mut self,
-        env: impl Fn(&Testbed) -> E::Env + Send + Sync + 'static,
-        config: EntityConfig,
-    ) -> Self {
-        self.release().add_entity::<E>(Box::new(env), config);
-        self
     }
 
     /// Adds a kind of child, like [`NodeBuilder::kind`]. Clients start its children. `env` creates
@@ -173,17 +153,6 @@ impl Simulation {
         check: impl AsyncFn(Vec<Client>) -> Result<(), Box<dyn Error>> + Send + Sync + 'static,
     ) -> Self {
         self.program.final_check = Some(boxed(check));
-        self
-    }
-
-    /// Keeps the entities in another store than the one in memory, for example in the Raft store on
-    /// simulated disks. `create` returns an empty [`Storage`] for each run.
-    ///
-    /// All expectations still apply. A [`Moment`](crate::kit::Moment) then shows the commits that
-    /// the store has confirmed, so a commit whose answer was lost appears a little later.
-    pub fn store<S: Storage>(mut self, create: impl Fn() -> S + Send + Sync + 'static) -> Self {
-        self.program.make_store =
-            Some(Arc::new(move |mirror| RunStore::mirrored(create(), mirror)));
         self
     }
 
@@ -356,7 +325,7 @@ impl Simulation {
         Ok(summary)
     }
 
-    fn release(&mut self) -> &mut Release {
+    pub(super) fn release(&mut self) -> &mut Release {
         self.program.releases.last_mut().expect("a simulation has a first release")
     }
 

@@ -17,30 +17,96 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use ordu::NodeBuilder;
+use ordu::internal::{StagedCommit, has_committed, with_shard_bounds};
 use ordu::store::{
     Commit, CommitId, DueQuery, DueRow, Embedded, Heartbeat, Key, Manifest, MemoryStore, Page,
     Read, Row, RowId, Shard, Store, StoreError,
 };
 use ordu_core::Blob;
+use ordu_shards::internal::Bounds;
+use ordu_shards::{EntityName, EntityRecord, JobView};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
 use crate::shell::{MemoryStorage, Storage};
 
+/// A few shards on each node keep a run short.
+const SHARDS: u32 = 6;
+
 /// Creates a user's storage for one run, with its mirror in the given store.
 pub(super) type MakeStore = Arc<dyn Fn(MemoryStore) -> RunStore + Send + Sync>;
 
-/// A [`Storage`] without its type.
-pub(super) struct RunStore {
-    pub(super) storage: Arc<dyn Storage>,
-    /// Gives a starting node its store.
-    pub(super) connect: Box<Connect>,
+/// The committed rows of a run: the store in memory itself, or the mirror of another store.
+#[derive(Clone, Default)]
+pub(super) struct Committed(MemoryStorage);
+
+impl Committed {
+    /// Creates the store whose commits appear here.
+    pub(super) fn open(&self, make_store: Option<&MakeStore>) -> RunStore {
+        match make_store {
+            Some(make_store) => make_store(self.content()),
+            None => RunStore::in_memory(self.0.clone()),
+        }
+    }
+
+    pub(super) fn content(&self) -> MemoryStore {
+        self.0.content()
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.0.has_failed()
+    }
+
+    pub(super) fn contains(&self, commit: &StagedCommit) -> bool {
+        has_committed(&self.content(), commit)
+    }
+
+    /// Returns whether a message waits, or a job has no outcome.
+    pub(super) fn has_open_work(&self) -> bool {
+        // Beside the records with timers, only the rows of messages and jobs have a due time.
+        self.rows().iter().any(|(id, row)| row.due.is_some() && !id.is_record())
+    }
+
+    /// Returns the jobs that have no outcome.
+    pub(super) fn jobs(&self) -> Vec<(EntityName, JobView)> {
+        let mut jobs = Vec::new();
+        for (id, row) in self.rows().into_iter().filter(|(id, _)| id.is_record()) {
+            let Ok(record) = EntityRecord::decode(&row.bytes) else { continue };
+            let entity = EntityName { kind: id.kind, key: id.key };
+            jobs.extend(record.open_jobs().into_iter().map(|job| (entity.clone(), job)));
+        }
+        jobs
+    }
+
+    fn rows(&self) -> Vec<(RowId, Row)> {
+        let rows = self.0.content().export(None, usize::MAX).now_or_never().and_then(Result::ok);
+        rows.expect("a store without faults answers at once")
+    }
 }
 
-pub(super) type Connect = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
+pub(super) fn with_tiny_shard_bounds(builder: NodeBuilder, seed: u64) -> NodeBuilder {
+    with_shard_bounds(builder, Bounds::tiny(seed))
+}
+
+/// A [`Storage`] without its type.
+pub(super) struct RunStore {
+    storage: Arc<dyn Storage>,
+    /// Gives a starting node its store.
+    connect: Box<Connect>,
+}
+
+type Connect = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
 
 impl RunStore {
-    pub(super) fn in_memory(storage: MemoryStorage) -> Self {
+    pub(super) fn storage(&self) -> Option<Arc<dyn Storage>> {
+        Some(Arc::clone(&self.storage))
+    }
+
+    pub(super) fn install(&self, host: Host, builder: NodeBuilder) -> NodeBuilder {
+        (self.connect)(host, builder).shards(SHARDS)
+    }
+
+    fn in_memory(storage: MemoryStorage) -> Self {
         Self {
             storage: Arc::new(storage.clone()),
             connect: Box::new(move |host, builder| builder.store(storage.connect(host))),

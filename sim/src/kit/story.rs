@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use ordu::simulation::Work;
+use ordu::internal::Work;
 use ordu_core::internal::Sort as _;
 use ordu_core::{Blob, Time};
-use ordu_shards::JobReport;
 
 use crate::kit::history::{
     AttemptRecord, CallRecord, Caller, History, RequestRecord, Tick, TurnRecord, line, show,
@@ -153,14 +152,14 @@ fn attempt_events(attempt: &AttemptRecord) -> Vec<Event> {
     let begin = Event::of(entity.clone(), attempt.began, format!("on {host} begins {name}"));
     let Some(ended) = attempt.ended else { return vec![begin] };
     let outcome = match report {
-        Some(JobReport::Finished(result)) => format!("-> {}", show(result)),
-        Some(JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error)) => {
+        Some(Ok(result)) => format!("-> {}", show(result)),
+        Some(Err(error)) => {
             format!("with an error: {error}")
         }
-        Some(_) | None => "without a result".to_owned(),
+        None => "without a result".to_owned(),
     };
     let end = Event::of(entity, ended, format!("on {host} ends {name} {outcome}"));
-    vec![begin, Event { is_failure: !matches!(report, Some(JobReport::Finished(_))), ..end }]
+    vec![begin, Event { is_failure: !matches!(report, Some(Ok(_))), ..end }]
 }
 
 fn request_events(history: &History, request: &RequestRecord) -> Vec<Event> {

@@ -17,8 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::time::TimeHandle;
-use ordu::simulation::{Activity, Fact, Observer, Reading};
-use ordu::store::MemoryStore;
+use ordu::internal::{Activity, Fact, Observer, Reading};
 #[cfg(feature = "console")]
 use ordu_core::flight::{Dump, DumpReason, Recorder, RecorderSettings};
 use ordu_core::internal::hash64;
@@ -30,6 +29,7 @@ use crate::kit::history::{
     AttemptRecord, CallRecord, Caller, ChildRecord, History, MergeRecord, RequestRecord, Tick,
     TurnRecord,
 };
+use crate::kit::store::Committed;
 
 /// The writer of one history. Clones write to the same one.
 #[derive(Clone, Default)]
@@ -182,14 +182,14 @@ impl Witness {
     }
 
     /// Ends the history, and asks `store` which of its turns have committed.
-    pub(super) fn finish(&self, store: &MemoryStore) -> History {
+    pub(super) fn finish(&self, store: &Committed) -> History {
         let mut testimony = locked(&self.0);
         testimony.activities.fill(Topic::Closed);
         let mut history = std::mem::take(&mut testimony.history);
         history.zero = testimony.zero.unwrap_or_default();
         for turn in &mut history.turns {
-            let Some((_, shard, epoch, sequence)) = &turn.staged else { continue };
-            turn.has_committed = store.has_committed(shard, *epoch, *sequence);
+            let Some((_, commit)) = &turn.staged else { continue };
+            turn.has_committed = store.contains(commit);
         }
         history
     }
@@ -418,8 +418,8 @@ impl Observer for NodeWitness {
                 testimony.mistake.get_or_insert(("\"all values decode\"", reason));
             }
             (Some(Topic::Turn(turn)), Fact::Reply(reply)) => turns[turn].reply = Some(reply),
-            (Some(Topic::Turn(turn)), Fact::Staged { state, shard, epoch, sequence }) => {
-                turns[turn].staged = Some((state, shard, epoch, sequence));
+            (Some(Topic::Turn(turn)), Fact::Staged { state, commit }) => {
+                turns[turn].staged = Some((state, commit));
             }
             (Some(Topic::Turn(turn)), Fact::Fired(timer)) => turns[turn].timer = Some(timer),
             (Some(Topic::Turn(turn)), Fact::Ordered(clause)) => turns[turn].orders.push(clause),

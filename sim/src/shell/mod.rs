@@ -18,13 +18,16 @@
 
 mod cluster;
 mod lab;
+#[cfg(feature = "entities")]
+mod memory_storage;
 mod runtime;
 pub(crate) mod simulation;
-mod storage;
+pub(crate) mod storage;
 pub(crate) mod tokio_bridge;
 
 pub use crate::shell::cluster::{Cluster, Machine, Medium};
 pub use crate::shell::lab::Lab;
 pub use crate::shell::runtime::{MadsimRuntime, spawn};
 pub use crate::shell::simulation::{Log, replay, simulate};
-pub use crate::shell::storage::{MemoryStorage, Storage};
+#[cfg(feature = "entities")]
+pub use crate::shell::{memory_storage::MemoryStorage, storage::Storage};

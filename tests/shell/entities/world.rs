@@ -266,7 +266,7 @@ where
             }
             // Probes measure latencies, which hold only for the real bounds.
             if !self.has_probes && below(3) == 0 {
-                builder = builder.shard_bounds(Bounds::tiny(below(u64::MAX)));
+                builder = ordu::internal::with_shard_bounds(builder, Bounds::tiny(below(u64::MAX)));
             }
             let Ok(node) = builder.start().await else { continue };
             self.machine(index).running = Some((node.clone(), Arc::clone(&load)));

@@ -1,12 +1,12 @@
 use std::time::Duration;
 
-use ordu::manual::serde::{Deserialize, Serialize};
+use ordu::internal::serde::{Deserialize, Serialize};
 use ordu::{Context, Node, Turn};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Default, Serialize, Deserialize)]
-#[serde(crate = "ordu::manual::serde")]
+#[serde(crate = "ordu::internal::serde")]
 struct Seat(Option<u64>);
 
 #[ordu::entity(kind = "seat")]
@@ -24,7 +24,7 @@ impl Seat {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-#[serde(crate = "ordu::manual::serde")]
+#[serde(crate = "ordu::internal::serde")]
 struct Hall;
 
 #[ordu::entity(kind = "hall")]

@@ -1,4 +1,4 @@
-use ordu::manual::serde::{Deserialize, Serialize};
+use ordu::internal::serde::{Deserialize, Serialize};
 
 struct Stateless;
 
@@ -53,7 +53,7 @@ impl WithTurn {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(crate = "ordu::manual::serde")]
+#[serde(crate = "ordu::internal::serde")]
 struct WithoutDefault;
 
 #[ordu::entity(kind = "cart")]

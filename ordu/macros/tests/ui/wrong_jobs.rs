@@ -1,4 +1,4 @@
-use ordu::manual::serde::{Deserialize, Serialize};
+use ordu::internal::serde::{Deserialize, Serialize};
 use ordu::{Job, JobOutcome, JobResult, Turn};
 
 struct WithSelf;
@@ -50,7 +50,7 @@ impl Child {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-#[serde(crate = "ordu::manual::serde")]
+#[serde(crate = "ordu::internal::serde")]
 struct Order;
 
 #[ordu::entity(kind = "order")]

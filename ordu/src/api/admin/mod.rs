@@ -1,35 +1,21 @@
 //! What operators do to a cluster: joins, drains, evictions, voters, rollouts and credentials.
 
-mod drain;
+pub(crate) mod drain;
 pub(crate) mod survey;
 pub(crate) mod tools;
 
 use std::collections::BTreeSet;
 
-pub use ordu_core::transport::RejectionKind;
 use ordu_core::{
-    Address, CausalToken, Command, Input, LinkView, Name, NameError, NodeId, Replicas,
-    RequestError, VoterChange, WriteError,
+    Address, CausalToken, ChangeVotersError, Command, EvictError, Input, JoinError, LinkView, Name,
+    NameError, NodeId, Replicas, RequestError, VoterChange, VoterSet, WriteError,
 };
-pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, VoterSet};
-pub use ordu_shards::Pending;
 use ordu_transport_tcp::Credentials;
 
-pub use crate::api::admin::drain::DrainError;
-pub use crate::api::credentials::SetCredentialsError;
-use crate::api::credentials::replace_credentials;
-pub use crate::collections::stored::StoredCollection;
+use crate::api::credentials::{SetCredentialsError, replace_credentials};
 use crate::engine::mail::Mail;
-pub use crate::entity::admin::{
-    Backlog, EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, KindDeletion,
-    MethodCall, PublicMethod, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState,
-    StoredTimer, VersionReport,
-};
-pub use crate::entity::copy::{Copied, CopyError, copy_store};
 use crate::node::Node;
 use crate::node::operation::{MEMBER_TIMEOUT, Operation, QueryError, TIMEOUT, Write, operation};
-#[cfg(feature = "flight")]
-pub use crate::telemetry::flight::DumpFlightError;
 
 /// The methods for operators and their tools, from [`Node::admin`].
 ///
@@ -37,7 +23,7 @@ pub use crate::telemetry::flight::DumpFlightError;
 /// those that return later, and outlive the node that made them.
 #[derive(Clone, Debug)]
 pub struct Admin {
-    pub(super) node: Node,
+    pub(crate) node: Node,
 }
 
 impl Admin {

@@ -12,7 +12,7 @@ use crate::encoding::decode_own;
 use crate::encoding::message::encode_reply;
 use crate::links::REPORT_NUMBER;
 use crate::node::Node;
-use crate::telemetry::kind_meter::KindStats;
+use crate::telemetry::entity_reports::KindStats;
 
 /// A state machine that takes longer counts as unresponsive.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -54,11 +54,10 @@ async fn ask(node: &Node, peer: &NodeId, timeout: Duration) -> Option<MemberRepo
 
 async fn report(node: &Node, timeout: Duration) -> MemberReport {
     let health = Health::check(node, node.runtime().now() + timeout).await;
-    let shards = node.entity_store().local_shards();
     MemberReport {
         is_ready: health.is_ready,
         findings: health.findings(),
-        kinds: shards.into_iter().flat_map(|shards| shards.kind_stats()).collect(),
+        kinds: node.layer().kind_stats(),
     }
 }
 

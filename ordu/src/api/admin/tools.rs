@@ -1,4 +1,4 @@
-//! What tools read about a node, its processes and its entities, and what they repair there.
+//! What tools read about a node and its processes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,9 @@ use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own};
-use crate::entity::admin::EntityAdmin;
-use crate::entity::lost_writes;
 use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
 use crate::node::decoder::take_with;
-use crate::node::operation::{Operation, QueryError, TIMEOUT};
-use crate::telemetry::entity_gauges::EntityStats;
-use crate::telemetry::failed_message::FailedMessage;
+use crate::node::operation::{Operation, TIMEOUT};
 #[cfg(feature = "flight")]
 use crate::telemetry::flight::{DumpFlightError, DumpSender};
 
@@ -64,47 +60,11 @@ impl Admin {
         })
     }
 
-    /// Returns the operations that show and repair the entities of `kind`, without their type.
-    pub fn entities(&self, kind: &str) -> EntityAdmin {
-        EntityAdmin::new(&self.node, kind)
-    }
-
     /// Asks this node and each member that is not down for its health and its kinds of entities. A
     /// member that has not answered has `None`. Default timeout: 5 s.
     pub fn survey(&self) -> Operation<BTreeMap<NodeId, Option<MemberReport>>> {
         let node = self.node.clone();
         Operation::new((), TIMEOUT, |(), timeout| async move { survey::run(&node, timeout).await })
-    }
-
-    /// Returns the failed messages to the entities of this node, the oldest first: up to 64 for
-    /// each shard. It also has the first message to each kind that no member runs, if an entity of
-    /// this node has sent to that kind.
-    pub fn failed_messages(&self) -> Vec<FailedMessage> {
-        self.node.entity_store().failed_messages(self.node.cluster_time())
-    }
-
-    /// Lets all shards of the cluster serve again that have halted because the store has
-    /// [lost writes](crate::inspect::Problem::WritesLost). Returns their names.
-    /// Default timeout: 5 s.
-    ///
-    /// **Their entities continue from what the store has, and answered calls stay undone.** Timers,
-    /// messages and jobs whose ends were lost run again.
-    ///
-    /// The operation makes one call to each shard, and fails if one of them does. Some shards may
-    /// serve again by then, so repeat it. After a failover, the result can lack names.
-    pub fn accept_lost_writes(&self) -> Operation<Result<Vec<String>, CallError>> {
-        let node = self.node.clone();
-        Operation::new((), TIMEOUT, |(), timeout| async move {
-            let own = node.clone();
-            let accept = async move { lost_writes::accept(&own, timeout).await };
-            node.scheduler().on_machine(accept).await
-        })
-    }
-
-    /// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.
-    #[doc(hidden)]
-    pub fn entity_stats(&self) -> EntityStats {
-        self.node.entity_store().stats()
     }
 
     /// Returns the last 256 conflicts that processes of this node won or lost, oldest first. Each
@@ -132,19 +92,6 @@ impl Admin {
         self.node.requests().send_mail(dump).await.unwrap_or(Err(DumpFlightError::Stopped))
     }
 
-    /// Calls `read` with the state machine, between two inputs. Tools use this method to share code
-    /// with the simulator.
-    ///
-    /// The node handles no inputs during the call, so `read` must be quick. It can still run
-    /// after a timeout. If `read` panics, the node stops.
-    #[doc(hidden)]
-    pub fn with_machine<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
-    ) -> Operation<Result<T, QueryError>> {
-        Operation::query(&self.node, read)
-    }
-
     /// Returns the names and modes of `default`, of the configured supervisors, and of all other
     /// supervisors with children, ordered by name.
     ///
@@ -163,16 +110,6 @@ impl Admin {
     /// `default`, ordered by name.
     pub fn registries(&self) -> Vec<String> {
         self.node.domains().registries.iter().map(|(name, _)| name.to_owned()).collect()
-    }
-
-    /// Returns a number that rises after each change of the node's local view: of members,
-    /// children, names, groups or metadata. Takes no lock.
-    ///
-    /// Read the number before the view. The view needs no second reading while the number stays
-    /// the same.
-    #[doc(hidden)]
-    pub fn view_version(&self) -> u64 {
-        self.node.view().changes()
     }
 }
 

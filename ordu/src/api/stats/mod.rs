@@ -13,7 +13,7 @@ use crate::engine::lifecycle::Phase;
 use crate::engine::mail::Mail;
 use crate::node::Node;
 use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
-use crate::telemetry::entity_gauges::EntityStats;
+use crate::telemetry::entity_reports::EntityStats;
 use crate::telemetry::queues::{QueueView, Queues};
 
 pub use crate::api::stats::table::{Metric, MetricKind, MetricUnit, Sample};
@@ -115,7 +115,7 @@ impl Stats {
             processes: process_stats(node, &queues),
             longest_queues: queues.into_longest(),
             names: 0,
-            entities: node.entity_store().stats(),
+            entities: node.layer().stats(),
             machine: if has_stopped { MachineStats::default() } else { counters.machine.last() },
             peers: node.links().traffic(),
             calls: counters.calls(),

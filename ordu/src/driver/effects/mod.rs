@@ -14,6 +14,7 @@ use ordu_core::{
 use tokio::sync::oneshot;
 use tracing::Span;
 
+use crate::driver::retirement::start_retirement;
 use crate::driver::voter_store::RecordSaver;
 use crate::driver::watchdog::Watchdog;
 use crate::engine::lifecycle::Phase;
@@ -22,6 +23,7 @@ use crate::instance::Instance;
 use crate::instance::handover_payload::HandoverPayload;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
+use crate::node::shard_kind::ShardKind;
 use crate::process::runner::Kinds;
 use crate::telemetry::repeats::counted;
 use crate::telemetry::spans;
@@ -241,6 +243,11 @@ impl Effects {
     }
 
     fn apply(&self, change: ViewChange) {
+        if let ViewChange::Child { view: Some(child), .. } = &change
+            && ShardKind::decode(&child.kind).is_some()
+        {
+            start_retirement(&self.node);
+        }
         let ViewChange::Member { node, view } = &change else {
             return self.node.view().apply(change);
         };

@@ -5,7 +5,7 @@ use ordu_core::internal::Map;
 
 use crate::entity::admin::error::EntityAdminError;
 use crate::entity::admin::{EntityAdmin, Result};
-use crate::store::{Commit, RowId};
+use crate::entity::store::{Commit, RowId};
 
 const PAGE: usize = 1_000;
 

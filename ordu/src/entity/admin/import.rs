@@ -6,14 +6,14 @@ use ordu_core::internal::{Set, Sort as _};
 use ordu_core::{Blob, Name};
 use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, Generation, TimerView};
 
-use crate::collections::entry_number;
-use crate::collections::stored::{StoredCollection, collections_in};
 use crate::encoding::decode_own;
 use crate::entity::admin::error::EntityAdminError;
 use crate::entity::admin::stored::StoredTimer;
 use crate::entity::admin::{EntityAdmin, Result};
-use crate::entity::decoded::Decoded;
-use crate::entity::edit::{Edit, ImportStep, ImportedEntry, Verdict, pack};
+use crate::entity::collections::entry_number;
+use crate::entity::collections::stored::{StoredCollection, collections_in};
+use crate::entity::execution::decoded::Decoded;
+use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Verdict, pack};
 
 /// A step leaves from this size on. With the largest entry beyond it, it fits into a message.
 const STEP_BYTES: usize = 256 << 10;

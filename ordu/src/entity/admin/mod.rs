@@ -3,6 +3,8 @@
 //! So a stuck or undecodable entity hides nothing. An edit is a turn on the encoded state, without
 //! a value and without hooks.
 
+mod cluster;
+pub(crate) mod copy;
 mod deletion;
 mod error;
 mod import;
@@ -16,9 +18,6 @@ use std::time::Duration;
 use ordu_core::{Blob, Name, NameError};
 use ordu_shards::Action;
 
-use crate::call::entity::{self, Query};
-use crate::call::fence::check_write;
-use crate::call::shard::EntityPlace;
 use crate::encoding::{Data, encode};
 pub use crate::entity::admin::deletion::KindDeletion;
 pub use crate::entity::admin::error::EntityAdminError;
@@ -29,17 +28,21 @@ pub use crate::entity::admin::stored::{
 };
 use crate::entity::admin::versions::Sweeper;
 pub use crate::entity::admin::versions::VersionReport;
+use crate::entity::call::fence::check_write;
+use crate::entity::call::route::{self, Query};
+use crate::entity::call::shard::EntityPlace;
+use crate::entity::cluster::placement::has_kind;
+use crate::entity::cluster::stranded;
 use crate::entity::driver::ShardDriver;
-use crate::entity::edit::{Edit, Splice, Verdict};
-use crate::entity::kind::EntityKind;
-pub use crate::entity::kind::PublicMethod;
-use crate::entity::placement::has_kind;
-use crate::entity::sweep::Sweep;
-use crate::entity::{store_calls, stranded};
+use crate::entity::execution::edit::{Edit, Splice, Verdict};
+use crate::entity::execution::kind::EntityKind;
+pub use crate::entity::execution::kind::PublicMethod;
+use crate::entity::execution::sweep::Sweep;
+use crate::entity::store::{Key, Shard, Store, StoreError};
+use crate::entity::store_calls;
+use crate::entity::telemetry::failed_message::parse_id;
 use crate::node::Node;
 use crate::node::operation::TIMEOUT;
-use crate::store::{Key, Shard, Store, StoreError};
-use crate::telemetry::failed_message::parse_id;
 
 type Result<T> = std::result::Result<T, EntityAdminError>;
 
@@ -150,7 +153,7 @@ impl EntityAdmin {
         }
         let query =
             Query::Entity(Action::Call { message: call.encode(&self.kind), idempotency_key });
-        Ok(entity::perform(&self.node, self.kind.clone(), key, query, self.timeout).await?)
+        Ok(route::perform(&self.node, self.kind.clone(), key, query, self.timeout).await?)
     }
 
     /// Replaces the state that has this [`tag`](StoredState::tag) by `value`, of the same version.
@@ -274,7 +277,7 @@ impl EntityAdmin {
     }
 
     async fn ask<T: Data>(&self, key: Name, query: Query) -> Result<T> {
-        Ok(entity::operation(&self.node, &self.kind, Ok(key), query).timeout(self.timeout).await?)
+        Ok(route::operation(&self.node, &self.kind, Ok(key), query).timeout(self.timeout).await?)
     }
 
     fn code(&self) -> Result<Arc<EntityKind>> {

@@ -6,13 +6,13 @@ use ordu_core::internal::{Map, Sort as _};
 use ordu_core::{Blob, Name, NameError};
 use ordu_shards::{Pending, Rows, WaitingMessage};
 
-use crate::collections::entry_number;
-use crate::collections::stored::StoredCollection;
 use crate::encoding::encode;
 use crate::entity::admin::stored::{StoredEntity, StoredEntry, StoredState};
 use crate::entity::admin::{EntityAdmin, Result};
-use crate::entity::decoded::Decoded;
-use crate::store::{Key, Read, Selection};
+use crate::entity::collections::entry_number;
+use crate::entity::collections::stored::StoredCollection;
+use crate::entity::execution::decoded::Decoded;
+use crate::entity::store::{Key, Read, Selection};
 
 const PAGE_MAX: usize = 1_000;
 const MESSAGES_SHOWN: usize = 100;

@@ -7,12 +7,12 @@ use ordu_core::wire::PackedState;
 use ordu_core::{Blob, Name, WallTime, wire};
 use ordu_shards::{EntityRecord, Generation, JobId, JobView, Rows, TimerView, WaitingMessage};
 
-use crate::collections::stored::{StoredCollection, collections_in};
 use crate::encoding::message::parts_of;
-use crate::entity::edit::tag_of;
-use crate::entity::turn::complete;
+use crate::entity::collections::stored::{StoredCollection, collections_in};
+use crate::entity::execution::edit::tag_of;
+use crate::entity::execution::turn::complete;
+use crate::entity::telemetry::failed_message::format_id;
 use crate::process::state::UNFINISHED_IMPORT;
-use crate::telemetry::failed_message::format_id;
 
 /// An entity as of its last commit, from [`EntityAdmin::read`](super::EntityAdmin::read).
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -8,10 +8,10 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{CallError, Name};
 use ordu_shards::Action;
 
-use crate::call::entity::{self, Query};
-use crate::call::shard::KeysQuery;
 use crate::encoding::Data;
-use crate::entity::sweep::{Sweep, Tally};
+use crate::entity::call::route::{self, Query};
+use crate::entity::call::shard::KeysQuery;
+use crate::entity::execution::sweep::{Sweep, Tally};
 use crate::node::Node;
 
 /// How many entities have a call at once.
@@ -129,7 +129,7 @@ impl Sweeper {
     /// Repeats `query` unless the entity itself has failed. A second sweep does no harm.
     async fn ask<T: Data>(&self, key: &Name, query: Query) -> Result<T, CallError> {
         let attempt = || {
-            entity::operation(&self.node, &self.kind, Ok(key.clone()), query.clone())
+            route::operation(&self.node, &self.kind, Ok(key.clone()), query.clone())
                 .timeout(CALL_TIMEOUT)
         };
         for _ in 1..ATTEMPTS {

@@ -9,12 +9,12 @@ use ordu_shards::{AttemptId, EntityId, Input, JobReport, JobRun, JobVerdict};
 use tokio::select;
 use tokio::sync::{Notify, SetOnce};
 
-use crate::call::entity;
-use crate::call::fence::JobFence;
+use crate::entity::api::job::{JobNotices, JobScope};
+use crate::entity::call::fence::JobFence;
+use crate::entity::call::route;
 use crate::entity::driver::ShardDriver;
-use crate::entity::kind::EntityKind;
-use crate::entity::turn::shortened;
-use crate::process::entity::job::{JobNotices, JobScope};
+use crate::entity::execution::kind::EntityKind;
+use crate::entity::execution::turn::shortened;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::repeats::counted;
 use crate::util::panics::{Contained, catch_future};
@@ -189,6 +189,6 @@ impl JobTask {
 
     async fn report(&self, driver: &ShardDriver, report: JobReport) -> Option<JobVerdict> {
         // Most jobs wait for long, and the future of a call is large.
-        Box::pin(entity::report(&driver.node, self.kind.name(), &self.key, self.id, report)).await
+        Box::pin(route::report(&driver.node, self.kind.name(), &self.key, self.id, report)).await
     }
 }

@@ -3,6 +3,7 @@
 //! The task that has an input runs the machine itself, under the one lock of this module. It then
 //! carries out the outputs without the lock, because they run code of users.
 
+mod events;
 mod job_task;
 mod turn_facts;
 mod turn_task;
@@ -22,23 +23,23 @@ use ordu_shards::{
 use tokio::select;
 use tokio::sync::{Notify, Semaphore, SetOnce};
 
-use crate::call::shard;
 use crate::engine::mail::Mail;
+use crate::entity::call::shard;
+use crate::entity::cluster::placement::members_up;
 use crate::entity::driver::job_task::{JobSignals, JobTask};
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
-use crate::entity::kind::EntityKind;
-use crate::entity::placement::members_up;
-use crate::entity::turn::NodeShell;
-use crate::entity::{events, store_calls};
+use crate::entity::execution::kind::EntityKind;
+use crate::entity::execution::turn::NodeShell;
+use crate::entity::node_state::LocalShards;
+use crate::entity::store::Store;
+use crate::entity::store_calls;
+use crate::entity::telemetry::trace::EntityTrace;
 use crate::instance::gate::Effect;
 use crate::node::Node;
-use crate::node::entity_store::LocalShards;
 use crate::node::local::LocalProcess;
-use crate::store::Store;
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::entity_trace::EntityTrace;
-use crate::telemetry::kind_meter::KindStats;
-use crate::telemetry::observer::{Activity, Fact, Work};
+use crate::telemetry::entity_reports::KindStats;
+use crate::telemetry::observer::{Activity, Work};
 use crate::telemetry::queues::{QueueView, Queues};
 use crate::util::locks::lock;
 use crate::util::panics::{catch, catch_future, discard};
@@ -306,7 +307,7 @@ impl ShardDriver {
         // The task outlives its shard, and a leave waits for it.
         let open = self.node.open_calls().open_anyway();
         self.node.runtime().spawn(Box::pin(async move {
-            let receiver = effect.receiver();
+            let receiver = Receiver(effect.receiver().0);
             let result = catch_future(effect.deliver()).await.and_then(|result| result);
             // Otherwise the stop of the node has reported it.
             let is_open = lock(&driver.state).sending.remove(&(entity.clone(), receiver));
@@ -364,7 +365,7 @@ impl ShardDriver {
                 seed: 0,
             })
         });
-        watch.note(|| Fact::Staged { state: None, shard: event.shard.clone(), epoch, sequence });
+        watch.note(|| turn_facts::staged(None, &event.shard, epoch, sequence));
     }
 
     fn read<T: Default>(&self, read: impl FnOnce(&Shards<NodeShell>) -> T) -> T {
@@ -415,7 +416,7 @@ impl DriverState {
                 return self.shards.remove(&id).map(Duty::Released);
             }
             Output::Send(ref entity, ref effect) => {
-                self.sending.insert((entity.clone(), effect.receiver()));
+                self.sending.insert((entity.clone(), Receiver(effect.receiver().0)));
                 return Some(Duty::Plain(output));
             }
             Output::Respond(..)

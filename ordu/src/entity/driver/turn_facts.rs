@@ -1,12 +1,13 @@
-//! Tells a simulation what a turn does with timers and jobs.
+//! Tells a simulation what a turn does with its state, its timers and its jobs.
 
 use std::time::Duration;
 
-use ordu_core::WallTime;
+use ordu_core::{Blob, WallTime};
 use ordu_shards::{JobOrder, Outcome, Turn, Work};
 
-use crate::entity::turn::NodeShell;
-use crate::telemetry::observer::{Fact, Watch};
+use crate::entity::execution::turn::NodeShell;
+use crate::entity::store::Shard;
+use crate::telemetry::observer::{Fact, StagedCommit, Watch};
 
 pub(super) fn note(
     watch: &Watch,
@@ -39,4 +40,16 @@ pub(super) fn note(
             JobOrder::Cancel(name) => format!("cancels the job {name:?}"),
         });
     }
+}
+
+/// Returns the fact that a turn has added `state` to a commit of `shard`.
+pub(super) fn staged(state: Option<Blob>, shard: &Shard, epoch: u64, sequence: u64) -> Fact {
+    let commit = StagedCommit {
+        kind: shard.kind().to_owned(),
+        shard_number: shard.number(),
+        shard_count: shard.count(),
+        epoch,
+        sequence,
+    };
+    Fact::Staged { state, commit }
 }

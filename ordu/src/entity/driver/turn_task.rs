@@ -13,9 +13,9 @@ use ordu_shards::{EventKind, Finished, Input, Outcome, Output, Reply, Rows, Turn
 use tokio::select;
 use tokio::sync::SetOnce;
 
-use crate::collections::turn_rows::{RowSource, TurnRows};
+use crate::entity::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
-use crate::entity::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
+use crate::entity::execution::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
 use crate::links::publications::Author;
@@ -121,7 +121,7 @@ impl TurnTask {
                 && let EventKind::TurnStaged { epoch, sequence, exists, .. } = event.kind
             {
                 let state = self.turn.state.clone().filter(|_| exists);
-                watch.note(|| Fact::Staged { state, shard: event.shard.clone(), epoch, sequence });
+                watch.note(|| turn_facts::staged(state, &event.shard, epoch, sequence));
             }
             if let Duty::Plain(Output::Event(event)) = &duty
                 && let EventKind::TurnDiscarded(cause) = &event.kind

@@ -322,7 +322,7 @@ async fn entries_convert_through_all_versions_and_are_rewritten_in_pages() {
         counts(node.admin().entities("ledger").count_versions().await, "Padded"),
         [(1, VALUES)].into()
     );
-    assert_eq!(node.admin().entity_stats().awake, 0);
+    assert_eq!(ordu::internal::entity_stats(&node.admin()).awake, 0);
     assert_eq!(node.entity::<PaddedLedger>("7").cents().await, Ok(100 * VALUES));
     let report = node.admin().entities("ledger").rewrite().await;
     assert_eq!(counts(report, "Padded"), [(3, VALUES)].into());
@@ -330,9 +330,9 @@ async fn entries_convert_through_all_versions_and_are_rewritten_in_pages() {
     let node = deploys.next::<LastLedger>().await;
     let report = node.admin().entities("ledger").rewrite().await;
     assert_eq!(counts(report, "Price"), [(3, VALUES)].into());
-    let committed = node.admin().entity_stats().committed_records;
+    let committed = ordu::internal::entity_stats(&node.admin()).committed_records;
     node.admin().entities("ledger").rewrite().await.unwrap();
-    assert_eq!(node.admin().entity_stats().committed_records, committed);
+    assert_eq!(ordu::internal::entity_stats(&node.admin()).committed_records, committed);
     assert_eq!(node.entity::<LastLedger>("7").cents().await, Ok(100 * VALUES));
 
     let node = deploys.next::<PaddedLedger>().await;

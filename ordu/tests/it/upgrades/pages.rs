@@ -242,7 +242,7 @@ async fn count_changes_nothing_and_leaves_only_the_used_entities_awake() {
         let report = node.admin().entities("page").count_versions().await.unwrap();
         assert_eq!((report.states, report.failed), (BTreeMap::from([(1, 19), (2, 1)]), 0));
     }
-    assert_eq!(node.admin().entity_stats().awake, 1);
+    assert_eq!(ordu::internal::entity_stats(&node.admin()).awake, 1);
     let error = node.admin().entities("absent").count_versions().await.unwrap_err();
     assert!(matches!(error, EntityAdminError::Call(CallError::NoShard { .. })), "{error}");
 }
@@ -260,9 +260,9 @@ async fn rewrite_lets_a_release_drop_old_versions() {
     let admin = deploys.next::<Second>().await.admin();
     let report = admin.entities("page").rewrite().await.unwrap();
     assert_eq!((&report.states, report.failed), (&BTreeMap::from([(2, 1_002)]), 0));
-    let committed = admin.entity_stats().committed_records;
+    let committed = ordu::internal::entity_stats(&admin).committed_records;
     assert_eq!(admin.entities("page").rewrite().await, Ok(report));
-    assert_eq!(admin.entity_stats().committed_records, committed);
+    assert_eq!(ordu::internal::entity_stats(&admin).committed_records, committed);
 
     let node = deploys.next::<ThirdSinceSecond>().await;
     assert_eq!(node.entity::<ThirdSinceSecond>("1001").length().await, Ok(5));
@@ -281,7 +281,10 @@ async fn rewrite_continues_through_a_crash_and_a_leave_beside_writes() {
 
     let admin = a.admin();
     let faults = async {
-        assert_eq!([&b, &c].map(|node| 0 < node.admin().entity_stats().shards), [true; 2]);
+        assert_eq!(
+            [&b, &c].map(|node| 0 < ordu::internal::entity_stats(&node.admin()).shards),
+            [true; 2]
+        );
         b.abort().await;
         c.leave().await.unwrap();
     };

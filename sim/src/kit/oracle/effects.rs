@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ordu::JobId;
-use ordu::simulation::Cause;
+use ordu::internal::Cause;
 use ordu_core::Name;
 
 use crate::kit::history::{Caller, EntityId, History, RequestRecord, Tick, line};
@@ -13,7 +12,7 @@ use crate::kit::oracle::{Case, Finding};
 /// A piece of work that can run several times.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 enum Origin<'a> {
-    Job(JobId),
+    Job(&'a str),
     /// All calls with one idempotency key.
     Key(&'a EntityId, &'a Name),
     /// The call that has begun at this tick, and its repetitions by its client.
@@ -50,7 +49,7 @@ fn origin(history: &History, caller: Caller) -> Option<Origin<'_>> {
     let turn = match caller {
         Caller::Task => return None,
         Caller::Client(_) => return Some(Origin::Single(caller)),
-        Caller::Attempt(attempt) => return Some(Origin::Job(history.attempts[attempt].job)),
+        Caller::Attempt(attempt) => return Some(Origin::Job(&history.attempts[attempt].job)),
         Caller::Turn(turn) => &history.turns[turn],
     };
     let Some(entity) = turn.entity.as_ref().filter(|_| turn.cause.is_some()) else {

@@ -11,7 +11,7 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ordu::simulation::{SandboxRows, WAITS, Work, digest};
+use ordu::internal::{SandboxRows, WAITS, Work, digest};
 use ordu_core::Blob;
 use ordu_core::internal::{Sort as _, hash64};
 use todc_utils::{Action, History, Specification, WGLChecker};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
 use std::sync::{Arc, Mutex};
 
-use ordu::simulation::{Activity, Fact, Observer, Reading, Sandbox, SandboxRows, Work, idle_node};
+use ordu::internal::{Activity, Fact, Observer, Reading, Sandbox, SandboxRows, Work, idle_node};
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Blob, CallError, Name, ProcessId};
 

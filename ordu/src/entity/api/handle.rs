@@ -1,0 +1,139 @@
+//! Handles to entities.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use ordu_core::{CallError, Name, NameError};
+use ordu_shards::Action;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+
+use crate::encoding::message::{Message, open_pair};
+use crate::entity::api::Entity;
+use crate::entity::api::feed::LogMethod;
+use crate::entity::api::reply::ReplyTo;
+use crate::entity::api::reply_method::ReplyMethod;
+use crate::entity::call::entity_call::EntityCall;
+use crate::entity::call::fence::JobFence;
+use crate::entity::call::follow::Follower;
+use crate::entity::call::route::{self, Query};
+use crate::node::Node;
+use crate::node::decoder::decoding_node;
+use crate::node::operation::Operation;
+use crate::process::method::Method;
+
+/// A handle to an entity of type `E`, from [`Node::entity`]. For a type `Cart`,
+/// [`entity`](macro@crate::entity) wraps it in a `CartHandle`, which has the methods of the cart.
+/// `cart.as_handle()` returns this type.
+///
+/// A handle is only a node and a key, so it is cheap and never becomes stale. It can be a part of
+/// arguments, replies and states.
+pub struct EntityHandle<E> {
+    node: Node,
+    key: Result<Name, NameError>,
+    /// Set in the handle that a job has for its entity.
+    fence: Option<Arc<JobFence>>,
+    kind: PhantomData<fn() -> E>,
+}
+
+impl<E> EntityHandle<E> {
+    pub(crate) fn new(node: &Node, key: Result<Name, NameError>) -> Self {
+        Self { node: node.clone(), key, fence: None, kind: PhantomData }
+    }
+
+    pub(super) fn fenced(self, fence: Arc<JobFence>) -> Self {
+        Self { fence: Some(fence), ..self }
+    }
+
+    /// Returns the node from which this handle calls.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Returns the key of the entity.
+    ///
+    /// # Errors
+    ///
+    /// Fails if [`Node::entity`] has received an invalid key. All calls of the handle fail too.
+    pub fn key(&self) -> Result<&Name, NameError> {
+        self.key.as_ref().map_err(Clone::clone)
+    }
+}
+
+impl<E: Entity> EntityHandle<E> {
+    /// Returns whether the entity has a stored state. Runs no hook, and writes nothing. Default
+    /// timeout: 5 s.
+    pub fn exists(&self) -> Operation<Result<bool, CallError>> {
+        route::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Exists))
+    }
+
+    /// Deletes the entity like [`Turn::delete`](crate::Turn::delete), even if its state cannot be
+    /// decoded. Returns whether it had a state. Runs no hook. Default timeout: 5 s.
+    ///
+    /// A turn cannot await this, and a job only for its own entity.
+    pub fn delete(&self) -> Operation<Result<bool, CallError>> {
+        route::operation(
+            &self.node,
+            E::KIND,
+            self.key.clone(),
+            Query::new(Action::Delete, self.fence.clone()),
+        )
+    }
+
+    /// Calls a method that is [written by hand](crate::manual).
+    pub fn call<M: Method<E>>(&self, arguments: M) -> EntityCall<E, M::Reply> {
+        let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
+        let call = EntityCall::new(self.node.clone(), E::KIND, self.key.clone(), message);
+        call.with_guards(M::ONLY_READS, self.fence.clone())
+    }
+
+    /// Follows the log of a method that is [written by hand](crate::manual).
+    pub fn follow<M: LogMethod<E>>(&self, arguments: M) -> Follower<M::Entry> {
+        Follower::new(
+            &self.node,
+            E::KIND,
+            self.key.clone(),
+            open_pair((E::KIND, M::NAME), &arguments),
+        )
+    }
+
+    /// Names a method that receives a reply, and is [written by hand](crate::manual).
+    pub fn reply_to<M: ReplyMethod<E>>(&self, arguments: M) -> ReplyTo<E, M::Value> {
+        ReplyTo::new(self.key.clone(), (E::KIND, M::NAME), &arguments)
+    }
+}
+
+impl<E> Clone for EntityHandle<E> {
+    fn clone(&self) -> Self {
+        Self { fence: self.fence.clone(), ..Self::new(&self.node, self.key.clone()) }
+    }
+}
+
+impl<E: Entity> Serialize for EntityHandle<E> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let key = self.key().map_err(ser::Error::custom)?;
+        (E::KIND, key).serialize(serializer)
+    }
+}
+
+impl<'de, E: Entity> Deserialize<'de> for EntityHandle<E> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let advice = "only a node decodes a handle; store the key outside the cluster";
+        let node = decoding_node().ok_or_else(|| de::Error::custom(advice))?;
+        let (kind, key) = <(String, Name)>::deserialize(deserializer)?;
+        if kind != E::KIND {
+            let reason = format!("the handle is of kind {kind:?}, not {:?}", E::KIND);
+            return Err(de::Error::custom(reason));
+        }
+        Ok(Self::new(&node, Ok(key)))
+    }
+}
+
+impl<E> fmt::Debug for EntityHandle<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.key {
+            Ok(key) => f.debug_tuple("EntityHandle").field(key).finish(),
+            Err(error) => f.debug_tuple("EntityHandle").field(error).finish(),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! The context that a job runs in.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future;
+use ordu_core::messages::TraceContext;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Name, NameError};
+use ordu_shards::{JobId, JobRun};
+use tokio::sync::SetOnce;
+
+use crate::encoding::message::{AnyData, Message, Value};
+use crate::encoding::{Data, EncodingError};
+use crate::entity::api::Entity;
+use crate::entity::api::handle::EntityHandle;
+use crate::entity::api::job_call::{JobCall, JobOutput};
+use crate::entity::call::fence::JobFence;
+use crate::instance::kind::Kind;
+use crate::node::Node;
+use crate::node::decoder::take_on;
+use crate::process::context::Clock;
+use crate::process::method::{TrialDecoder, read};
+
+/// One attempt of a job of the entity `E`.
+///
+/// A job is an `async fn` with `#[ordu(job)]`, which [`Turn::start_job`](crate::Turn::start_job)
+/// starts. It runs outside the turns of its entity, for seconds or hours. **It can run more than
+/// once**, each time from its beginning: after an error, a panic, a crash or a deploy. So give its
+/// [id](Self::id) to each service that it changes, and keep its progress in [its
+/// entity](Self::handle).
+pub struct Job<E> {
+    scope: JobScope,
+    entity: PhantomData<fn() -> E>,
+}
+
+/// The part of a [`Job`] that does not depend on its type.
+pub(crate) struct JobScope {
+    pub(crate) node: Node,
+    /// Has the environment.
+    pub(crate) kind: Arc<Kind>,
+    pub(crate) key: Name,
+    pub(crate) run: JobRun,
+    pub(crate) fence: Arc<JobFence>,
+    pub(crate) notices: Arc<JobNotices>,
+}
+
+/// The reasons for which an attempt should end. A job sees them apart, because it must not give up
+/// for a deploy.
+#[derive(Default)]
+pub(crate) struct JobNotices {
+    cancellation: SetOnce<()>,
+    leave: SetOnce<()>,
+}
+
+impl JobNotices {
+    pub(crate) fn cancel(&self) {
+        self.cancellation.set(()).ok();
+    }
+
+    pub(crate) fn leave(&self) {
+        self.leave.set(()).ok();
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        self.cancellation.initialized() || self.leave.initialized()
+    }
+}
+
+impl<E: Entity> Job<E> {
+    pub(crate) fn new(scope: JobScope) -> Self {
+        Self { scope, entity: PhantomData }
+    }
+
+    /// Returns the id of the job, which is the same in each attempt, and differs from that of each
+    /// other job. Use it as the idempotency key of a request.
+    pub fn id(&self) -> JobId {
+        self.scope.run.id
+    }
+
+    /// Returns the name that the turn has given to the job.
+    pub fn name(&self) -> &str {
+        &self.scope.run.name
+    }
+
+    /// Returns the number of this attempt, from 1.
+    pub fn attempt(&self) -> u32 {
+        self.scope.run.attempt
+    }
+
+    /// Returns the environment that [`NodeBuilder::entity`](crate::NodeBuilder::entity) has
+    /// received on this node.
+    pub fn env(&self) -> &E::Env {
+        self.scope.kind.env()
+    }
+
+    /// Returns the key of the entity.
+    pub fn key(&self) -> &Name {
+        &self.scope.key
+    }
+
+    /// Returns the node that runs this attempt.
+    pub fn node(&self) -> &Node {
+        &self.scope.node
+    }
+
+    /// Returns a handle to the entity of the job, to store progress or to read it. An awaited call
+    /// needs no idempotency key, because a later attempt sees its effect.
+    ///
+    /// The entity accepts calls only from the current attempt, and none after its deletion. Such a
+    /// call ends the attempt.
+    pub fn handle(&self) -> E::Handle {
+        let handle = EntityHandle::new(self.node(), Ok(self.key().clone()));
+        handle.fenced(Arc::clone(&self.scope.fence)).into()
+    }
+
+    /// Returns a handle to the entity `key` of any kind. A call that can change it needs an
+    /// [idempotency key](crate::EntityCall::idempotency_key).
+    pub fn entity<T: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> T::Handle {
+        EntityHandle::new(self.node(), Name::new(key)).into()
+    }
+
+    /// Returns the clock of the node.
+    pub fn clock(&self) -> Clock {
+        Clock::new(self.node())
+    }
+
+    /// Waits for `duration`. The entity keeps answering meanwhile.
+    pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        self.clock().sleep(duration)
+    }
+
+    /// Returns the trace of the turn that has started the job. The calls of the job continue it.
+    pub fn trace(&self) -> Option<TraceContext> {
+        self.scope.run.call.trace
+    }
+
+    /// Returns whether the job is cancelled, or its deadline has passed. No attempt follows. The
+    /// entity still gets a result that this one returns within its [grace](JobCall::grace).
+    pub fn is_cancelled(&self) -> bool {
+        self.scope.notices.cancellation.initialized()
+    }
+
+    /// Completes once [`is_cancelled`](Self::is_cancelled) returns `true`.
+    pub async fn cancelled(&self) {
+        self.scope.notices.cancellation.wait().await;
+    }
+
+    /// Returns whether the node leaves, and soon drops the attempt. A long job should return any
+    /// [`JobError::Retry`](crate::JobError::Retry), and then goes on elsewhere at once.
+    pub fn is_node_leaving(&self) -> bool {
+        self.scope.notices.leave.initialized()
+    }
+
+    /// Completes once [`is_node_leaving`](Self::is_node_leaving) returns `true`.
+    pub async fn node_leaving(&self) {
+        self.scope.notices.leave.wait().await;
+    }
+}
+
+impl<E> AsRef<Node> for Job<E> {
+    fn as_ref(&self) -> &Node {
+        &self.scope.node
+    }
+}
+
+impl<E> fmt::Debug for Job<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let JobScope { key, run, .. } = &self.scope;
+        f.debug_struct("Job").field("key", key).field("id", &run.id).finish_non_exhaustive()
+    }
+}
+
+/// A job of the entity `E`. The implementing type contains the arguments.
+pub trait JobMethod<E: Entity>: Data {
+    /// The name in the store, which must differ from those of the other jobs.
+    const NAME: &'static str;
+
+    /// What an attempt returns.
+    type Output: JobOutput;
+
+    /// Runs one attempt.
+    fn run(self, job: &Job<E>) -> impl Future<Output = Self::Output> + Send;
+}
+
+impl<E: Entity> EntityHandle<E> {
+    /// Names a job that is [written by hand](crate::manual).
+    pub fn job<M: JobMethod<E>>(
+        &self,
+        arguments: M,
+    ) -> JobCall<E, <M::Output as JobOutput>::Outcome> {
+        let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
+        JobCall::new(self.key().cloned(), message)
+    }
+}
+
+/// An attempt that has its arguments. It returns the outcome, or the reason for another attempt.
+pub(crate) type JobFuture<'a> = future::BoxFuture<'a, Result<Box<dyn AnyData>, String>>;
+
+type Begin<E> = for<'a> fn(Value, &'a Job<E>) -> Result<JobFuture<'a>, EncodingError>;
+
+/// An entry of [`Entity::JOBS`].
+pub struct JobHandler<E> {
+    pub(crate) name: &'static str,
+    pub(crate) begin: Begin<E>,
+    pub(crate) read_arguments: TrialDecoder,
+}
+
+impl<E: Entity> JobHandler<E> {
+    /// Returns the entry for the job `M`.
+    pub const fn of<M: JobMethod<E>>() -> Self {
+        let begin: Begin<E> = |arguments, job| {
+            let arguments: M = take_on(job.node(), arguments)?;
+            Ok(Box::pin(async move {
+                Ok(Box::new(arguments.run(job).await.into_outcome()?) as Box<dyn AnyData>)
+            }))
+        };
+        Self { name: M::NAME, begin, read_arguments: read::<M> }
+    }
+}
+
+impl<E> fmt::Debug for JobHandler<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobHandler").field("name", &self.name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,166 @@
+//! A job as its entity sees it: how it starts, and how it has ended.
+
+use std::error::Error;
+use std::fmt;
+use std::iter::successors;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use ordu_core::{Backoff, Blob, Name, NameError, WallTime};
+use ordu_shards::{JobEnd, JobId, JobPolicy, StoredCall, UnfinishedJob};
+use serde::{Deserialize, Serialize};
+
+use crate::encoding::Data;
+use crate::encoding::message::Message;
+use crate::entity::collections::value::note_sent;
+use crate::instance::current::current_trace;
+
+/// What a job returns: its result `T`, a final error `E`, or the reason for another attempt.
+pub type JobResult<T, E = String> = Result<T, JobError<E>>;
+
+/// Why an attempt of a job has no result. The operator `?` turns each error into
+/// [`Retry`](Self::Retry), so only the code of the job decides that an error is final.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum JobError<E = String> {
+    /// The job runs again after a pause. Health shows this text if it keeps failing.
+    Retry(String),
+    /// The job ends with [`JobOutcome::Failed`].
+    Final(E),
+}
+
+impl<E, T: Into<Box<dyn Error + Send + Sync>>> From<T> for JobError<E> {
+    fn from(error: T) -> Self {
+        let error: Box<dyn Error> = error.into();
+        let causes = successors(Some(&*error), |&error| error.source());
+        Self::Retry(Vec::from_iter(causes.map(ToString::to_string)).join(": "))
+    }
+}
+
+/// How a job has ended. Its entity learns that exactly once.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum JobOutcome<T, E = String> {
+    /// The job has returned this result. It can do so after a cancellation.
+    Done(T),
+    /// The job has returned this [final](JobError::Final) error.
+    Failed(E),
+    /// No code of the job has run, and none will.
+    NeverBegan(JobEnd),
+    /// An attempt has begun, and none has returned a result. **The job may have had an effect.** A
+    /// request that it has sent can even arrive later, so undo it by its id.
+    InDoubt {
+        /// What [`Job::id`](crate::Job::id) has returned in each attempt.
+        id: JobId,
+        /// Why no further attempt begins.
+        cause: JobEnd,
+    },
+}
+
+impl<T, E> From<UnfinishedJob> for JobOutcome<T, E> {
+    fn from(UnfinishedJob { id, has_begun, cause, .. }: UnfinishedJob) -> Self {
+        if has_begun { Self::InDoubt { id, cause } } else { Self::NeverBegan(cause) }
+    }
+}
+
+/// The types that a job can return.
+#[diagnostic::on_unimplemented(
+    message = "a job cannot return `{Self}`",
+    label = "return `ordu::JobResult<T, E>`, where `T` and `E` have `Serialize` and `Deserialize`"
+)]
+pub trait JobOutput: Send + 'static {
+    /// What the entity receives.
+    type Outcome: Data;
+
+    /// Returns the outcome, or the reason for another attempt.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the job must run again.
+    fn into_outcome(self) -> Result<Self::Outcome, String>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T: Data, E: Data> JobOutput for JobResult<T, E> {
+    type Outcome = JobOutcome<T, E>;
+
+    fn into_outcome(self) -> Result<Self::Outcome, String> {
+        match self {
+            Ok(result) => Ok(JobOutcome::Done(result)),
+            Err(JobError::Final(error)) => Ok(JobOutcome::Failed(error)),
+            Err(JobError::Retry(reason)) => Err(reason),
+        }
+    }
+}
+
+/// A job of the entity `E` with its arguments, and with the outcome `O`. A handle returns it for
+/// each function with `#[ordu(job)]`, and [`Turn::start_job`](crate::Turn::start_job) starts it.
+///
+/// By default, the job runs until it returns a result or a final error, however long that takes.
+#[must_use = "nothing happens before it is passed to `Turn::start_job`"]
+pub struct JobCall<E, O> {
+    key: Result<Name, NameError>,
+    message: Message,
+    policy: JobPolicy,
+    timeout: Option<Duration>,
+    types: PhantomData<fn() -> (E, O)>,
+}
+
+impl<E, O> JobCall<E, O> {
+    pub(super) fn new(key: Result<Name, NameError>, message: Message) -> Self {
+        Self { key, message, policy: JobPolicy::default(), timeout: None, types: PhantomData }
+    }
+
+    /// Lets at most so many attempts begin. An attempt also counts if a crash or a leave ends it.
+    /// So with 1, the job runs at most once. Default: no limit.
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.policy.max_attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the pause after the first error, and the longest one. Each pause is twice the previous
+    /// one, and is shortened by up to half at random. Default: 1 s and 60 s.
+    pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
+        self.policy.backoff = Backoff { min: first, max: longest.max(first) };
+        self
+    }
+
+    /// Sets the deadline of all attempts together, counted from the turn by the wall clock. The job
+    /// then ends as after a [cancellation](crate::Turn::cancel_job). Default: none.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
+        self
+    }
+
+    /// Sets how long a running attempt may go on after a cancellation or the deadline. If it
+    /// returns in that time, the entity learns its result. Default: 10 s.
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.policy.grace = grace;
+        self
+    }
+
+    pub(crate) fn into_message(self) -> Message {
+        self.message
+    }
+
+    /// Fails unless the job belongs to the entity `own`.
+    pub(super) fn into_stored(
+        self,
+        own: &Name,
+        now: impl FnOnce() -> WallTime,
+    ) -> Result<(StoredCall, JobPolicy), String> {
+        if self.key.as_ref() != Ok(own) {
+            return Err("a job belongs to the entity that starts it; use `cx.handle()`".into());
+        }
+        let message = Blob::from(&*self.message.encode().map_err(|error| error.to_string())?);
+        note_sent(&message);
+        let mut policy = self.policy;
+        policy.deadline = self.timeout.map(|timeout| now().saturating_add(timeout));
+        let method = self.message.method().into();
+        Ok((StoredCall { method, message, trace: current_trace() }, policy))
+    }
+}
+
+impl<E, O> fmt::Debug for JobCall<E, O> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("JobCall").field(&self.message.method()).field(&self.policy).finish()
+    }
+}

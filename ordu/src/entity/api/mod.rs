@@ -1,0 +1,60 @@
+//! The trait [`Entity`], which the attribute `#[ordu::entity]` implements.
+
+pub(crate) mod commit;
+pub(crate) mod config;
+pub(crate) mod feed;
+pub(crate) mod handle;
+pub(crate) mod job;
+pub(crate) mod job_call;
+pub(crate) mod reply;
+pub(crate) mod reply_method;
+#[cfg(feature = "cron")]
+pub(crate) mod schedule;
+pub(crate) mod turn;
+
+use crate::entity::api::handle::EntityHandle;
+use crate::entity::api::job::JobHandler;
+use crate::entity::api::turn::Turn;
+use crate::process::{Actor, StartError};
+
+/// A struct with methods and a key, which keeps its state in a [store](crate::store). The attribute
+/// [`entity`](macro@crate::entity) implements this trait, and [`manual`](crate::manual) shows how
+/// to do that by hand.
+///
+/// Nothing starts an entity: a call wakes it, and it sleeps when it is idle. It has the default
+/// value until a turn changes it. Each run of a method or a hook is one [`Turn`].
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an entity",
+    label = "add `#[ordu::entity(kind = \"..\")]` to its `impl` block",
+    note = "a process needs `NodeBuilder::kind` and a supervisor instead"
+)]
+pub trait Entity:
+    Actor<Args = (), Context = Turn<Self>, Handle: From<EntityHandle<Self>>> + Default
+{
+    /// Whether [`stop`](Self::stop) does anything. With `false`, the node may skip that turn.
+    const HAS_STOP_HOOK: bool = true;
+
+    /// The jobs that its turns can start. Default: none.
+    const JOBS: &'static [JobHandler<Self>] = &[];
+
+    /// Runs each time that the entity wakes, before its first method. This is the place to fill
+    /// caches.
+    ///
+    /// # Errors
+    ///
+    /// An error fails the call that has woken the entity. The next call tries again.
+    fn start(
+        &mut self,
+        cx: &mut Turn<Self>,
+    ) -> impl Future<Output = Result<(), StartError>> + Send {
+        let _ = cx;
+        async { Ok(()) }
+    }
+
+    /// Runs before the entity sleeps or moves, and its changes commit. It does not run after a
+    /// crash, a deletion or a discarded turn, so it must not have work that the entity relies on.
+    fn stop(&mut self, cx: &mut Turn<Self>) -> impl Future<Output = ()> + Send {
+        let _ = cx;
+        async {}
+    }
+}

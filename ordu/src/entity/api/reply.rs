@@ -1,0 +1,65 @@
+//! The methods of entities that receive a reply, or the outcome of a job.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use ordu_core::{Blob, Name, NameError, RequestError};
+use ordu_shards::StoredCall;
+use serde::{Deserialize, Serialize};
+
+use crate::encoding::Data;
+use crate::encoding::message::{Message, open_pair};
+use crate::entity::collections::value::note_sent;
+use crate::instance::current::current_trace;
+
+/// The MessagePack value `nil`.
+const NIL: u8 = 0xc0;
+
+/// A method of the entity `E` that still lacks its last argument, a `V`. [`Turn::ask`] and
+/// [`Turn::start_job`] take it. A handle returns it for each method with `#[ordu(reply)]`.
+///
+/// [`Turn::ask`]: crate::Turn::ask
+/// [`Turn::start_job`]: crate::Turn::start_job
+#[must_use = "nothing happens before it is passed to `Turn::ask` or `Turn::start_job`"]
+pub struct ReplyTo<E, V> {
+    key: Result<Name, NameError>,
+    method: &'static str,
+    /// The encoded message up to that argument.
+    message: Result<Blob, RequestError>,
+    types: PhantomData<fn(V) -> E>,
+}
+
+/// The message of such a method: the arguments of its sender, and the reply.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Replied<M, V>(pub(super) M, pub(super) V);
+
+impl<E, V> ReplyTo<E, V> {
+    pub(super) fn new(
+        key: Result<Name, NameError>,
+        names: (&'static str, &'static str),
+        arguments: &impl Data,
+    ) -> Self {
+        Self { key, method: names.1, message: open_pair(names, arguments), types: PhantomData }
+    }
+
+    /// Returns the message as its method gets it, with the `encoded` last argument.
+    pub(crate) fn into_message(self, encoded: &[u8]) -> Result<Message, RequestError> {
+        Ok(Message::Encoded(Blob::from([&self.message?, encoded].concat()).into()))
+    }
+
+    /// Fails unless the method belongs to the entity `own`.
+    pub(super) fn into_stored(self, own: &Name) -> Result<StoredCall, String> {
+        if self.key.as_ref() != Ok(own) {
+            return Err("a reply goes to the entity that asks; use `cx.handle()`".into());
+        }
+        let message = self.message.map_err(|error| error.to_string())?;
+        note_sent(&[&message, &[NIL][..]].concat().into());
+        Ok(StoredCall { method: self.method.into(), message, trace: current_trace() })
+    }
+}
+
+impl<E, V> fmt::Debug for ReplyTo<E, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ReplyTo").field(&self.method).finish()
+    }
+}

@@ -1,0 +1,393 @@
+//! The context that an entity runs in.
+
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fmt, mem};
+
+use ordu_core::messages::TraceContext;
+use ordu_core::transport::BoxFuture;
+use ordu_core::wire::PACKED_BYTES_MAX;
+use ordu_core::{Blob, Name, NameError, Time, WallTime};
+use ordu_shards::{JobOrder, Message, Timers};
+
+use crate::encoding::unknown::Unknown;
+use crate::encoding::unknown::footprint::Footprint;
+use crate::entity::api::Entity;
+use crate::entity::api::handle::EntityHandle;
+use crate::entity::api::job_call::JobCall;
+use crate::entity::api::reply::ReplyTo;
+#[cfg(feature = "cron")]
+use crate::entity::api::schedule::Schedule;
+use crate::entity::call::entity_call::EntityCall;
+use crate::instance::current::{current_call, current_trace};
+use crate::instance::kind::Kind;
+use crate::node::Node;
+use crate::process::context::Clock;
+use crate::process::state::StateOwner;
+use crate::util::locks::lock;
+
+/// One run of a method or a hook of the entity `E`. It gives access to the key, the environment,
+/// the clocks, the timers, the jobs and the other entities.
+///
+/// The state, the collections, the timers, the messages and the jobs of a turn commit together, or
+/// not at all. Its reply waits for that commit. Its own I/O is never undone, so slow work with an
+/// effect belongs into a [job](Self::start_job). A turn can await the methods of other entities
+/// that only read. It changes them by [`send`](Self::send) and [`ask`](Self::ask).
+pub struct Turn<E> {
+    node: Node,
+    /// Has the environment.
+    kind: Arc<Kind>,
+    /// The fields of the stored state that `E` lacks.
+    unknown: Unknown,
+    /// What this turn has done to the values with unknown fields.
+    footprint: Option<Footprint>,
+    key: Name,
+    timers: Timers,
+    missed_periods: u64,
+    end: Mutex<Option<TurnEnd>>,
+    messages: Vec<Message>,
+    jobs: Vec<JobOrder>,
+    entity: PhantomData<fn() -> E>,
+}
+
+/// What a turn asks for. Of two requests, the later variant applies.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum TurnEnd {
+    Sleep,
+    Delete,
+    Fail(String),
+}
+
+impl<E: Entity> Turn<E> {
+    /// Returns the context for all turns of an entity while it is in memory.
+    pub(crate) fn new(node: Node, kind: Arc<Kind>, key: Name) -> Self {
+        Self {
+            node,
+            kind,
+            unknown: Unknown::default(),
+            footprint: None,
+            key,
+            timers: Timers::default(),
+            missed_periods: 0,
+            end: Mutex::default(),
+            messages: Vec::new(),
+            jobs: Vec::new(),
+            entity: PhantomData,
+        }
+    }
+
+    /// Returns the environment that [`NodeBuilder::entity`](crate::NodeBuilder::entity) has
+    /// received on this node.
+    pub fn env(&self) -> &E::Env {
+        self.kind.env()
+    }
+
+    /// Returns the key of this entity. [`Name::to_text`] makes a `String` of it.
+    pub fn key(&self) -> &Name {
+        &self.key
+    }
+
+    /// Returns the node that runs this turn.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Returns a handle to this entity. A turn cannot await a call to its own entity, but it can
+    /// [send](Self::send) one, or [set a timer](Self::set_timer) for it.
+    pub fn handle(&self) -> E::Handle {
+        EntityHandle::new(&self.node, Ok(self.key().clone())).into()
+    }
+
+    /// Returns a handle to the entity `key` of any kind, like [`Node::entity`].
+    pub fn entity<T: Entity>(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> T::Handle {
+        EntityHandle::new(&self.node, Name::new(key)).into()
+    }
+
+    /// Returns the clock of the node, which can be moved into other tasks.
+    pub fn clock(&self) -> Clock {
+        Clock::new(&self.node)
+    }
+
+    /// Returns the monotonic time of this node. It has no meaning on another node, so a state
+    /// should keep the [wall time](Self::wall_time) instead.
+    pub fn now(&self) -> Time {
+        self.clock().now()
+    }
+
+    /// Returns the date and time of the cluster, which timers follow. That is the wall clock of
+    /// this node, unless the other nodes show it to be wrong. It jumps if most clocks do. Nodes can
+    /// differ from it by [`clock_tolerance`](crate::Config::clock_tolerance).
+    pub fn wall_time(&self) -> WallTime {
+        self.clock().wall_time()
+    }
+
+    /// Waits for `duration`. The entity answers no other call while its turn waits.
+    pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        self.clock().sleep(duration)
+    }
+
+    /// Returns when the caller stops waiting for the reply; `None` if the turn has no caller.
+    pub fn deadline(&self) -> Option<Time> {
+        current_call(|call| call.until)
+    }
+
+    /// Returns the position of the current call in a distributed trace, if the caller has set it
+    /// ([`EntityCall::trace`]). Messages, their replies and jobs continue that trace.
+    pub fn trace(&self) -> Option<TraceContext> {
+        current_trace()
+    }
+
+    /// Sends `call` as a message, which commits with this turn, and then **takes effect exactly
+    /// once**. The receiver handles the messages of one sender in their order. The turn does not
+    /// wait, and the reply is dropped, also if it is an `Err`. To get it, use [`ask`](Self::ask).
+    ///
+    /// The message waits in the store, through any outage, and also after this entity is deleted.
+    /// If its turn fails, it runs again after 1 s, 2 s, and so on up to a minute, and health names
+    /// it.
+    ///
+    /// This turn is discarded if the call has an invalid key or an idempotency key, or cannot be
+    /// encoded. A turn can write and send 4 MiB, and each message counts about 150 bytes more.
+    pub fn send<T: Entity, R>(&mut self, call: EntityCall<T, R>) {
+        match call.into_stored() {
+            Ok(message) => self.messages.push(message),
+            Err(reason) => self.fail(format!("cannot send to the kind {:?}: {reason}", T::KIND)),
+        }
+    }
+
+    /// Like [`send`](Self::send), and then runs `reply_to` with the reply, exactly once and as a
+    /// turn of its own. That is a method with `#[ordu(reply)]`, whose last parameter has the type
+    /// of the reply. If this entity is deleted before that, it gets no reply.
+    ///
+    /// ```
+    /// # use ordu::Turn;
+    /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Stock(u32);
+    /// # #[ordu::entity(kind = "stock")]
+    /// # impl Stock {
+    /// #     fn take(&mut self) -> bool { true }
+    /// # }
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     reserved: Vec<String>,
+    /// }
+    ///
+    /// #[ordu::entity(kind = "order")]
+    /// impl Order {
+    ///     fn add(&mut self, item: String, cx: &mut Turn<Self>) {
+    ///         cx.ask(cx.entity::<Stock>(item.as_str()).take(), cx.handle().taken(item));
+    ///     }
+    ///
+    ///     #[ordu(reply)]
+    ///     fn taken(&mut self, item: String, was_in_stock: bool) {
+    ///         if was_in_stock {
+    ///             self.reserved.push(item);
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    pub fn ask<T: Entity, R>(&mut self, call: EntityCall<T, R>, reply_to: ReplyTo<E, R>) {
+        let asked = call.into_stored().and_then(|message| {
+            Ok(Message { reply_to: Some(reply_to.into_stored(&self.key)?), ..message })
+        });
+        match asked {
+            Ok(message) => self.messages.push(message),
+            Err(reason) => self.fail(format!("cannot ask the kind {:?}: {reason}", T::KIND)),
+        }
+    }
+
+    /// Starts a [job](crate::Job) with the commit of this turn. **It runs until it has an outcome,
+    /// and `reply_to` gets that outcome exactly once**, as a turn. The entity keeps answering
+    /// meanwhile, and can sleep or move. If it is deleted, the job runs on, and has no way back.
+    ///
+    /// `name` serves to [cancel](Self::cancel_job) the job. The turn is discarded if a job of that
+    /// name has not ended. If that job is cancelled, the new one waits for its end instead. The
+    /// turn is also discarded if it is the start hook, or if the arguments cannot be encoded. They
+    /// count towards the 2 MiB of the entity, and each of its commits writes them.
+    ///
+    /// ```
+    /// use ordu::{Job, JobOutcome, JobResult, Turn};
+    ///
+    /// # async fn charge(cents: u64, key: ordu::JobId) -> std::io::Result<String> { Ok("".into()) }
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     receipt: Option<String>,
+    /// }
+    ///
+    /// #[ordu::entity(kind = "order")]
+    /// impl Order {
+    ///     fn pay(&mut self, cents: u64, cx: &mut Turn<Self>) {
+    ///         cx.start_job("pay", cx.handle().charge(cents), cx.handle().charged());
+    ///     }
+    ///
+    ///     #[ordu(job)]
+    ///     async fn charge(cents: u64, job: &Job<Self>) -> JobResult<String> {
+    ///         Ok(charge(cents, job.id()).await?)
+    ///     }
+    ///
+    ///     #[ordu(reply)]
+    ///     fn charged(&mut self, outcome: JobOutcome<String>) {
+    ///         if let JobOutcome::Done(receipt) = outcome {
+    ///             self.receipt = Some(receipt);
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    pub fn start_job<O>(&mut self, name: &str, job: JobCall<E, O>, reply_to: ReplyTo<E, O>) {
+        let order = job.into_stored(&self.key, || self.wall_time()).and_then(|(call, policy)| {
+            let reply_to = reply_to.into_stored(&self.key)?;
+            Ok(JobOrder::Start { name: name.to_owned(), call, reply_to, policy })
+        });
+        match order {
+            Ok(order) => self.jobs.push(order),
+            Err(reason) => self.fail(format!("cannot start the job {name:?}: {reason}")),
+        }
+    }
+
+    /// Cancels the job `name` with the commit of this turn, unless it has ended. No further attempt
+    /// begins. One that runs [is told](crate::Job::is_cancelled), and is dropped after its
+    /// [grace](JobCall::grace). The [outcome](crate::JobOutcome) then says whether the job never
+    /// began, has finished, or may have had an effect.
+    pub fn cancel_job(&mut self, name: &str) {
+        self.jobs.push(JobOrder::Cancel(name.to_owned()));
+    }
+
+    /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
+    /// called `name`. The timer commits with the turn, and wakes the entity. It fires late after an
+    /// outage. If its turn fails, it fires again within 1 s, 2 s, and so on up to 5 minutes.
+    ///
+    /// The timer keeps only the method and the arguments of the call. The turn is discarded if the
+    /// call is for another key, or cannot be encoded.
+    pub fn set_timer<R>(&mut self, name: &str, delay: Duration, call: EntityCall<E, R>) {
+        let Some(message) = self.timer_message(name, call) else { return };
+        self.timers.set(name, self.wall_time().saturating_add(delay), message);
+    }
+
+    /// Like [`set_timer`](Self::set_timer), at the moment `due`. If that has passed, the timer
+    /// fires at once.
+    pub fn set_timer_at<R>(&mut self, name: &str, due: WallTime, call: EntityCall<E, R>) {
+        let Some(message) = self.timer_message(name, call) else { return };
+        self.timers.set(name, due, message);
+    }
+
+    /// Like [`set_timer`](Self::set_timer), at each moment of `schedule`. If the timer exists with
+    /// this schedule, it keeps its next moment, even one that has passed. So a program can set its
+    /// schedules at each start. A late timer fires once, and reports the
+    /// [missed moments](Self::missed_periods), up to 10,000.
+    #[cfg(feature = "cron")]
+    pub fn set_schedule<R>(&mut self, name: &str, schedule: &Schedule, call: EntityCall<E, R>) {
+        let Some(message) = self.timer_message(name, call) else { return };
+        let due = schedule.next_after(self.wall_time()).unwrap_or(WallTime::MAX);
+        self.timers.set_scheduled(name, due, schedule.to_string(), message);
+    }
+
+    /// Like [`set_timer`](Self::set_timer), once in every `period` of at least 1 ms. If the timer
+    /// exists with this period, it keeps its schedule. A late timer fires once, and reports the
+    /// [missed periods](Self::missed_periods).
+    pub fn set_periodic_timer<R>(&mut self, name: &str, period: Duration, call: EntityCall<E, R>) {
+        let Some(message) = self.timer_message(name, call) else { return };
+        self.timers.set_periodic(name, self.wall_time(), period, message);
+    }
+
+    /// Removes the timer `name`, if it exists. It does not fire after this turn.
+    pub fn cancel_timer(&mut self, name: &str) {
+        self.timers.cancel(name);
+    }
+
+    /// Returns how many periods the timer of this turn has skipped; 0 in other turns.
+    pub fn missed_periods(&self) -> u64 {
+        self.missed_periods
+    }
+
+    /// Deletes this entity with this turn. The next call finds the default value.
+    ///
+    /// The state and the timers leave the store with the commit, the entries of maps and logs right
+    /// after it, and the replies to earlier calls after a minute. Idempotency keys stay for their
+    /// time, so a repeated call still does not run. Its messages still arrive, and its jobs run on.
+    /// A later message to it reaches the new entity, but a reply or an outcome does not.
+    pub fn delete(&mut self) {
+        self.request(TurnEnd::Delete);
+    }
+
+    /// Discards this turn once it has returned. The caller gets
+    /// [`CallError::Discarded`](crate::CallError::Discarded) with `reason`.
+    pub fn fail(&self, reason: impl Into<String>) {
+        self.request(TurnEnd::Fail(reason.into()));
+    }
+
+    /// Lets the entity sleep after this turn, which frees its memory. A call or a timer wakes it.
+    pub fn go_to_sleep(&self) {
+        self.request(TurnEnd::Sleep);
+    }
+
+    /// Prepares the context for the next turn.
+    pub(crate) fn begin(&mut self, timers: Timers, missed_periods: u64) {
+        self.timers = timers;
+        self.footprint = None;
+        self.messages.clear();
+        self.jobs.clear();
+        self.missed_periods = missed_periods;
+    }
+
+    pub(crate) fn timers(&self) -> &Timers {
+        &self.timers
+    }
+
+    /// Returns what the turn has sent, and what it has done to the jobs.
+    pub(crate) fn take_stored_calls(&mut self) -> (Vec<Message>, Vec<JobOrder>) {
+        (mem::take(&mut self.messages), mem::take(&mut self.jobs))
+    }
+
+    /// Returns what the turn has asked for.
+    pub(crate) fn take_end(&mut self) -> Option<TurnEnd> {
+        self.missed_periods = 0;
+        lock(&self.end).take()
+    }
+
+    /// Returns `None` unless the state has had unknown fields in this turn.
+    pub(super) fn take_footprint(&mut self) -> Option<Footprint> {
+        self.footprint.take()
+    }
+
+    pub(crate) fn relocate(&mut self, node: Node) {
+        self.node = node;
+    }
+
+    fn request(&self, end: TurnEnd) {
+        let mut requested = lock(&self.end);
+        *requested = requested.take().max(Some(end));
+    }
+
+    fn timer_message<R>(&self, name: &str, call: EntityCall<E, R>) -> Option<Blob> {
+        let fail = |reason| self.fail(format!("cannot set the timer {name:?}: {reason}"));
+        call.into_timer(self.key()).map_err(fail).ok()
+    }
+}
+
+impl<E: Entity> StateOwner<E> for Turn<E> {
+    const PACKED_BYTES_MAX: usize = PACKED_BYTES_MAX;
+
+    fn unknown(&mut self) -> &mut Unknown {
+        &mut self.unknown
+    }
+
+    fn note_change(&mut self, footprint: Footprint) {
+        self.footprint.get_or_insert_default().join(footprint);
+    }
+
+    fn describe(&self) -> String {
+        format!("entity {} of kind {:?}", self.key(), E::KIND)
+    }
+}
+
+impl<E> AsRef<Node> for Turn<E> {
+    fn as_ref(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl<E> fmt::Debug for Turn<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Turn").field("key", &self.key).finish_non_exhaustive()
+    }
+}

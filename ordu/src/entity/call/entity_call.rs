@@ -1,0 +1,263 @@
+//! Calls of the methods of entities.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu_core::messages::{AnswerWhen, TraceContext};
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallError, Name, NameError, RequestError};
+use ordu_shards::{self as machine, Action, EntityName, StoredCall};
+
+use crate::call::options::CallOptions;
+use crate::call::simulate;
+use crate::encoding::message::Message;
+use crate::encoding::{Data, EncodingError, encode};
+use crate::entity::call::fence::{JobFence, check_write};
+use crate::entity::call::route::{self, Query};
+use crate::entity::collections::value::note_sent;
+use crate::entity::store::Key;
+use crate::instance::current::{Aside, current_aside, current_trace};
+use crate::node::Node;
+use crate::node::decoder::decode_on;
+use crate::telemetry::observer::{Activity, Fact, Watch};
+
+/// The default timeout in a job. It outlasts a failover, because an error begins the job anew.
+const JOB_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A call of a method of the entity `E`, with the reply `R`. Await it for the reply, or
+/// [`send`](Self::send) it. A turn can await only a method that reads. It passes the others to
+/// [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask) or a
+/// [timer](crate::Turn::set_timer).
+///
+/// A reply means that the turn has committed. The method's own `Err` is an ordinary reply. The call
+/// outlives a crash of the entity's node: the caller's node repeats it until the timeout, and it
+/// takes effect at most once. After an error, [`CallError::is_safe_to_retry`] tells whether the
+/// outcome is unknown.
+///
+/// The encoded arguments and the encoded reply can each have 1,020 KiB.
+#[must_use = "nothing happens before it is awaited, or passed to `Turn::send`"]
+pub struct EntityCall<E, R> {
+    untyped: UntypedEntityCall,
+    types: PhantomData<fn() -> (E, R)>,
+}
+
+/// The part that is compiled once for all kinds and replies.
+struct UntypedEntityCall {
+    node: Node,
+    kind: &'static str,
+    key: Result<Name, NameError>,
+    message: Message,
+    timeout: Option<Duration>,
+    trace: Option<TraceContext>,
+    idempotency_key: Option<Result<Name, NameError>>,
+    only_reads: bool,
+    fence: Option<Arc<JobFence>>,
+}
+
+impl<E, R> EntityCall<E, R> {
+    pub(crate) fn new(
+        node: Node,
+        kind: &'static str,
+        key: Result<Name, NameError>,
+        message: Message,
+    ) -> Self {
+        let untyped = UntypedEntityCall {
+            node,
+            kind,
+            key,
+            message,
+            timeout: None,
+            trace: None,
+            idempotency_key: None,
+            only_reads: false,
+            fence: None,
+        };
+        Self { untyped, types: PhantomData }
+    }
+
+    /// Records why code that can run twice may make this call.
+    pub(crate) fn with_guards(mut self, only_reads: bool, fence: Option<Arc<JobFence>>) -> Self {
+        self.untyped.only_reads = only_reads;
+        self.untyped.fence = fence;
+        self
+    }
+
+    /// Sets the maximum time to wait. Default: 5 s, and 60 s in a job. If a method calls while it
+    /// handles a call, the default ends at the [deadline](crate::Turn::deadline) of that call at
+    /// the latest. A stored message has no timeout.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.untyped.timeout = Some(timeout);
+        self
+    }
+
+    /// Makes the call a part of a distributed trace. The entity reads the position in the trace
+    /// with [`Turn::trace`](crate::Turn::trace), and its calls, messages and jobs continue it.
+    pub fn trace(mut self, trace: TraceContext) -> Self {
+        self.untyped.trace = Some(trace);
+        self
+    }
+
+    /// Gives the call a key of up to 512 bytes, such as that of an HTTP request. A later call with
+    /// the same key does not run and gets the same reply, from any node. So the caller can repeat
+    /// it after each error, while the entity remembers the key.
+    ///
+    /// A call with the same key and another method or other arguments fails with
+    /// [`CallError::IdempotencyKeyReused`]. The encodings are compared, so avoid a `HashMap` in the
+    /// arguments.
+    ///
+    /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig), at any rate and
+    /// whatever the clocks of the nodes show. A call with a key costs a read and a further row. If
+    /// the reply was [`Later`](crate::Later), or went with the deletion of the entity, a repetition
+    /// fails with [`CallError::InDoubt`], and does not run.
+    pub fn idempotency_key(mut self, key: impl TryInto<Name, Error: Into<NameError>>) -> Self {
+        self.untyped.idempotency_key = Some(Name::new(key));
+        self
+    }
+
+    /// Stores the call as a message, and does not wait for its turn. After `Ok`, **it takes effect
+    /// exactly once**, as a message of [`Turn::send`](crate::Turn::send) does. All code outside
+    /// entities counts as one sender, so a message follows all that had returned `Ok` before it.
+    ///
+    /// This waits for one commit, and normally for no turn of the entity. It fails as an awaited
+    /// call does, and an [idempotency key](Self::idempotency_key) lets you repeat it.
+    pub fn send(self) -> BoxFuture<Result<(), CallError>> {
+        let mut call = self.untyped;
+        if !call.node.runtime().is_simulated() {
+            return Box::pin(call.store());
+        }
+        let watch = call.watch(true);
+        call.timeout = watch.timeout(call.timeout);
+        Box::pin(simulate(call.node.clone(), watch, Box::pin(call.store())))
+    }
+
+    pub(crate) fn into_message(self) -> Message {
+        self.untyped.message
+    }
+
+    /// Returns the encoded message, if the call goes to the entity `own`.
+    pub(crate) fn into_timer(self, own: &Name) -> Result<Blob, String> {
+        if self.untyped.key.as_ref() != Ok(own) {
+            return Err("a timer calls its own entity; use `cx.handle()`".into());
+        }
+        let message = self.untyped.message.encode().map_err(|error| error.to_string())?;
+        let message = Blob::from(&*message);
+        note_sent(&message);
+        Ok(message)
+    }
+
+    /// Returns the message that a turn commits.
+    pub(crate) fn into_stored(self) -> Result<machine::Message, String> {
+        self.untyped.into_stored()
+    }
+}
+
+impl UntypedEntityCall {
+    fn stored_call(&self) -> Result<StoredCall, RequestError> {
+        let message = Blob::from(&*self.message.encode()?);
+        let trace = self.trace.or_else(current_trace);
+        Ok(StoredCall { method: self.message.method().into(), message, trace })
+    }
+
+    /// Returns the encoded reply. The borrow is exclusive because the arguments are not `Sync`.
+    async fn request(&mut self, is_send: bool, options: &CallOptions) -> Result<Blob, CallError> {
+        let key = self.key.clone().map_err(RequestError::from)?;
+        let idempotency_key =
+            self.idempotency_key.clone().transpose().map_err(RequestError::from)?;
+        if is_send || !self.only_reads {
+            // The next attempt of a job can read its entity before a message has run there.
+            let is_guarded = idempotency_key.is_some() || self.fence.is_some() && !is_send;
+            check_write(self.kind, self.message.method(), is_guarded)?;
+        }
+        let action = if is_send {
+            Action::Send { call: self.stored_call()?, idempotency_key }
+        } else {
+            Action::Call { message: Blob::from(&*self.message.encode()?), idempotency_key }
+        };
+        let query = Query::new(action, self.fence.clone());
+        route::request_as_caller(&self.node, self.kind.into(), &key, query, options).await
+    }
+
+    fn options(&self) -> CallOptions {
+        let timeout = self.timeout.or((current_aside() == Some(Aside::Job)).then_some(JOB_TIMEOUT));
+        CallOptions::for_message(&self.node, Some(AnswerWhen::Handled), timeout, self.trace)
+    }
+
+    async fn store(mut self) -> Result<(), CallError> {
+        let options = self.options();
+        let stored = self.request(true, &options).await.map(drop);
+        options.count_call(&self.node, stored.as_ref().err());
+        stored
+    }
+
+    fn into_stored(self) -> Result<machine::Message, String> {
+        if self.idempotency_key.is_some() {
+            return Err("a message takes effect once; remove its idempotency key".into());
+        }
+        let key = self.key.as_ref().map_err(ToString::to_string)?;
+        let call = self.stored_call().map_err(|error| error.to_string())?;
+        note_sent(&call.message);
+        // A simulation has one outcome for each call of a turn, also when it repeats the turn.
+        let watch = self.watch(true);
+        drop(watch.substitute());
+        watch.note(|| Fact::Outcome(Ok(encode(&()).unwrap_or_default().into())));
+        let to = EntityName { kind: self.kind.into(), key: Key::new(key.as_bytes()) };
+        Ok(machine::Message { to, call, reply_to: None })
+    }
+
+    fn describe(&self) -> String {
+        match &self.key {
+            Ok(key) => format!("{} {key}", self.kind),
+            Err(_) => format!("{} with an invalid key", self.kind),
+        }
+    }
+
+    fn watch(&self, is_send: bool) -> Watch {
+        self.node.watch(|| {
+            Some(Activity::Call {
+                to: self.describe(),
+                entity: self.key.clone().ok().map(|key| (self.kind.to_owned(), key)),
+                message: self.message.observed()?,
+                id: self.idempotency_key.clone().and_then(Result::ok),
+                is_send,
+            })
+        })
+    }
+
+    fn report_malformed_reply(&self, error: &EncodingError) -> CallError {
+        let what = format!("a reply of {}: {error}", self.describe());
+        CallError::MalformedReply { reason: self.node.record_undecodable(what) }
+    }
+
+    async fn reply<R: Data>(mut self) -> Result<R, CallError> {
+        let options = self.options();
+        let reply = self.request(false, &options).await.and_then(|reply| {
+            decode_on(&self.node, &reply).map_err(|error| self.report_malformed_reply(&error))
+        });
+        options.count_call(&self.node, reply.as_ref().err());
+        reply
+    }
+}
+
+impl<E, R: Data> IntoFuture for EntityCall<E, R> {
+    type Output = Result<R, CallError>;
+    type IntoFuture = BoxFuture<Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let mut call = self.untyped;
+        if !call.node.runtime().is_simulated() {
+            return Box::pin(call.reply());
+        }
+        let watch = call.watch(false);
+        call.timeout = watch.timeout(call.timeout);
+        Box::pin(simulate(call.node.clone(), watch, Box::pin(call.reply())))
+    }
+}
+
+impl<E, R> fmt::Debug for EntityCall<E, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let call = &self.untyped;
+        f.debug_tuple("EntityCall").field(&call.describe()).field(&call.message).finish()
+    }
+}

@@ -1,0 +1,356 @@
+//! Follows the log of an entity from any node.
+//!
+//! A follower knows the position of its last entry, and takes only the entry that comes next. So no
+//! repetition and no move can drop or double one. It asks the entity for pages until it has caught
+//! up, and then reads the [tail](crate::entity::node_state::tails) of its node.
+//!
+//! Its calls only read. The machine of the shards adds the rows to such a reply, or holds the reply
+//! until a turn changes rows. On each node, one such call for each log fills the tail.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt};
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
+use ordu_shards::FeedReply;
+use tokio::select;
+
+use crate::call::options::CallOptions;
+use crate::encoding::{Data, decode_own, encode_onto};
+use crate::entity::call::route::{self, Query};
+use crate::entity::collections::value::decode_followed;
+use crate::entity::collections::{Cursor, LogHeader, Position, PositionError, entry_number};
+use crate::entity::node_state::tails::{LogName, Tail, TailWriter};
+use crate::node::Node;
+
+/// How long a follower tries to reach its entity before it reports an error.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The pause after an error, so that a loop which ignores errors does not spin.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The entries of a [`Log`](crate::Log) with their positions: first the stored ones, and then each
+/// new one after its commit. A handle returns it for a method of the entity that returns `&Log<T>`.
+///
+/// Each entry comes once and in order, also while the entity sleeps, moves or loses its node. A gap
+/// is an error, never a skip.
+///
+/// A follower holds one page of up to 768 KiB, and reads only while it is polled. So a slow one
+/// delays neither the entity nor other followers. All followers of a log on one node share one
+/// call, which waits for the next entry. That call runs a turn every 25 s, so it keeps the entity
+/// awake by default.
+#[must_use = "a follower reads nothing before it is polled"]
+pub struct Follower<T> {
+    state: State,
+    entry: PhantomData<fn() -> T>,
+}
+
+enum State {
+    Ready(Box<Reader>),
+    Filling(BoxFuture<(Box<Reader>, Result<(), FollowError>)>),
+    /// The follower has only this error left.
+    Ended(Option<FollowError>),
+}
+
+/// Why a [`Follower`] has no next entry.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FollowError {
+    /// The next entry is truncated, or the log is deleted or is another one. The follower ends.
+    #[error(transparent)]
+    Position(#[from] PositionError),
+    /// The next entry does not decode, or the store lacks it. The follower ends.
+    #[error("cannot decode {reason}")]
+    Undecodable {
+        /// The position, the type and the field.
+        reason: String,
+    },
+    /// The entity has not answered for 30 s, or has refused the call. The next poll tries again,
+    /// and misses nothing. The follower ends if its own node leaves or stops, or if the key or the
+    /// arguments are invalid.
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+impl<T> Follower<T> {
+    /// `method` is the encoded message without its cursor.
+    pub(crate) fn new(
+        node: &Node,
+        kind: &'static str,
+        key: Result<Name, NameError>,
+        method: Result<Blob, RequestError>,
+    ) -> Self {
+        let name = key.map_err(RequestError::from).and_then(|key| Ok((key, method?)));
+        let state = match name {
+            Ok(name) => {
+                State::Ready(Box::new(Reader::new(Source { node: node.clone(), kind, name })))
+            }
+            Err(error) => State::Ended(Some(CallError::from(error).into())),
+        };
+        Self { state, entry: PhantomData }
+    }
+
+    /// Begins with the entry that follows `position`, such as that of a `Last-Event-ID`. With
+    /// `None`, the default, the follower begins with the oldest entry that the log has.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the follower has been polled.
+    pub fn after(mut self, position: impl Into<Option<Position>>) -> Self {
+        match &mut self.state {
+            State::Ready(reader) if !reader.has_begun => reader.after = position.into(),
+            State::Ended(Some(_)) => (),
+            State::Ready(_) | State::Filling(_) | State::Ended(None) => {
+                panic!("call `after` before the first entry of a follower")
+            }
+        }
+        self
+    }
+}
+
+impl<T: Data> Follower<T> {
+    /// Waits for the next entry. Returns `None` after an error that ends the follower. The future
+    /// can be dropped without the loss of an entry.
+    pub async fn next(&mut self) -> Option<Result<(Position, T), FollowError>> {
+        StreamExt::next(self).await
+    }
+}
+
+impl<T: Data> Stream for Follower<T> {
+    type Item = Result<(Position, T), FollowError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(next) = ready!(self.state.poll_entry(context)) else { return Poll::Ready(None) };
+        let entry = next.and_then(|(node, position, bytes)| match decode_followed(node, &bytes) {
+            Ok(entry) => Ok((position, entry)),
+            Err(error) => {
+                let reason = node.record_undecodable(format!("the entry {position}: {error}"));
+                Err(FollowError::Undecodable { reason })
+            }
+        });
+        if entry.as_ref().is_err_and(FollowError::is_final) {
+            self.state = State::Ended(None);
+        }
+        Poll::Ready(Some(entry))
+    }
+}
+
+impl<T> fmt::Debug for Follower<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Follower").finish_non_exhaustive()
+    }
+}
+
+impl FollowError {
+    fn is_final(&self) -> bool {
+        match self {
+            Self::Position(_) | Self::Undecodable { .. } => true,
+            Self::Call(error) => matches!(error, CallError::Request(RequestError::Interrupted)),
+        }
+    }
+}
+
+type Entry<'a> = Result<(&'a Node, Position, Blob), FollowError>;
+
+impl State {
+    fn poll_entry(&mut self, context: &mut Context<'_>) -> Poll<Option<Entry<'_>>> {
+        if matches!(self, Self::Ready(reader) if reader.page.is_empty())
+            && let Self::Ready(mut reader) = std::mem::replace(self, Self::Ended(None))
+        {
+            *self = Self::Filling(Box::pin(async move {
+                let result = reader.fill().await;
+                (reader, result)
+            }));
+        }
+        if let Self::Filling(filling) = self {
+            let (reader, result) = ready!(filling.as_mut().poll(context));
+            *self = Self::Ready(reader);
+            if let Err(error) = result {
+                return Poll::Ready(Some(Err(error)));
+            }
+        }
+        Poll::Ready(match self {
+            Self::Ready(reader) => Some(Ok(reader.pop())),
+            Self::Ended(error) => error.take().map(Err),
+            Self::Filling(_) => unreachable!("the page is filled"),
+        })
+    }
+}
+
+/// The part of a follower that is compiled once for all types.
+struct Reader {
+    source: Source,
+    /// The position that the page follows. `None` until the log has told where it begins.
+    after: Option<Position>,
+    page: VecDeque<Blob>,
+    tail: Option<Arc<Tail>>,
+    /// When the entity has last answered a call of this follower.
+    answered_at: Time,
+    has_begun: bool,
+    has_failed: bool,
+}
+
+impl Reader {
+    fn new(source: Source) -> Self {
+        Self {
+            source,
+            after: None,
+            page: VecDeque::new(),
+            tail: None,
+            answered_at: Time::ZERO,
+            has_begun: false,
+            has_failed: false,
+        }
+    }
+
+    fn pop(&mut self) -> (&Node, Position, Blob) {
+        let after = self.after.as_mut().expect("a page follows a position");
+        *after = after.at(after.number() + 1);
+        (&self.source.node, *after, self.page.pop_front().expect("the page is filled"))
+    }
+
+    async fn fill(&mut self) -> Result<(), FollowError> {
+        self.has_begun = true;
+        if self.has_failed {
+            let node = &self.source.node;
+            while_running(node, node.runtime().sleep_until(node.runtime().now() + PAUSE)).await?;
+        }
+        let result = self.wait_for_entries().await;
+        self.has_failed = result.is_err();
+        result
+    }
+
+    async fn wait_for_entries(&mut self) -> Result<(), FollowError> {
+        while self.page.is_empty() {
+            let Some((tail, after)) = self.tail.clone().zip(self.after) else {
+                let end = self.read_own_page().await?;
+                self.tail = self.page.is_empty().then(|| self.source.join_tail(end));
+                continue;
+            };
+            let (version, entries) = tail.read(after.place());
+            match entries {
+                Some(entries) => self.page = entries,
+                None => _ = self.read_own_page().await?,
+            }
+            if self.page.is_empty() {
+                tail.changed(version, self.answered_at).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the entity, and returns the position that the page follows.
+    async fn read_own_page(&mut self) -> Result<Position, FollowError> {
+        // The box keeps the future small that a follower allocates for each live entry.
+        let read = Box::pin(while_running(&self.source.node, self.source.read(self.after, false)));
+        let (after, entries) = read.await??;
+        self.answered_at = self.source.node.runtime().now();
+        self.after = Some(after);
+        self.page = entries;
+        Ok(after)
+    }
+}
+
+/// A log as a node reaches it.
+#[derive(Clone)]
+struct Source {
+    node: Node,
+    kind: &'static str,
+    name: LogName,
+}
+
+impl Source {
+    /// Returns entries, and the position that they follow. Without any, that is the end of the log.
+    async fn read(
+        &self,
+        after: Option<Position>,
+        waits: bool,
+    ) -> Result<(Position, VecDeque<Blob>), FollowError> {
+        let mut lacking = None;
+        loop {
+            let (header, rows) = self.call(Cursor { after, waits }).await?;
+            let start = header.continue_after(after)?;
+            let in_order = rows.into_iter().zip(start.number() + 1..);
+            let in_order =
+                in_order.take_while(|((row, _), number)| entry_number(row) == Some(*number));
+            let entries = VecDeque::from_iter(in_order.map(|((_, bytes), _)| bytes));
+            if !entries.is_empty() || start == header.end() {
+                return Ok((start, entries));
+            }
+            // A truncation has overtaken the read, unless the same entry is missing again.
+            if lacking.replace(start) == Some(start) {
+                let reason = format!("the entry after {start}, because the store lacks it");
+                return Err(FollowError::Undecodable {
+                    reason: self.node.record_undecodable(reason),
+                });
+            }
+        }
+    }
+
+    async fn call(&self, cursor: Cursor) -> Result<(LogHeader, Vec<(Blob, Blob)>), CallError> {
+        let (key, method) = &self.name;
+        let mut message = method.to_vec();
+        encode_onto(&cursor, &mut message).map_err(RequestError::from)?;
+        let now = self.node.runtime().now();
+        let options = CallOptions { delays_leave: false, ..CallOptions::new(now, TIMEOUT) };
+        let query = Query::Feed(message.into());
+        let reply = route::request(&self.node, self.kind.into(), key, query, &options).await?;
+        let malformed = |reason| CallError::MalformedReply { reason: format!("a log: {reason}") };
+        let FeedReply { head, rows } = FeedReply::decode(&reply).map_err(malformed)?;
+        Ok((decode_own(&head).map_err(|error| malformed(error.to_string()))?, rows))
+    }
+
+    fn join_tail(&self, end: Position) -> Arc<Tail> {
+        let (tail, is_new) = self.node.entity_store().tails().join(&self.name, end.place());
+        if is_new {
+            let source = self.clone();
+            let writer = TailWriter::new(Arc::clone(&tail));
+            self.node.runtime().spawn(Box::pin(async move {
+                drop(while_running(&source.node, source.fill_tail(writer.tail(), end)).await);
+            }));
+        }
+        tail
+    }
+
+    /// Runs until a call has ended after the last follower.
+    async fn fill_tail(&self, tail: &Tail, end: Position) {
+        let runtime = self.node.runtime();
+        let mut after = Some(end);
+        while !self.node.entity_store().tails().remove_unused(&self.name) {
+            let began = runtime.now();
+            // After a gap, the tail learns at once where the log continues.
+            match self.read(after, after.is_some()).await {
+                Ok((start, entries)) => {
+                    after = Some(start.at(start.number() + entries.len() as u64));
+                    tail.push(start.place(), entries);
+                }
+                Err(FollowError::Call(error)) => {
+                    tail.fail(began, error);
+                    runtime.sleep_until(runtime.now() + PAUSE).await;
+                }
+                Err(FollowError::Position(_)) => after = None,
+                Err(FollowError::Undecodable { .. }) => {
+                    tail.reset();
+                    runtime.sleep_until(runtime.now() + PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// Ends `work` when the node stops, or begins to refuse calls for its leave.
+async fn while_running<T>(node: &Node, work: impl Future<Output = T>) -> Result<T, CallError> {
+    let interrupted = || Err(RequestError::Interrupted.into());
+    select! {
+        biased;
+        () = node.open_calls().closed() => interrupted(),
+        _ = node.lifecycle().stopped() => interrupted(),
+        result = work => Ok(result),
+    }
+}

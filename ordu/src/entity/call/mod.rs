@@ -1,0 +1,8 @@
+//! The caller's side: how a handle reaches an entity, retries a call, and follows a log.
+
+pub(crate) mod deadlock;
+pub(crate) mod entity_call;
+pub(crate) mod fence;
+pub(crate) mod follow;
+pub(crate) mod route;
+pub(crate) mod shard;

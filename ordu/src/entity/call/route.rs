@@ -1,0 +1,210 @@
+//! The way from a handle to an entity, through its shard. [`Retries`] makes the decisions.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu_core::messages::AnswerWhen;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallError, Name, NameError, RequestError, wire};
+use ordu_shards::{
+    Action, AttemptId, CallId, Correction, JobReport, JobVerdict, Next, Request, Retries,
+};
+use tokio::select;
+
+use crate::call::options::CallOptions;
+use crate::encoding::{Data, decode_own, encode};
+use crate::entity::call::deadlock;
+use crate::entity::call::fence::{JobFence, check_write};
+use crate::entity::call::shard::{self, KeysQuery, ShardRequest, malformed};
+use crate::entity::node_state::call_ids::OpenId;
+use crate::entity::store::{Key, Shard};
+use crate::instance::current::{current_gate, current_process, is_entity_waiting};
+use crate::node::Node;
+use crate::node::operation::{Operation, TIMEOUT};
+use crate::telemetry::observer::Fact;
+
+/// What a caller wants from a shard.
+#[derive(Clone)]
+pub(crate) enum Query {
+    Entity(Action),
+    /// What a job wants from its own entity.
+    Fenced(Action, Arc<JobFence>),
+    /// The message of the follower of a log.
+    Feed(Blob),
+    /// The key of the call only selects the node that reads the page.
+    Keys(KeysQuery),
+    Locate,
+}
+
+impl Query {
+    pub(crate) fn new(action: Action, fence: Option<Arc<JobFence>>) -> Self {
+        match fence {
+            Some(fence) => Self::Fenced(action, fence),
+            None => Self::Entity(action),
+        }
+    }
+
+    fn into_request(self, node: &Node, shard: &Shard, key: &Name, id: CallId) -> ShardRequest {
+        let store_id = node.entity_store().id();
+        let (action, attempt) = match self {
+            Self::Entity(action) => (action, None),
+            Self::Fenced(action, fence) => (action, Some(fence.attempt())),
+            Self::Feed(message) => (Action::Call { message, idempotency_key: None }, None),
+            Self::Keys(query) => return ShardRequest::Keys { store_id, query },
+            Self::Locate => return ShardRequest::Locate(key.clone()),
+        };
+        let seen = node.entity_store().seen_commits().get(shard);
+        ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, attempt, seen })
+    }
+}
+
+pub(crate) fn operation<T: Data>(
+    node: &Node,
+    kind: &str,
+    key: Result<Name, NameError>,
+    query: Query,
+) -> Operation<Result<T, CallError>> {
+    let node = node.clone();
+    let kind = kind.to_owned();
+    Operation::new((), TIMEOUT, |(), timeout| async move {
+        let key = key.map_err(RequestError::from)?;
+        if let Query::Entity(Action::Delete) | Query::Fenced(Action::Delete, _) = query {
+            check_write(&kind, "delete", matches!(query, Query::Fenced(..)))?;
+        }
+        decode_own(&perform(&node, kind, key, query, timeout).await?).map_err(malformed)
+    })
+}
+
+pub(crate) fn perform(
+    node: &Node,
+    kind: String,
+    key: Name,
+    query: Query,
+    timeout: Duration,
+) -> BoxFuture<Result<Blob, CallError>> {
+    let scheduler = node.scheduler();
+    let node = node.clone();
+    Box::pin(scheduler.on_machine(async move {
+        let options = CallOptions::new(node.runtime().now(), timeout);
+        request_as_caller(&node, kind.into(), &key, query, &options).await
+    }))
+}
+
+/// Tells the entity `key` of `kind` about an attempt of its job. Returns `None` if that has failed.
+pub(crate) async fn report(
+    node: &Node,
+    kind: &'static str,
+    key: &Name,
+    attempt: AttemptId,
+    report: JobReport,
+) -> Option<JobVerdict> {
+    let options = CallOptions::new(node.runtime().now(), TIMEOUT);
+    let options = CallOptions { is_admitted: true, delays_leave: false, ..options };
+    let query = Query::Entity(Action::Report(attempt, report));
+    wire::decode(&request(node, kind.into(), key, query, &options).await.ok()?).ok()
+}
+
+/// Like [`request`], for code of a user. A turn first waits for the earlier turns, and gives up if
+/// the entity waits for it in turn.
+pub(super) async fn request_as_caller(
+    node: &Node,
+    kind: Cow<'static, str>,
+    name: &Name,
+    query: Query,
+    options: &CallOptions,
+) -> Result<Blob, CallError> {
+    let is_read = !matches!(query, Query::Keys(_) | Query::Locate);
+    let Some(reader) = current_gate().and_then(|_| current_process()).filter(|_| is_read) else {
+        return request(node, kind, name, query, options).await;
+    };
+    Box::pin(async {
+        options.wait_for_earlier_turns(node).await?;
+        select! {
+            biased;
+            reply = request(node, kind.clone(), name, query, options) => reply,
+            () = deadlock::found(node, reader, (&kind, name)) => {
+                Err(CallError::EntityWouldDeadlock { kind: kind.to_string(), key: name.clone() })
+            }
+        }
+    })
+    .await
+}
+
+/// Repeats `query` under one id until the entity has answered, or the deadline has passed.
+pub(super) async fn request(
+    node: &Node,
+    kind: Cow<'static, str>,
+    name: &Name,
+    query: Query,
+    options: &CallOptions,
+) -> Result<Blob, CallError> {
+    if !matches!(query, Query::Keys(_) | Query::Locate)
+        && is_entity_waiting(&kind, name, options.began)
+    {
+        return Err(CallError::EntityWouldDeadlock { kind: kind.into_owned(), key: name.clone() });
+    }
+    let open = node.open_calls().open();
+    let is_admitted = open.is_some() || options.is_admitted;
+    let _open = open.filter(|_| options.delays_leave);
+    let once =
+        CallOptions { until: Some(AnswerWhen::Handled), fails_fast: true, is_admitted, ..*options };
+    node.lifecycle().ready_by(options.deadline).await.ok_or(RequestError::NotReady)?;
+
+    let runtime = node.runtime();
+    let store = node.entity_store();
+    let key = Key::new(name.as_bytes());
+    let origin = node.identity().key().0;
+    let open_id = |min| OpenId::new(store.call_ids(), origin, &key, node.cluster_time(), min);
+    let mut call = (!matches!(query, Query::Feed(_))).then(|| open_id(0));
+    let id_of = |call: &Option<OpenId<'_>>| call.as_ref().map_or(CallId::FOLLOWER, OpenId::id);
+    let seed = origin ^ id_of(&call).number ^ options.began.as_micros();
+    let mut retries =
+        Retries::new(kind.clone(), name.clone(), options.began, options.deadline, seed);
+    loop {
+        node.note(|| Fact::Request(Some((origin, id_of(&call).number))));
+        let shard = shard::of(node, &kind, &key);
+        let request = query.clone().into_request(node, &shard, name, id_of(&call));
+        let response = shard::attempt(node, &shard, request, &once).await;
+        match retries.handle(runtime.now(), response) {
+            Next::Reply(reply) => {
+                node.note(|| Fact::Reply(reply.clone()));
+                return Ok(reply);
+            }
+            Next::Exists(exists) => return encode(&exists).map(Blob::from).map_err(malformed),
+            Next::Fail(error) => {
+                if let Query::Fenced(_, fence) = &query {
+                    fence.note(&error);
+                }
+                return Err(explain(node, error));
+            }
+            Next::Repeat { at, correction } => {
+                match correction {
+                    Some(Correction::Renumber(min)) => call = Some(open_id(min)),
+                    Some(Correction::Shards(count)) => store.set_shards(count),
+                    Some(Correction::Store(id)) => {
+                        store.meet(id).map_err(|reason| CallError::StoreUnavailable { reason })?;
+                        // A node without a store needs the tasks of a caller from now on.
+                        node.layer().start(node);
+                    }
+                    None => (),
+                }
+                runtime.sleep_until(at).await;
+            }
+        }
+    }
+}
+
+/// Names the store as the cause of a vague error, if this node has trouble with it too.
+fn explain(node: &Node, error: CallError) -> CallError {
+    let store = node.entity_store();
+    let now = node.runtime().now();
+    let trouble = if matches!(error, CallError::TimedOut { .. }) {
+        store.store_trouble(now)
+    } else if matches!(error, CallError::NoShard { .. }) {
+        store.delay(now).or_else(|| store.standing().store_mismatch())
+    } else {
+        None
+    };
+    trouble.map_or(error, |reason| CallError::StoreUnavailable { reason })
+}

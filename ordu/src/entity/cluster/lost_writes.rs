@@ -1,0 +1,75 @@
+//! Tells the owners of shards which commits this node has seen, and that a loss is accepted.
+//!
+//! Each reply and each request names the last commit of its shard, which the node keeps in
+//! `node_state/seen_commits.rs`. The shard machine tells whether the shard has that commit.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use ordu_core::internal::Map;
+use ordu_core::{CallError, ProcessId, RequestError};
+
+use crate::call::options::CallOptions;
+use crate::entity::call::shard::{accept_loss, tell_seen};
+use crate::entity::cluster::placement::all_shards;
+use crate::entity::store::Shard;
+use crate::node::Node;
+use crate::node::shard_kind::SHARDS;
+use crate::process::supervisor::Supervisor;
+
+/// How often a node looks for new owners.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Starts the task that tells each new owner of a shard the highest commit that this node has seen.
+/// A call does that too, but timers and other nodes would use the shard until then.
+pub(crate) fn start_witness(node: &Node) {
+    let own = node.clone();
+    node.runtime().spawn(Box::pin(async move { own.until_stopped(tell_new_owners(&own)).await }));
+}
+
+async fn tell_new_owners(node: &Node) {
+    let runtime = node.runtime();
+    let mut told = Map::<Shard, ProcessId>::new();
+    // The version of the view whose owners have all been told.
+    let mut settled = None;
+    let store_id = node.entity_store().wait_for_id().await;
+    loop {
+        runtime.sleep_until(runtime.now() + PERIOD).await;
+        let version = node.view().changes();
+        if settled.replace(version) == Some(version) {
+            continue;
+        }
+        let supervisor = Supervisor::new(node, SHARDS);
+        let new_owner = |shard: Shard| {
+            let owner = supervisor.lookup(shard.to_string())?.process?;
+            (told.get(&shard) != Some(&owner)).then_some((shard, owner))
+        };
+        let shards = node.entity_store().seen_commits().shards();
+        let owners = Vec::from_iter(shards.into_iter().filter_map(new_owner));
+        let results =
+            join_all(owners.iter().map(|(shard, _)| tell_seen(node, shard, store_id))).await;
+        for ((shard, owner), has_arrived) in owners.into_iter().zip(results) {
+            if has_arrived {
+                told.insert(shard, owner);
+            } else {
+                settled = None;
+            }
+        }
+    }
+}
+
+/// Lets all halted shards of the cluster serve again, and returns their names.
+pub(crate) async fn accept(node: &Node, timeout: Duration) -> Result<Vec<String>, CallError> {
+    let began = node.runtime().now();
+    let options = CallOptions::new(began, timeout);
+    node.lifecycle().ready_by(began + timeout).await.ok_or(RequestError::NotReady)?;
+    let shards = all_shards(node);
+    let results = join_all(shards.iter().map(|shard| accept_loss(node, shard, &options))).await;
+    let mut halted = Vec::new();
+    for (shard, was_halted) in shards.iter().zip(results) {
+        if was_halted? {
+            halted.push(shard.to_string());
+        }
+    }
+    Ok(halted)
+}

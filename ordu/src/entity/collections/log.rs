@@ -1,0 +1,331 @@
+//! A list that grows at its end, and shrinks at its start.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use ordu_core::{Blob, DiscardCause};
+use ordu_shards::Feed;
+use ordu_shards::store::{RowRange, Selection};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
+
+use crate::encoding::Data;
+use crate::entity::collections::id::CollectionId;
+use crate::entity::collections::position::{Position, PositionError};
+use crate::entity::collections::table::{Table, rows_of};
+use crate::entity::collections::turn_rows::{ReplyKind, TurnRows, fail, or_discard};
+use crate::entity::collections::value;
+
+/// The most entries in one read of the store.
+const PAGE: usize = 1_000;
+
+/// A truncation removes so many entries with its turn. More go in the background.
+const REMOVALS_MAX: u64 = 64;
+
+/// A list of any length in the state of an entity. It grows at its end, and shrinks at its start.
+/// [The module](super) has the rules and the limits.
+///
+/// An append costs the same at any length, and needs no read. A method that returns `&Log<T>` lets
+/// callers [follow](crate::Follower) the log.
+///
+/// ```
+/// use ordu::{Log, Position};
+///
+/// #[derive(Default, serde::Serialize, serde::Deserialize)]
+/// struct Room {
+///     messages: Log<String>,
+/// }
+///
+/// #[ordu::entity(kind = "room")]
+/// impl Room {
+///     fn post(&mut self, message: String) -> Position {
+///         self.messages.append(message)
+///     }
+///
+///     async fn recent(&self) -> Vec<(Position, String)> {
+///         self.messages.latest(50).await
+///     }
+///
+///     fn messages(&self) -> &Log<String> {
+///         &self.messages
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let room = ordu::test::entity::<Room>(()).await;
+/// let first = room.post("hello".into()).await?;
+/// let second = room.post("again".into()).await?;
+/// assert_eq!(room.recent().await?.len(), 2);
+///
+/// let mut messages = room.messages().after(first);
+/// assert_eq!(messages.next().await, Some(Ok((second, "again".into()))));
+/// # Ok(())
+/// # }
+/// ```
+pub struct Log<T> {
+    table: Table,
+    /// The log has the entries above `truncated`, up to `last`.
+    truncated: u64,
+    last: u64,
+    entry: PhantomData<fn() -> T>,
+}
+
+/// A log as the state has it, and as a follower sees it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Log")]
+pub(crate) struct LogHeader {
+    #[serde(rename = "$rows")]
+    id: CollectionId,
+    truncated: u64,
+    last: u64,
+}
+
+/// What a follower asks of a log.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    /// `None` stands for the last truncated entry.
+    pub(crate) after: Option<Position>,
+    /// Whether the reply waits for a change if there is no such entry yet.
+    pub(crate) waits: bool,
+}
+
+impl<T> Log<T> {
+    /// Creates an empty log. It takes no room in the store before its first entry.
+    pub fn new() -> Self {
+        Self { table: Table::default(), truncated: 0, last: 0, entry: PhantomData }
+    }
+
+    /// Returns the number of entries that are not truncated. Reads nothing.
+    pub fn len(&self) -> u64 {
+        self.last - self.truncated
+    }
+
+    /// Returns whether the log has no entry. Reads nothing.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the position that all later entries follow: that of the last entry, even if it is
+    /// truncated, or else [`Position::START`]. Return it with a view of the state, so that a
+    /// follower can continue from that view.
+    pub fn end(&self) -> Position {
+        self.header().end()
+    }
+
+    /// Removes all entries up to `through`, and that one. Reads nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`PositionError::Unknown`] if the log has never had the position.
+    pub fn truncate_through(&mut self, through: Position) -> Result<(), PositionError> {
+        match self.header().continue_after(Some(through)) {
+            Ok(through) => self.drop_through(through.number()),
+            Err(PositionError::Truncated { .. }) => (),
+            Err(PositionError::Unknown) => return Err(PositionError::Unknown),
+        }
+        Ok(())
+    }
+
+    /// Removes all but the last `count` entries. Reads nothing.
+    pub fn keep_last(&mut self, count: u64) {
+        self.drop_through(self.last.saturating_sub(count).max(self.truncated));
+    }
+
+    /// Returns this log for the previous version of the state, in
+    /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves
+    /// both in its state is discarded.
+    #[must_use]
+    pub fn for_downgrade(&self) -> Self {
+        Self { table: self.table.alias(), ..*self }
+    }
+
+    /// Answers a follower. The machine adds the entries after the turn.
+    pub(crate) fn feed(&self, cursor: Cursor) -> LogHeader {
+        let header = self.header();
+        let Some(rows) = TurnRows::current() else { return header };
+        match self.reply_for(&rows, cursor) {
+            Ok(reply) => rows.set_reply(reply),
+            Err(cause) => fail(cause),
+        }
+        header
+    }
+
+    fn reply_for(&self, rows: &TurnRows, cursor: Cursor) -> Result<ReplyKind, DiscardCause> {
+        let header = self.header();
+        let Ok(after) = header.continue_after(cursor.after) else {
+            return Ok(ReplyKind::EmptyFeed);
+        };
+        let feed = if after.number() < self.last {
+            let range = rows_of(&rows.collection(header.id)?, &keys(after.number(), self.last));
+            Feed::Read(Selection::Range { range, is_reversed: false, limit: PAGE })
+        } else if !cursor.waits {
+            return Ok(ReplyKind::EmptyFeed);
+        } else if header.id == CollectionId::NONE {
+            // Any new collection can be this log.
+            Feed::Watch(rows.generation().rows())
+        } else {
+            Feed::Watch(rows.collection(header.id)?.rows())
+        };
+        Ok(ReplyKind::Feed(feed))
+    }
+
+    fn drop_through(&mut self, number: u64) {
+        if let Some(rows) = TurnRows::current().filter(|_| self.truncated < number) {
+            rows.footprints().add_unseen_removal();
+        }
+        if number - self.truncated <= REMOVALS_MAX {
+            for removed in self.truncated..number {
+                self.table.set(key(removed + 1), None);
+            }
+        } else {
+            self.table.drop_range(keys(self.truncated, number));
+        }
+        self.truncated = number;
+    }
+
+    fn header(&self) -> LogHeader {
+        LogHeader { id: self.table.id(), truncated: self.truncated, last: self.last }
+    }
+}
+
+impl<T: Data> Log<T> {
+    /// Adds an entry at the end, and returns its position. Reads nothing.
+    pub fn append(&mut self, entry: T) -> Position {
+        match value::encode(&entry).map(value::Encoded::add) {
+            Ok(bytes) => {
+                self.last += 1;
+                self.table.set(key(self.last), Some(bytes));
+            }
+            Err(cause) => fail(cause),
+        }
+        self.end()
+    }
+
+    /// Returns up to `limit` entries that follow `after`, oldest first. With `None`, they begin
+    /// with the oldest entry that the log has. Takes one round trip to the store for each 1,000
+    /// entries or 256 KiB.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the entry after the position is truncated, or if the log has never had it.
+    pub async fn read(
+        &self,
+        after: impl Into<Option<Position>>,
+        limit: usize,
+    ) -> Result<Vec<(Position, T)>, PositionError> {
+        let after = self.header().continue_after(after.into())?;
+        let last = self.last.min(after.number().saturating_add(limit as u64));
+        Ok(or_discard(self.entries(after, last)).await)
+    }
+
+    /// Returns the last `limit` entries, oldest first. Costs as much as [`read`](Self::read).
+    pub async fn latest(&self, limit: usize) -> Vec<(Position, T)> {
+        let after = self.last.saturating_sub(limit as u64).max(self.truncated);
+        or_discard(self.entries(self.end().at(after), self.last)).await
+    }
+
+    async fn entries(
+        &self,
+        mut after: Position,
+        last: u64,
+    ) -> Result<Vec<(Position, T)>, DiscardCause> {
+        let mut entries = Vec::new();
+        let mut rest = Some(keys(after.number(), last));
+        while let Some(keys) = rest {
+            let page = self.table.page(keys, false, PAGE).await?;
+            for (key, bytes) in page.found {
+                if entry_number(&key) != Some(after.number() + 1) {
+                    break;
+                }
+                after = after.at(after.number() + 1);
+                entries.push((after, value::decode(&bytes)?));
+            }
+            rest = page.rest;
+        }
+        if after.number() < last {
+            return Err(value::undecodable(&format!("the store lacks the entry after {after}")));
+        }
+        Ok(entries)
+    }
+}
+
+impl LogHeader {
+    pub(crate) fn end(self) -> Position {
+        Position::new(self.id, self.last)
+    }
+
+    /// Returns `after` as a position of this log, if the log can continue from it.
+    pub(crate) fn continue_after(self, after: Option<Position>) -> Result<Position, PositionError> {
+        let through = Position::new(self.id, self.truncated);
+        let Some(after) = after else { return Ok(through) };
+        if after != Position::START && (after.log() != self.id || self.last < after.number()) {
+            Err(PositionError::Unknown)
+        } else if after.number() < self.truncated {
+            Err(PositionError::Truncated { through })
+        } else {
+            Ok(through.at(after.number()))
+        }
+    }
+}
+
+fn key(number: u64) -> Blob {
+    number.to_be_bytes().into()
+}
+
+/// Returns the keys of the entries above `after`, up to `last`.
+fn keys(after: u64, last: u64) -> RowRange {
+    RowRange { start: key(after + 1), end: key(last + 1) }
+}
+
+/// Returns the number of the entry with this key, or with this row.
+pub(crate) fn entry_number(key: &[u8]) -> Option<u64> {
+    key.last_chunk().copied().map(u64::from_be_bytes)
+}
+
+impl<T> Default for Log<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<T: Data> Extend<T> for Log<T> {
+    fn extend<I: IntoIterator<Item = T>>(&mut self, entries: I) {
+        for entry in entries {
+            self.append(entry);
+        }
+    }
+}
+
+impl<T: Data> FromIterator<T> for Log<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(entries: I) -> Self {
+        let mut log = Self::new();
+        log.extend(entries);
+        log
+    }
+}
+
+impl<T: Data> Serialize for Log<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let entries = || keys(self.truncated, self.last);
+        let id = self.table.id_to_encode(&entries, value::codec::<T>());
+        let id = id.map_err(ser::Error::custom)?;
+        LogHeader { id, ..self.header() }.serialize(serializer)
+    }
+}
+
+impl<'de, T> Deserialize<'de> for Log<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let LogHeader { id, truncated, last } = LogHeader::deserialize(deserializer)?;
+        if last < truncated || last == u64::MAX {
+            return Err(serde::de::Error::custom("the numbers of the log are invalid"));
+        }
+        let table = Table::stored(id, truncated < last)?;
+        Ok(Self { table, truncated, last, entry: PhantomData })
+    }
+}
+
+impl<T> fmt::Debug for Log<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Log").field("len", &self.len()).field("end", &self.end()).finish()
+    }
+}

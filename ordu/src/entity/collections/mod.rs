@@ -1,0 +1,40 @@
+//! Maps and logs of any size, as fields of an [entity](macro@crate::entity).
+//!
+//! An entity's plain state is read and written as a whole. A [`Map`] or a [`Log`] keeps only a few
+//! numbers there, and each entry is a row of the store. So a turn writes only the entries that it
+//! changes, and reads only those that it asks for.
+//!
+//! * **They commit with the turn.** A turn sees its own writes and those of all earlier turns, and
+//!   none of a discarded turn.
+//! * **They are values.** A collection can lie in an `Option`, an enum or a `Vec`, and can move
+//!   within the state. If the state no longer has it, its rows go in the background. It cannot be
+//!   an entry of another collection, an argument or a reply.
+//! * **They return no errors of the store.** A read waits while the store is away. A value that
+//!   does not encode or decode, or that exceeds a limit, discards the turn.
+//! * **The type of their values can change** like that of a state. Old code keeps unknown fields,
+//!   or discards the turn. [`Versioned`](macro@crate::Versioned) adds versions and removed fields.
+//!
+//! | limit | |
+//! |---|---|
+//! | an encoded value | 512 KiB |
+//! | an encoded key of a map | 1,000 bytes |
+//! | the writes of one turn, with about 80 bytes for each entry | 4 MiB |
+//!
+//! Outside a turn, a new collection works in memory, so a unit test needs no node. A stored one
+//! panics there if it must read.
+
+mod footprints;
+mod id;
+pub(crate) mod listing;
+mod log;
+mod map;
+mod position;
+pub(crate) mod stored;
+mod table;
+pub(crate) mod turn_rows;
+pub(crate) mod value;
+
+pub use crate::entity::collections::log::Log;
+pub(crate) use crate::entity::collections::log::{Cursor, LogHeader, entry_number};
+pub use crate::entity::collections::map::{Map, Range};
+pub use crate::entity::collections::position::{ParsePositionError, Position, PositionError};

@@ -1,0 +1,334 @@
+//! Connects the collections in a state with the turn that runs.
+//!
+//! A collection is a plain field, and serde passes no context. So a thread knows the [`TurnRows`]
+//! of the turn that it polls. A collection keeps its writes until the turn ends. The turn then
+//! encodes the state once more, and each collection that it meets hands them over.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::mem;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::task::Poll;
+
+use ordu_core::internal::{Map, Random, Set};
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, DiscardCause};
+use ordu_shards::store::Selection;
+use ordu_shards::{Collection, Feed, Generation, RowChanges, Rows};
+
+use crate::entity::collections::footprints::RowFootprints;
+use crate::entity::collections::id::{CollectionId, ids_in};
+use crate::entity::collections::listing::Listing;
+use crate::node::Node;
+use crate::util::locks::lock;
+
+/// How much a turn remembers of the rows that it has read by their keys.
+const CACHE_BYTES_MAX: usize = 1 << 20;
+const CACHE_ENTRY_BYTES: usize = 64;
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<TurnRows>>> = const { RefCell::new(None) };
+}
+
+/// Has the rows of an entity, as its earlier turns have left them.
+pub(crate) trait RowSource: Send + Sync {
+    fn node(&self) -> &Node;
+
+    /// Never completes if the turn has ended.
+    fn read(self: Arc<Self>, rows: Selection) -> BoxFuture<Rows>;
+}
+
+/// The collections of an entity during one turn.
+pub(crate) struct TurnRows {
+    source: Arc<dyn RowSource>,
+    generation: Generation,
+    /// The encoded state before the turn, and the collections in it.
+    stored_state: Option<Blob>,
+    stored: OnceLock<Set<CollectionId>>,
+    /// Why the turn must be discarded.
+    failure: OnceLock<DiscardCause>,
+    progress: Mutex<Progress>,
+    footprints: Mutex<RowFootprints>,
+}
+
+struct Progress {
+    purpose: Purpose,
+    ids: Random,
+    created: Set<CollectionId>,
+    /// What the encodings of the state have met.
+    met: Met,
+    collected: Set<CollectionId>,
+    changes: RowChanges,
+    cache: Map<Blob, Option<Blob>>,
+    cache_bytes: usize,
+    reply: ReplyKind,
+    listings: Vec<Listing>,
+}
+
+/// Why a value is being encoded or decoded.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Purpose {
+    /// The code of the user does it, or a value leaves the state: as an argument, a reply or an
+    /// entry. A collection refuses, because its rows would stay behind.
+    Code,
+    State,
+    /// The turn ends, and takes the writes of each collection.
+    Collect,
+    /// Each collection tells where its stored entries lie.
+    List,
+    /// A simulation decodes a state, with all entries of its collections.
+    Copy,
+}
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Met {
+    Nothing,
+    Collection,
+    Changes,
+}
+
+/// What the caller of the turn gets with the value that its method returns.
+#[derive(Default)]
+pub(crate) enum ReplyKind {
+    #[default]
+    Plain,
+    /// The caller is a follower, and gets no rows.
+    EmptyFeed,
+    Feed(Feed),
+}
+
+impl TurnRows {
+    pub(crate) fn new(
+        source: Arc<dyn RowSource>,
+        generation: Generation,
+        seed: u64,
+        stored_state: Option<Blob>,
+    ) -> Arc<Self> {
+        let progress = Progress {
+            purpose: Purpose::Code,
+            ids: Random::new(seed),
+            created: Set::new(),
+            met: Met::Nothing,
+            collected: Set::new(),
+            changes: RowChanges::default(),
+            cache: Map::new(),
+            cache_bytes: 0,
+            reply: ReplyKind::Plain,
+            listings: Vec::new(),
+        };
+        Arc::new(Self {
+            source,
+            generation,
+            stored_state,
+            stored: OnceLock::new(),
+            failure: OnceLock::new(),
+            progress: Mutex::new(progress),
+            footprints: Mutex::default(),
+        })
+    }
+
+    /// Awaits all work of the turn. Stops as soon as a collection has failed.
+    pub(crate) fn run<F: Future + ?Sized>(
+        self: Arc<Self>,
+        mut work: Pin<&mut F>,
+    ) -> impl Future<Output = Result<F::Output, DiscardCause>> {
+        poll_fn(move |context| match self.enter(|| work.as_mut().poll(context)) {
+            Ok(poll) => poll.map(Ok),
+            Err(cause) => Poll::Ready(Err(cause)),
+        })
+    }
+
+    /// Like [`run`](Self::run), for work that does not wait.
+    pub(crate) fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> Result<T, DiscardCause> {
+        struct Restore(Option<Arc<TurnRows>>);
+
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                CURRENT.set(self.0.take());
+            }
+        }
+
+        let _restore = Restore(CURRENT.replace(Some(Arc::clone(self))));
+        let output = work();
+        self.failure.get().cloned().map_or(Ok(output), Err)
+    }
+
+    /// Lets `code` encode or decode for this `purpose`.
+    pub(crate) fn with<T>(&self, purpose: Purpose, code: impl FnOnce() -> T) -> T {
+        let outer = mem::replace(&mut lock(&self.progress).purpose, purpose);
+        let result = code();
+        lock(&self.progress).purpose = outer;
+        result
+    }
+
+    /// Returns whether an encoded state had a collection with changes.
+    pub(crate) fn has_met_changes(&self) -> bool {
+        let progress = lock(&self.progress);
+        progress.met == Met::Changes
+            || progress.met == Met::Collection && !progress.created.is_empty()
+    }
+
+    /// Ends a turn that can write. `encode` visits the state, and `pack` returns what the store
+    /// keeps of it.
+    ///
+    /// `pack` also encodes and decodes copies for its checks, so it cannot collect the writes. It
+    /// shows whether the state has a collection, and only then does `encode` run.
+    pub(crate) fn finish(
+        &self,
+        encode: impl FnOnce() -> Result<(), DiscardCause>,
+        mut pack: impl FnMut() -> Result<Blob, DiscardCause>,
+    ) -> Result<(Blob, RowChanges), DiscardCause> {
+        let mut state = self.with(Purpose::State, &mut pack)?;
+        let created = lock(&self.progress).created.len();
+        if lock(&self.progress).met != Met::Nothing {
+            self.with(Purpose::Collect, encode)?;
+        }
+        // A collection that was filled outside the turn has got its id only now.
+        if created < lock(&self.progress).created.len() {
+            state = self.with(Purpose::State, pack)?;
+        }
+        let collected = mem::take(&mut lock(&self.progress).collected);
+        if collected.is_empty() && self.stored().is_empty() {
+            return Ok((state, RowChanges::default()));
+        }
+        // These also include the collections in fields that only another release knows.
+        let kept = ids_in(&state);
+        if collected.iter().any(|id| !kept.contains(id)) {
+            let reason = "the state: it hides a map or a log in an encoding of its own".into();
+            return Err(DiscardCause::Unencodable { reason });
+        }
+        let mut changes = mem::take(&mut lock(&self.progress).changes);
+        let dropped = self.stored().iter().filter(|id| !kept.contains(id));
+        changes.garbage.extend(dropped.map(|id| self.generation.collection(id.get()).rows()));
+        Ok((state, changes))
+    }
+
+    /// Returns the stored entries of the collections that `encode` visits.
+    pub(crate) fn list(
+        &self,
+        encode: impl FnOnce() -> Result<(), DiscardCause>,
+    ) -> Result<Vec<Listing>, DiscardCause> {
+        self.with(Purpose::List, encode)?;
+        Ok(mem::take(&mut lock(&self.progress).listings))
+    }
+
+    pub(super) fn add_listing(&self, listing: Listing) {
+        lock(&self.progress).listings.push(listing);
+    }
+
+    /// Replaces the bytes of a stored entry. The code of the user must not run in this turn.
+    pub(crate) fn overwrite(&self, row: Blob, value: Blob) {
+        lock(&self.progress).changes.writes.push((row, Some(value)));
+    }
+
+    pub(crate) fn footprints(&self) -> MutexGuard<'_, RowFootprints> {
+        lock(&self.footprints)
+    }
+
+    pub(crate) fn stored_state(&self) -> Option<&Blob> {
+        self.stored_state.as_ref()
+    }
+
+    pub(crate) fn take_reply(&self) -> ReplyKind {
+        mem::take(&mut lock(&self.progress).reply)
+    }
+
+    pub(super) fn current() -> Option<Arc<Self>> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        self.source.node()
+    }
+
+    pub(super) fn purpose(&self) -> Purpose {
+        lock(&self.progress).purpose
+    }
+
+    pub(super) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub(super) fn set_reply(&self, reply: ReplyKind) {
+        lock(&self.progress).reply = reply;
+    }
+
+    pub(super) fn meet(&self, has_changes: bool) {
+        let met = &mut lock(&self.progress).met;
+        *met = (*met).max(if has_changes { Met::Changes } else { Met::Collection });
+    }
+
+    pub(super) fn new_id(&self) -> CollectionId {
+        let mut progress = lock(&self.progress);
+        let id = CollectionId::new(progress.ids.draw().max(1));
+        progress.created.insert(id);
+        id
+    }
+
+    /// Returns the rows of `id`. Fails if they belong to another entity, or have been dropped.
+    pub(super) fn collection(&self, id: CollectionId) -> Result<Collection, DiscardCause> {
+        if self.stored().contains(&id) || lock(&self.progress).created.contains(&id) {
+            return Ok(self.generation.collection(id.get()));
+        }
+        let reason = "it uses a map or a log that its stored state does not have".into();
+        Err(DiscardCause::Failed { reason })
+    }
+
+    /// Takes the changes of the collection `id`. Returns `false` if it has done that already.
+    pub(super) fn collect(&self, id: CollectionId, changes: RowChanges) -> bool {
+        let mut progress = lock(&self.progress);
+        progress.changes.writes.extend(changes.writes);
+        progress.changes.garbage.extend(changes.garbage);
+        progress.collected.insert(id)
+    }
+
+    pub(crate) async fn read(&self, rows: Selection) -> Rows {
+        Arc::clone(&self.source).read(rows).await
+    }
+
+    /// A change of an entry often follows its read, and then needs no second one.
+    pub(super) async fn read_one(&self, row: Blob) -> Option<Blob> {
+        if let Some(known) = lock(&self.progress).cache.get(&row) {
+            return known.clone();
+        }
+        let found = self.read(Selection::One(row.clone())).await.found.pop();
+        let bytes = found.map(|(_, bytes)| bytes);
+        let size = CACHE_ENTRY_BYTES + row.len() + bytes.as_ref().map_or(0, |bytes| bytes.len());
+        let mut progress = lock(&self.progress);
+        if CACHE_BYTES_MAX < progress.cache_bytes + size {
+            progress.cache.clear();
+            progress.cache_bytes = 0;
+        }
+        progress.cache_bytes += size;
+        progress.cache.insert(row, bytes.clone());
+        bytes
+    }
+
+    fn stored(&self) -> &Set<CollectionId> {
+        self.stored.get_or_init(|| self.stored_state.as_deref().map(ids_in).unwrap_or_default())
+    }
+}
+
+/// Discards the turn that the thread polls, when its code returns or waits.
+///
+/// # Panics
+///
+/// Panics outside a turn.
+pub(super) fn fail(cause: DiscardCause) {
+    match TurnRows::current() {
+        Some(rows) => drop(rows.failure.set(cause)),
+        None => panic!("a map or a log has failed outside a turn: {cause}"),
+    }
+}
+
+/// Returns the result of `work`. After an error, the code of the turn does not continue.
+pub(super) async fn or_discard<T>(work: impl Future<Output = Result<T, DiscardCause>>) -> T {
+    match work.await {
+        Ok(output) => output,
+        Err(cause) => {
+            fail(cause);
+            std::future::pending().await
+        }
+    }
+}

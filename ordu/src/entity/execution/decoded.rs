@@ -1,0 +1,72 @@
+//! Runs the decoders of a kind outside its turns.
+
+use std::sync::Arc;
+
+use ordu_core::Blob;
+use ordu_core::transport::BoxFuture;
+use ordu_shards::{Generation, Rows};
+
+use crate::entity::collections::listing::{EntryCodec, Listing};
+use crate::entity::collections::stored::StoredCollection;
+use crate::entity::collections::turn_rows::{RowSource, TurnRows};
+use crate::entity::execution::kind::EntityKind;
+use crate::entity::store::Selection;
+use crate::node::Node;
+use crate::node::decoder::on_node;
+use crate::util::panics::catch;
+
+/// The collections of a state that this release reads, and the context in which their entries
+/// decode.
+pub(crate) struct Decoded {
+    turn: Arc<TurnRows>,
+    generation: Generation,
+    listings: Vec<Listing>,
+}
+
+impl Decoded {
+    pub(crate) fn new(
+        node: &Node,
+        kind: &EntityKind,
+        generation: Generation,
+        packed: Option<&Blob>,
+    ) -> Result<Self, String> {
+        let turn = TurnRows::new(Arc::new(NoRows(node.clone())), generation, 0, packed.cloned());
+        let mut decoded = Self { turn, generation, listings: Vec::new() };
+        if let Some(packed) = packed {
+            decoded.listings = decoded.run(|| kind.list_collections(packed, &decoded.turn))?;
+        }
+        Ok(decoded)
+    }
+
+    pub(crate) fn listings(&self) -> &[Listing] {
+        &self.listings
+    }
+
+    /// Returns `None` if the collection is empty, or lies in a field of another release.
+    pub(crate) fn codec_of(&self, collection: &StoredCollection) -> Option<EntryCodec> {
+        let rows = collection.rows(self.generation);
+        Some(self.listings.iter().find(|listing| listing.rows.overlaps(&rows))?.codec)
+    }
+
+    /// Runs a decoder of the user, which can panic.
+    pub(crate) fn run<T, E: ToString>(
+        &self,
+        decoder: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, String> {
+        let result = catch(|| self.turn.enter(|| on_node(self.turn.node(), decoder)))?;
+        result.map_err(|cause| cause.to_string())?.map_err(|error| error.to_string())
+    }
+}
+
+/// A decoder cannot await, so it reads no rows.
+struct NoRows(Node);
+
+impl RowSource for NoRows {
+    fn node(&self) -> &Node {
+        &self.0
+    }
+
+    fn read(self: Arc<Self>, _: Selection) -> BoxFuture<Rows> {
+        Box::pin(std::future::pending())
+    }
+}

@@ -1,0 +1,221 @@
+//! The turns in which an operator changes an entity. No hook and no method runs in them.
+
+use ordu_core::internal::hash64;
+use ordu_core::wire::{PACKED_BYTES_MAX, PackedState};
+use ordu_core::{Blob, CallFailure, wire};
+use ordu_shards::{
+    Change, ENTRY_KEY_BYTES_MAX, Finished, Generation, Outcome, Reply, RowChanges, Shell,
+    TimerView, Timers, Turn,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::encoding::unknown::field_paths;
+use crate::encoding::{EncodingError, decode_own, encode};
+use crate::entity::collections::stored::{headers_in, keeps_collections};
+use crate::process::state::{UNFINISHED_IMPORT, fields_of};
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Edit {
+    Replace { tag: u64, splice: Splice },
+    RetryTimer(String),
+    CancelTimer(String),
+    Import(ImportStep),
+}
+
+/// The difference between two states. A whole state can exceed a message.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Splice {
+    /// So many bytes stay at the start and at the end.
+    start: usize,
+    end: usize,
+    middle: Blob,
+}
+
+/// One turn of the import of an entity. Between two steps, the entity has a **placeholder** as its
+/// state, so that no call sees a part of its rows. That has the token, and the state so far.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ImportStep {
+    /// The same in each step, and different in each import.
+    pub(crate) token: [u8; 8],
+    pub(crate) is_first: bool,
+    pub(crate) entries: Vec<ImportedEntry>,
+    pub(crate) state_part: Blob,
+    /// The last step has the version of the state, and the timers.
+    pub(crate) end: Option<(u32, Vec<TimerView>)>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ImportedEntry {
+    pub(crate) collection: u64,
+    pub(crate) key: Blob,
+    pub(crate) value: Blob,
+}
+
+/// The reply to an [`Edit`].
+#[derive(Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    Done,
+    /// There is no such timer, or the entity of an import exists. Nothing has changed.
+    Needless,
+    /// The turn has only deleted the rest of an earlier import, so the step must be repeated.
+    Cleared,
+    Stale,
+    Invalid(String),
+}
+
+/// A state after this release has decoded and encoded it.
+pub(crate) struct Rewritten {
+    pub(crate) packed: Blob,
+    pub(crate) version: u32,
+    pub(crate) unknown_fields: Vec<String>,
+}
+
+type Rewrite<'a> = &'a dyn Fn(&[u8]) -> Result<Rewritten, EncodingError>;
+
+impl Splice {
+    pub(crate) fn between(old: &[u8], new: &[u8]) -> Self {
+        let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+        let ends = old[start..].iter().rev().zip(new[start..].iter().rev());
+        let end = ends.take_while(|(old, new)| old == new).count();
+        Self { start, end, middle: new[start..new.len() - end].into() }
+    }
+
+    fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
+        let end = old.len().checked_sub(self.end)?;
+        Some([old.get(..self.start)?, &self.middle, &old[end..]].concat())
+    }
+}
+
+/// Returns a number that changes with the state, and with a deletion.
+pub(crate) fn tag_of(generation: Generation, packed: &[u8]) -> u64 {
+    hash64(packed) ^ hash64(&wire::encode(&generation))
+}
+
+pub(crate) fn pack(kind: &str, version: u32, state: Blob) -> Blob {
+    PackedState::new(kind, version, state).encode(None, PACKED_BYTES_MAX)
+}
+
+pub(crate) fn run<S: Shell>(turn: &Turn<S>, message: &[u8], rewrite: Rewrite<'_>) -> Outcome<S> {
+    let edit = match decode_own(message) {
+        Ok(edit) => edit,
+        Err(error) => {
+            return Outcome::Refused(CallFailure::Malformed { reason: error.to_string() });
+        }
+    };
+    let mut editor =
+        Editor { turn, rewrite, rows: RowChanges::default(), timers: turn.timers.clone() };
+    let (change, verdict) = match editor.apply(edit) {
+        Ok(Change::Delete) => (Change::Delete, Verdict::Cleared),
+        Ok(change) => (change, Verdict::Done),
+        Err(verdict) => (Change::None, verdict),
+    };
+    Outcome::Finished(Finished {
+        change,
+        rows: editor.rows,
+        timers: editor.timers,
+        messages: Vec::new(),
+        jobs: Vec::new(),
+        reply: Reply::Now(encode(&verdict).expect("it has only plain fields").into()),
+        effects: Vec::new(),
+        sleeps: false,
+    })
+}
+
+/// A method that fails leaves the rows and the timers as they are.
+struct Editor<'a, S: Shell> {
+    turn: &'a Turn<S>,
+    rewrite: Rewrite<'a>,
+    rows: RowChanges,
+    timers: Timers,
+}
+
+impl<S: Shell> Editor<'_, S> {
+    fn apply(&mut self, edit: Edit) -> Result<Change, Verdict> {
+        match edit {
+            Edit::Replace { tag, splice } => return self.replace(tag, &splice).map(Change::State),
+            Edit::Import(step) => return self.import(step),
+            Edit::RetryTimer(name) => drop(self.timers.end_pause(&name)),
+            Edit::CancelTimer(name) => self.timers.cancel(&name),
+        }
+        if self.timers == self.turn.timers { Err(Verdict::Needless) } else { Ok(Change::None) }
+    }
+
+    fn replace(&self, tag: u64, splice: &Splice) -> Result<Blob, Verdict> {
+        let is_shown = |packed: &&Blob| tag_of(self.turn.generation, packed) == tag;
+        let packed = self.turn.state.as_ref().filter(is_shown).ok_or(Verdict::Stale)?;
+        let packed = PackedState::decode(packed).map_err(Verdict::Invalid)?;
+        let (version, old) = packed.own();
+        let new = splice.apply(old).ok_or(Verdict::Stale)?;
+        let rewritten = self.check(*version, &new)?;
+        if !keeps_collections(old, &new) {
+            let reason = "it changes a map or a log; leave each object with `$rows` as it is";
+            return Err(Verdict::Invalid(reason.into()));
+        }
+        // A field of another release may stay, but a new one is a slip of the operator.
+        let old_fields = field_paths(old);
+        let is_new = |field: &&String| !old_fields.contains(*field);
+        if let Some(field) = rewritten.unknown_fields.iter().find(is_new) {
+            return Err(no_field(field));
+        }
+        // An upgrade would drop such a field without a sign.
+        if rewritten.version != *version
+            && self.check(*version, old).is_ok()
+            && let Some(field) = field_paths(&new).iter().find(is_new)
+        {
+            let advice = "save it without that first, which upgrades it";
+            return Err(Verdict::Invalid(format!("an old version cannot get `{field}`; {advice}")));
+        }
+        Ok(rewritten.packed)
+    }
+
+    fn import(&mut self, step: ImportStep) -> Result<Change, Verdict> {
+        let stored = self.turn.state.as_ref().and_then(|packed| PackedState::decode(packed).ok());
+        let placeholder = stored.filter(|stored| stored.kind() == UNFINISHED_IMPORT);
+        let earlier = match (step.is_first, &placeholder) {
+            (true, Some(_)) => return Ok(Change::Delete),
+            (true, None) if self.turn.state.is_some() => return Err(Verdict::Needless),
+            (true, None) => &[],
+            (false, Some(stored)) => {
+                stored.own().1.strip_prefix(&step.token).ok_or(Verdict::Stale)?
+            }
+            (false, None) => return Err(Verdict::Stale),
+        };
+        let is_ordered =
+            step.entries.is_sorted_by(|a, b| (a.collection, &a.key) < (b.collection, &b.key));
+        if !is_ordered || step.entries.iter().any(|entry| ENTRY_KEY_BYTES_MAX < entry.key.len()) {
+            return Err(Verdict::Invalid("a key is too long, or occurs twice".into()));
+        }
+        let state = [earlier, &step.state_part].concat();
+        let packed = match &step.end {
+            Some((version, _)) => {
+                let Rewritten { packed, unknown_fields, .. } = self.check(*version, &state)?;
+                unknown_fields.first().map_or(Ok(packed), |field| Err(no_field(field)))?
+            }
+            None => pack(UNFINISHED_IMPORT, 0, [&step.token[..], &state].concat().into()),
+        };
+        for timer in step.end.into_iter().flat_map(|(_, timers)| timers) {
+            self.timers.restore(timer);
+        }
+        for ImportedEntry { collection, key, value } in step.entries {
+            let row = self.turn.generation.collection(collection).row(&key);
+            self.rows.writes.push((row, Some(value)));
+        }
+        Ok(Change::State(packed))
+    }
+
+    /// Fails unless this release reads `state`.
+    fn check(&self, version: u32, state: &[u8]) -> Result<Rewritten, Verdict> {
+        let given = pack(self.turn.entity.shard.kind(), version, state.into());
+        let rewritten = (self.rewrite)(&given);
+        let mut rewritten = rewritten.map_err(|error| Verdict::Invalid(error.to_string()))?;
+        // An upgrade can fill or drop a collection, and only an ordinary turn commits those rows.
+        if headers_in(&fields_of(&rewritten.packed).unwrap_or_default()) != headers_in(state) {
+            rewritten.packed = given;
+        }
+        Ok(rewritten)
+    }
+}
+
+fn no_field(field: &str) -> Verdict {
+    Verdict::Invalid(format!("its type has no field `{field}`"))
+}

@@ -1,0 +1,187 @@
+//! What a node knows about a kind of entity, without its type.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu_core::{Blob, DiscardCause};
+use ordu_shards::{Action, KindConfig, TimerView};
+
+use crate::encoding::EncodingError;
+use crate::encoding::message::Message;
+use crate::encoding::parts::{Parts, name_of, split};
+use crate::entity::api::config::EntityConfig;
+use crate::entity::api::{Entity, commit};
+use crate::entity::collections::listing::Listing;
+use crate::entity::collections::turn_rows::TurnRows;
+use crate::entity::execution::job::{self, JobFn};
+use crate::entity::execution::turn::{self, TurnFn};
+use crate::entity::telemetry::kind_meter::KindMeter;
+use crate::instance::kind::Kind;
+use crate::node::Node;
+use crate::process::kind_of;
+use crate::process::method::{Handler, TrialDecoder};
+use crate::util::panics::catch;
+
+type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, DiscardCause>;
+
+/// A method that [operators](crate::admin::EntityAdmin::call) can call.
+#[derive(Clone, Copy, Debug)]
+pub struct PublicMethod {
+    name: &'static str,
+    parameters: &'static [(&'static str, &'static str)],
+    only_reads: bool,
+    read_arguments: TrialDecoder,
+}
+
+impl PublicMethod {
+    fn new<E: Entity>(handler: &Handler<E>) -> Option<Self> {
+        let Handler { name, only_reads, read_arguments, .. } = *handler;
+        Some(Self { name, parameters: handler.public_parameters?, only_reads, read_arguments })
+    }
+
+    /// Returns its name in messages.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the name and the type of each parameter, as the source spells them.
+    pub fn parameters(&self) -> &'static [(&'static str, &'static str)] {
+        self.parameters
+    }
+
+    /// Returns whether it leaves the state and the timers as they are.
+    pub fn only_reads(&self) -> bool {
+        self.only_reads
+    }
+
+    /// A call ignores an unknown argument, for the sake of other releases. This check does not.
+    pub(crate) fn check_arguments(&self, node: &Node, arguments: &[u8]) -> Result<(), String> {
+        let Parts::Map(given) = split(arguments) else {
+            return Err("give each argument under the name of its parameter".into());
+        };
+        for name in given.into_iter().map(|(name, _)| name_of(name).unwrap_or_default()) {
+            if !self.parameters.iter().any(|(known, _)| [name, ".."].contains(known)) {
+                return Err(format!("the method has no parameter `{name}`"));
+            }
+        }
+        catch(|| (self.read_arguments)(node, arguments))?.map_err(|error| error.to_string())
+    }
+}
+
+pub(crate) struct EntityKind {
+    name: &'static str,
+    version: u32,
+    public_methods: Vec<PublicMethod>,
+    /// The decoder for the arguments of each method, also of a private one.
+    argument_decoders: Vec<TrialDecoder>,
+    meter: Arc<KindMeter>,
+    /// The methods and the environment.
+    methods: Arc<Kind>,
+    config: EntityConfig,
+    run: TurnFn,
+    run_job: JobFn,
+    list_collections: ListFn,
+    /// The encoding of the default value.
+    default: Vec<u8>,
+    machine_config: fn(&Self, &Node) -> KindConfig,
+}
+
+impl EntityKind {
+    pub(crate) fn new<E: Entity>(env: E::Env, config: EntityConfig) -> Result<Self, EncodingError> {
+        let advice = || EncodingError::of::<E>("an entity needs a state; set `Actor::STATE`");
+        Ok(Self {
+            name: E::KIND,
+            version: E::VERSION,
+            public_methods: E::METHODS.iter().filter_map(PublicMethod::new).collect(),
+            argument_decoders: E::METHODS.iter().map(|method| method.read_arguments).collect(),
+            meter: Arc::default(),
+            methods: kind_of::<E>(env),
+            config,
+            run: turn::run::<E>,
+            run_job: job::run::<E>,
+            list_collections: |state, rows| {
+                let value = commit::read::<E>(state, rows)?;
+                rows.list(|| commit::visit(&value))
+            },
+            default: E::STATE.ok_or_else(advice)?.encode(&E::default())?,
+            machine_config: Self::machine_config_of::<E>,
+        })
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(crate) fn version(&self) -> u32 {
+        self.version
+    }
+
+    pub(crate) fn public_methods(&self) -> &[PublicMethod] {
+        &self.public_methods
+    }
+
+    /// Fails unless this release can run the timer.
+    pub(crate) fn check_timer(&self, node: &Node, timer: &TimerView) -> Result<(), String> {
+        if let Some(rule) = timer.schedule.clone() {
+            turn::follow_schedule(rule, timer.due, timer.due)?;
+        }
+        let method = self.methods.accept(&Message::Encoded(timer.message.clone().into()));
+        let (index, offset) = method.map_err(|failure| format!("the kind {failure}"))?;
+        let decoded = catch(|| self.argument_decoders[index](node, &timer.message[offset..]))?;
+        decoded.map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn meter(&self) -> &Arc<KindMeter> {
+        &self.meter
+    }
+
+    pub(crate) fn methods(&self) -> &Arc<Kind> {
+        &self.methods
+    }
+
+    pub(crate) fn run(&self) -> TurnFn {
+        self.run
+    }
+
+    pub(crate) fn run_job(&self) -> JobFn {
+        self.run_job
+    }
+
+    /// Decodes a stored `state`, and returns its maps and logs.
+    pub(crate) fn list_collections(
+        &self,
+        state: &[u8],
+        rows: &TurnRows,
+    ) -> Result<Vec<Listing>, DiscardCause> {
+        (self.list_collections)(state, rows)
+    }
+
+    pub(crate) fn turn_timeout(&self) -> Duration {
+        self.config.turn_timeout
+    }
+
+    /// Returns the number of the method that `action` calls; `None` if the kind has no such method.
+    pub(crate) fn method_of(&self, action: &Action) -> Option<u16> {
+        let Action::Call { message, .. } = action else { return None };
+        let (index, _) = self.methods.accept(&Message::Encoded(message.clone().into())).ok()?;
+        index.try_into().ok()
+    }
+
+    pub(crate) fn machine_config(&self, node: &Node) -> KindConfig {
+        (self.machine_config)(self, node)
+    }
+
+    fn machine_config_of<E: Entity>(&self, node: &Node) -> KindConfig {
+        let codec = E::STATE.expect("an entity has a state");
+        let initial_state: Blob = codec.pack(node, &E::default(), self.default.clone());
+        let mut config = KindConfig::new(E::KIND, initial_state);
+        config.methods = E::METHODS.iter().map(|method| method.name.into()).collect();
+        config.has_stop_hook = E::HAS_STOP_HOOK;
+        config.sleep_after = self.config.sleep_after;
+        config.turn_timeout = self.config.turn_timeout;
+        config.max_concurrent_timers = self.config.max_concurrent_timers;
+        config.max_concurrent_jobs = self.config.max_concurrent_jobs;
+        config.idempotency_retention = self.config.idempotency_retention;
+        config
+    }
+}

@@ -1,0 +1,8 @@
+//! Runs users' code: turns, attempts of jobs, decoders, and the edits that operators request.
+
+pub(crate) mod decoded;
+pub(crate) mod edit;
+pub(crate) mod job;
+pub(crate) mod kind;
+pub(crate) mod sweep;
+pub(crate) mod turn;

@@ -1,0 +1,412 @@
+//! Runs the code of an entity for one turn.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use futures_util::future::{self, Either};
+use ordu_core::internal::hash64;
+use ordu_core::transport::BoxFuture;
+use ordu_core::{Blob, CallFailure, DiscardCause, Name, WallTime};
+use ordu_shards::{
+    self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobOrder, Outcome,
+    Receiver, Reply, RowChanges, Shell, Work,
+};
+
+use crate::encoding::message::{AnyData, Message};
+use crate::encoding::{EncodingError, encode};
+use crate::entity::api::job_call::JobOutcome;
+#[cfg(feature = "cron")]
+use crate::entity::api::schedule::Schedule;
+use crate::entity::api::turn::{Turn, TurnEnd};
+use crate::entity::api::{Entity, commit};
+use crate::entity::call::shard::ShardCaller;
+use crate::entity::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
+use crate::entity::collections::value::note_stored_reply;
+use crate::entity::execution::edit::{self, Rewritten};
+use crate::entity::execution::sweep::{Sweep, Tally};
+use crate::instance::current::{Caller, Waiting, run_as};
+use crate::instance::gate::{Effect, Gate};
+use crate::instance::kind::Kind;
+use crate::node::local::LocalProcess;
+use crate::process::state::StateOwner;
+use crate::telemetry::observer::{self, Activity, Fact, Watch};
+use crate::util::panics::{Contained, discard};
+
+/// The most characters of a user's text that an error carries.
+const TEXT_MAX: usize = 2_000;
+
+/// The types that this crate leaves with the machine.
+pub(crate) struct NodeShell;
+
+impl Shell for NodeShell {
+    type Caller = ShardCaller;
+    type Context = Waiting;
+    /// An [`Awake`].
+    type Value = Box<dyn Any + Send>;
+    type Effect = Effect;
+
+    fn receiver(effect: &Effect) -> Receiver {
+        Receiver(effect.receiver().0)
+    }
+}
+
+/// An entity in memory.
+struct Awake<E> {
+    value: Contained<E>,
+    cx: Turn<E>,
+    /// Whether a method has run. An entity that only a [`Sweep`] has woken sleeps again.
+    is_used: bool,
+}
+
+/// One turn, without the type of its entity.
+pub(crate) struct TurnRun<'a> {
+    /// Has the value and the state before the turn, and after it.
+    turn: &'a mut machine::Turn<NodeShell>,
+    shard: &'a LocalProcess,
+    kind: &'a Arc<Kind>,
+    gate: Arc<Gate>,
+    rows: Arc<TurnRows>,
+    later: Option<LaterReply>,
+    watch: Watch,
+}
+
+/// Computes a reply that comes after its turn.
+pub(crate) type LaterReply = Contained<BoxFuture<Box<dyn AnyData>>>;
+
+pub(crate) type TurnResult = Result<Outcome<NodeShell>, DiscardCause>;
+
+/// [`run`] for one type.
+pub(crate) type TurnFn = for<'r> fn(&'r mut TurnRun<'_>) -> future::BoxFuture<'r, TurnResult>;
+
+pub(crate) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<'r, TurnResult> {
+    Box::pin(async move {
+        if let Work::Edit(message) = run.turn.work.clone() {
+            return run.edit::<E>(&message);
+        }
+        let mut entity: Box<Awake<E>> = match run.turn.value.take() {
+            Some(value) => value.downcast().expect("a kind has one type"),
+            None => run.rows.with(Purpose::State, || Awake::decode(run))?,
+        };
+        let outcome = match run.turn.work.clone() {
+            Work::Start | Work::Stop => entity.run_hook(run).await?,
+            Work::Call { message, .. } => entity.run_method(run, message, 0).await?,
+            Work::Timer(timer) => {
+                let missed = run.continue_schedule(&timer)?;
+                entity.run_method(run, timer.message, missed).await?
+            }
+            Work::Message(delivery) => entity.run_method(run, complete(&delivery), 0).await?,
+            Work::Edit(_) => unreachable!("an edit needs no value"),
+        };
+        run.turn.value = Some(entity);
+        Ok(outcome)
+    })
+}
+
+impl<E: Entity> Awake<E> {
+    fn decode(run: &TurnRun<'_>) -> Result<Box<Self>, DiscardCause> {
+        let key = Name::new(run.turn.entity.key.bytes().clone());
+        let key = key.map_err(|error| DiscardCause::Undecodable { reason: error.to_string() })?;
+        let mut cx = Turn::new(run.shard.node().clone(), Arc::clone(run.kind), key);
+        let value = match &run.turn.state {
+            None => E::default(),
+            Some(packed) => cx.unpack(packed).map_err(|error| {
+                cx.report_undecodable("the state", &error);
+                DiscardCause::Undecodable { reason: shortened(&error.to_string()) }
+            })?,
+        };
+        Ok(Box::new(Self { value: Contained::new(value), cx, is_used: false }))
+    }
+
+    async fn run_hook(&mut self, run: &mut TurnRun<'_>) -> TurnResult {
+        // The stored state can differ from this, for example in the order of a hash map.
+        let before = run.rows.with(Purpose::State, || self.encode())?;
+        let is_start = run.turn.work == Work::Start;
+        let caller = self.begin(run, 0);
+        let Self { value, cx, .. } = self;
+        let hook = Box::pin(async move {
+            if is_start {
+                return value.start(cx).await;
+            }
+            value.stop(cx).await;
+            Ok(())
+        });
+        let result = run_as(caller, run.watch.around(hook).as_mut()).await;
+        result
+            .map_err(|error| DiscardCause::StartFailed { reason: shortened(&error.to_string()) })?;
+        // A default value can differ each time, and must then be stored before anybody sees it.
+        let may_have_changed = run.turn.state.is_none()
+            || run.rows.with(Purpose::State, || self.encode())? != before
+            || run.rows.has_met_changes();
+        self.finish(run, may_have_changed, Reply::Now(Blob::default()))
+    }
+
+    async fn run_method(
+        &mut self,
+        run: &mut TurnRun<'_>,
+        message: Blob,
+        missed: u64,
+    ) -> TurnResult {
+        let message = Message::Encoded(message.into());
+        if let Some(sweep) = Sweep::from_message(&message) {
+            return Box::pin(self.sweep(run, sweep)).await;
+        }
+        self.is_used = true;
+        let caller = self.begin(run, missed);
+        let (method, offset) = match run.kind.accept(&message) {
+            Ok(found) => found,
+            Err(failure) => return Ok(Outcome::Refused(failure)),
+        };
+        let handler = &E::METHODS[method];
+        run.rows.footprints().set_only_reads(handler.only_reads);
+        let arguments = message.into_arguments(offset);
+        let reply = match (handler.begin)(arguments, &mut self.value, &mut self.cx) {
+            Ok(method) => Ok(run_as(caller, run.watch.around(method).as_mut()).await),
+            Err(error) => Err(error),
+        };
+        let has_caller = matches!(run.turn.work, Work::Call { .. });
+        let wants_reply = matches!(&run.turn.work, Work::Message(sent) if sent.wants_reply);
+        let reply = match reply.map(|reply| reply.into_inner()) {
+            Err(error) => {
+                let what = format!("the arguments for the method {:?}", handler.name);
+                let reason = self.cx.report_undecodable(&what, &error);
+                return Ok(Outcome::Refused(CallFailure::Malformed { reason }));
+            }
+            Ok(reply) if !has_caller => {
+                let reply = match reply {
+                    Either::Left(reply) => reply,
+                    // No caller would wait for this work, so it belongs to the turn.
+                    Either::Right(mut later) => run_as(self.caller(run), later.as_mut()).await,
+                };
+                let reply = if wants_reply { encode_reply(&*reply)? } else { Blob::default() };
+                note_stored_reply(&reply);
+                Reply::Now(reply)
+            }
+            Ok(Either::Left(reply)) => run.reply_with(encode_reply(&*reply)?),
+            Ok(Either::Right(later)) => {
+                run.later = Some(Contained::new(later));
+                Reply::Later
+            }
+        };
+        self.finish(run, !handler.only_reads, reply)
+    }
+
+    async fn sweep(&mut self, run: &mut TurnRun<'_>, sweep: Sweep) -> TurnResult {
+        self.cx.begin(run.turn.timers.clone(), 0);
+        let mut tally = Tally::default();
+        let mut has_changed = false;
+        if let Some(mut state) = run.turn.state.clone().filter(|_| sweep.from.is_none()) {
+            if sweep.rewrites {
+                let rewritten =
+                    run.rows.with(Purpose::State, || commit::pack(&mut self.cx, &self.value))?;
+                has_changed = rewritten != state;
+                state = rewritten;
+            }
+            tally.add_state(&state, &|| commit::read::<E>(&state, &run.rows).map(drop))?;
+        }
+        let listings = run.rows.list(|| commit::visit(&*self.value))?;
+        has_changed |= sweep.visit_page(&run.rows, listings, &mut tally).await?;
+        if !self.is_used && tally.next.is_none() {
+            self.cx.go_to_sleep();
+        }
+        self.finish(run, has_changed, Reply::Now(encode_reply(&tally)?))
+    }
+
+    fn begin(&mut self, run: &mut TurnRun<'_>, missed_periods: u64) -> Caller {
+        self.cx.begin(run.turn.timers.clone(), missed_periods);
+        run.watch = run.shard.node().watch(|| run.activity(E::KIND, self.cx.key(), missed_periods));
+        self.caller(run)
+    }
+
+    fn caller(&self, run: &TurnRun<'_>) -> Caller {
+        let trace = if let Work::Message(sent) = &run.turn.work { sent.call.trace } else { None };
+        let waiting = run.turn.context.clone();
+        Caller::of_entity(E::KIND, self.cx.key(), waiting, Arc::clone(&run.gate)).with_trace(trace)
+    }
+
+    /// Collects what the code has done, and what it has asked of its context.
+    fn finish(
+        &mut self,
+        run: &mut TurnRun<'_>,
+        may_have_changed: bool,
+        reply: Reply,
+    ) -> TurnResult {
+        if let Some(reason) = run.gate.failure() {
+            self.cx.fail(reason);
+        }
+        let end = self.cx.take_end();
+        let (messages, jobs) = self.cx.take_stored_calls();
+        let starts_job = jobs.iter().any(|order| matches!(order, JobOrder::Start { .. }));
+        if starts_job && run.turn.work == Work::Start {
+            let reason = "its start hook runs at each wake, so it cannot start a job; start the \
+                          job in a method, and it outlasts each sleep";
+            return Err(DiscardCause::StartFailed { reason: reason.into() });
+        }
+        let mut rows = RowChanges::default();
+        let change = match &end {
+            Some(TurnEnd::Fail(reason)) => {
+                return Err(DiscardCause::Failed { reason: shortened(reason) });
+            }
+            Some(TurnEnd::Delete) => {
+                commit::check_deletion(&mut self.cx, &run.rows)?;
+                Change::Delete
+            }
+            Some(TurnEnd::Sleep) | None if !may_have_changed => {
+                // A simulation compares states as this release encodes them.
+                if run.shard.node().observer().is_some() {
+                    let pack = || self.cx.pack(&self.value, false);
+                    run.turn.state = run.rows.with(Purpose::State, pack).map_err(unencodable)?;
+                }
+                Change::None
+            }
+            Some(TurnEnd::Sleep) | None => {
+                let state;
+                (state, rows) = commit::finish(&mut self.cx, &self.value, &run.rows)?;
+                run.turn.state = Some(state.clone());
+                Change::State(state)
+            }
+        };
+        Ok(Outcome::Finished(Finished {
+            change,
+            rows,
+            timers: self.cx.timers().clone(),
+            messages,
+            jobs,
+            reply,
+            effects: run.gate.take(),
+            sleeps: end == Some(TurnEnd::Sleep),
+        }))
+    }
+
+    fn encode(&self) -> Result<Vec<u8>, DiscardCause> {
+        E::STATE.expect("an entity has a state").encode(&self.value).map_err(unencodable)
+    }
+}
+
+impl<'a> TurnRun<'a> {
+    pub(crate) fn new(
+        turn: &'a mut machine::Turn<NodeShell>,
+        shard: &'a LocalProcess,
+        kind: &'a Arc<Kind>,
+        gate: Arc<Gate>,
+        rows: Arc<TurnRows>,
+    ) -> Self {
+        Self { turn, shard, kind, gate, rows, later: None, watch: Watch::default() }
+    }
+
+    /// Returns the future of a later reply, and the turn as a simulation sees it.
+    pub(crate) fn into_rest(self) -> (Option<LaterReply>, Watch) {
+        // A failed turn has left its effects here, and their destructors can panic.
+        discard(self.gate.take());
+        (self.later, self.watch)
+    }
+
+    fn edit<E: Entity>(&self, message: &[u8]) -> TurnResult {
+        let key = Name::new(self.turn.entity.key.bytes().clone()).expect("the machine checks keys");
+        let rewrite = |packed: &[u8]| {
+            let mut cx =
+                Turn::<E>::new(self.shard.node().clone(), Arc::clone(self.kind), key.clone());
+            let value = Contained::new(cx.unpack(packed)?);
+            let unknown_fields = cx.unknown().paths();
+            let packed = cx.pack(&value, true)?.expect("an entity has a state");
+            Ok(Rewritten { packed, version: E::VERSION, unknown_fields })
+        };
+        Ok(self.rows.with(Purpose::State, || edit::run(self.turn, message, &rewrite)))
+    }
+
+    /// Sets a timer with a schedule again. Returns how many of its moments the timer has missed.
+    fn continue_schedule(&mut self, timer: &Firing) -> Result<u64, DiscardCause> {
+        let Some(rule) = timer.schedule.clone() else { return Ok(timer.missed_periods) };
+        let now = self.shard.node().cluster_time().max(timer.due);
+        let (next, missed) = follow_schedule(rule.clone(), timer.due, now).map_err(|reason| {
+            DiscardCause::Undecodable { reason: format!("a schedule: {reason}") }
+        })?;
+        self.turn.timers.set_scheduled(&timer.name, next, rule, timer.message.clone());
+        Ok(missed)
+    }
+
+    fn reply_with(&self, reply: Blob) -> Reply {
+        match self.rows.take_reply() {
+            ReplyKind::Plain => {
+                self.watch.note(|| Fact::Reply(reply.clone()));
+                Reply::Now(reply)
+            }
+            ReplyKind::EmptyFeed => {
+                Reply::Now(FeedReply { head: reply, rows: Vec::new() }.encode())
+            }
+            ReplyKind::Feed(feed) => Reply::Feed(reply, feed),
+        }
+    }
+
+    fn activity(&self, kind: &'static str, key: &Name, missed: u64) -> Option<Activity> {
+        let method = |message: &Blob| observer::Work::Method { message: message.clone(), missed };
+        let (work, cause) = match &self.turn.work {
+            Work::Start => (observer::Work::Start { is_new: self.turn.state.is_none() }, None),
+            Work::Stop => (observer::Work::Stop, None),
+            Work::Call { id, message, .. } => (method(message), Some((id.origin, id.number))),
+            Work::Timer(timer) => {
+                let firing = (hash64(timer.name.as_bytes()), timer.due.as_millis());
+                (method(&timer.message), Some(firing))
+            }
+            Work::Message(sent) => (method(&complete(sent)), Some((hash64(&sent.id), 0))),
+            Work::Edit(_) => return None,
+        };
+        let process = self.shard.instance().id().clone();
+        Some(Activity::Turn {
+            process,
+            kind,
+            key: Some(key.clone()),
+            work,
+            cause,
+            seed: self.turn.seed,
+        })
+    }
+}
+
+/// Returns the moment of the schedule `rule` after `now`, and how many lie between `due` and `now`.
+#[cfg(feature = "cron")]
+pub(crate) fn follow_schedule(
+    rule: String,
+    due: WallTime,
+    now: WallTime,
+) -> Result<(WallTime, u64), String> {
+    let schedule = Schedule::try_from(rule).map_err(|error| error.to_string())?;
+    Ok((schedule.next_after(now).unwrap_or(WallTime::MAX), schedule.missed(due, now)))
+}
+
+#[cfg(not(feature = "cron"))]
+pub(crate) fn follow_schedule(
+    _: String,
+    _: WallTime,
+    _: WallTime,
+) -> Result<(WallTime, u64), String> {
+    Err("this release lacks the feature `cron` of Ordu".into())
+}
+
+/// Returns the message of a delivery with all its arguments.
+pub(crate) fn complete(Delivery { call, argument, .. }: &Delivery) -> Blob {
+    let last = match argument {
+        None => return call.message.clone(),
+        Some(Argument::Encoded(bytes)) => bytes.to_vec(),
+        // These variants are encoded alike for all types.
+        Some(Argument::Unfinished(job)) => {
+            encode(&JobOutcome::<(), ()>::from(job.clone())).expect("it has only plain fields")
+        }
+    };
+    [&call.message, &last[..]].concat().into()
+}
+
+pub(crate) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, DiscardCause> {
+    reply.encode_after(Vec::new()).map(Blob::from).map_err(unencodable)
+}
+
+pub(crate) fn panicked(message: &str) -> DiscardCause {
+    DiscardCause::Panicked { message: shortened(message) }
+}
+
+fn unencodable(error: EncodingError) -> DiscardCause {
+    DiscardCause::Unencodable { reason: shortened(&error.to_string()) }
+}
+
+pub(crate) fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_MAX).collect()
+}

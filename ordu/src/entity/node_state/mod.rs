@@ -1,0 +1,292 @@
+//! What a node knows about the store of the entities. A node without a store learns it from the
+//! shards that it calls.
+
+pub(crate) mod awaited_reads;
+pub(crate) mod call_ids;
+pub(crate) mod clock;
+pub(crate) mod seen_commits;
+pub(crate) mod standing;
+pub(crate) mod tails;
+
+use std::any::Any;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, Once, OnceLock, Weak};
+use std::time::Duration;
+
+use ordu_core::internal::Sort as _;
+use ordu_core::{NodeId, Time, WallTime};
+use ordu_shards::{CallIds, ENTITY_BYTES_MAX, Report};
+use tokio::sync::SetOnce;
+
+use crate::entity::node_state::awaited_reads::AwaitedReads;
+use crate::entity::node_state::clock::NodeClock;
+use crate::entity::node_state::seen_commits::SeenCommits;
+use crate::entity::node_state::standing::Standing;
+use crate::entity::node_state::tails::Tails;
+use crate::entity::store::{Embedded, Store};
+use crate::entity::telemetry::failed_message;
+use crate::entity::telemetry::gauges::EntityGauges;
+use crate::telemetry::entity_reports::{FailedMessage, KindStats};
+use crate::telemetry::problem::Problem;
+use crate::telemetry::queues::Queues;
+
+/// The shards that run on a node.
+pub(crate) trait LocalShards: Any + Send + Sync {
+    fn store(&self) -> Arc<dyn Store>;
+
+    fn report(&self) -> Report;
+
+    fn kind_stats(&self) -> Vec<(String, KindStats)>;
+
+    fn queues(&self, now: Time) -> Queues;
+
+    fn store_trouble(&self, now: Time) -> Option<String>;
+
+    /// Begins no further job, and lets the running ones stop by `end`.
+    fn stop_jobs(self: Arc<Self>, end: Time);
+
+    /// Returns whether an attempt of a job runs, or has not reported its end.
+    fn has_jobs(&self) -> bool;
+
+    /// Lets the shards that already move away end within `grace`.
+    fn shorten_releases(self: Arc<Self>, grace: Duration);
+
+    /// Ends all shards, and reports what they lose.
+    fn stop(self: Arc<Self>);
+}
+
+/// The store to which the entities of this node belong, and the entities that the node calls.
+pub(crate) struct EntityStore {
+    /// The number of shards of each kind.
+    shards: AtomicU32,
+    /// This node calls only shards of this store. A node without entities takes the first one.
+    id: Arc<SetOnce<u64>>,
+    has_entities: bool,
+    embedded: Option<Arc<dyn Embedded>>,
+    gauges: EntityGauges,
+    standing: Standing,
+    awaited_reads: AwaitedReads,
+    seen_commits: SeenCommits,
+    clock: NodeClock,
+    /// Set when the node has tried once to create each missing shard of its entities.
+    shards_created: SetOnce<()>,
+    call_ids: Mutex<CallIds>,
+    tails: Tails,
+    /// Guards the start of the tasks that both owners and callers need.
+    tasks: Once,
+    local_shards: OnceLock<Weak<dyn LocalShards>>,
+}
+
+impl EntityStore {
+    /// If the node has entities, its check of the store sets `id`.
+    pub(crate) fn new(
+        node: NodeId,
+        id: Arc<SetOnce<u64>>,
+        has_entities: bool,
+        embedded: Option<Arc<dyn Embedded>>,
+    ) -> Self {
+        Self {
+            shards: AtomicU32::new(1),
+            id,
+            has_entities,
+            embedded,
+            gauges: EntityGauges::default(),
+            standing: Standing::new(node),
+            awaited_reads: AwaitedReads::default(),
+            seen_commits: SeenCommits::default(),
+            clock: NodeClock::default(),
+            shards_created: SetOnce::new(),
+            call_ids: Mutex::default(),
+            tails: Tails::default(),
+            tasks: Once::new(),
+            local_shards: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn shards(&self) -> u32 {
+        self.shards.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_shards(&self, shards: u32) {
+        self.shards.store(shards.max(1), Ordering::Relaxed);
+    }
+
+    pub(crate) fn id(&self) -> Option<u64> {
+        self.id.get().copied()
+    }
+
+    pub(crate) async fn wait_for_id(&self) -> u64 {
+        *self.id.wait().await
+    }
+
+    /// Records that a shard belongs to the store `id`. Fails if the node knows another store.
+    pub(crate) fn meet(&self, id: u64) -> Result<(), String> {
+        if !self.has_entities {
+            self.id.set(id).ok();
+        }
+        if self.id().is_some_and(|own| own != id) {
+            return Err(self.standing.meet_other_store());
+        }
+        Ok(())
+    }
+
+    /// Returns the store, once this node has checked it.
+    pub(crate) fn store(&self) -> Option<Arc<dyn Store>> {
+        self.id().and(self.local_shards()).map(|shards| shards.store())
+    }
+
+    pub(crate) fn embedded(&self) -> Option<&Arc<dyn Embedded>> {
+        self.embedded.as_ref()
+    }
+
+    pub(crate) fn gauges(&self) -> &EntityGauges {
+        &self.gauges
+    }
+
+    pub(crate) fn clock(&self) -> &NodeClock {
+        &self.clock
+    }
+
+    pub(crate) fn seen_commits(&self) -> &SeenCommits {
+        &self.seen_commits
+    }
+
+    pub(crate) fn awaited_reads(&self) -> &AwaitedReads {
+        &self.awaited_reads
+    }
+
+    pub(crate) fn set_shards_created(&self) {
+        self.shards_created.set(()).ok();
+    }
+
+    pub(crate) fn has_created_shards(&self) -> bool {
+        self.shards_created.initialized()
+    }
+
+    pub(crate) async fn shards_created(&self) {
+        self.shards_created.wait().await;
+    }
+
+    pub(crate) fn call_ids(&self) -> &Mutex<CallIds> {
+        &self.call_ids
+    }
+
+    pub(crate) fn tails(&self) -> &Tails {
+        &self.tails
+    }
+
+    pub(crate) fn tasks(&self) -> &Once {
+        &self.tasks
+    }
+
+    pub(crate) fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// Returns whether the node has no entities, but has called some.
+    pub(crate) fn only_calls(&self) -> bool {
+        !self.has_entities && self.id().is_some() && self.local_shards().is_none()
+    }
+
+    /// Returns why the store keeps this node from being ready.
+    pub(crate) fn delay(&self, now: Time) -> Option<String> {
+        let embedded = self.embedded().and_then(|store| store.delay());
+        // A node with entities can also meet the shard of a stranger, which must not take it out.
+        let is_own_fault = !self.has_entities || self.standing.has_wrong_store();
+        embedded
+            .or(self.standing.store_mismatch().filter(|_| is_own_fault))
+            .or_else(|| self.obstacle(now))
+    }
+
+    /// Returns why this node cannot run its shards, with the words of the store if it has some.
+    fn obstacle(&self, now: Time) -> Option<String> {
+        let obstacle = self.standing.obstacle().filter(|_| self.has_entities)?;
+        Some(self.store_trouble(now).unwrap_or_else(|| obstacle.to_string()))
+    }
+
+    /// Returns why the release keeps this node from being ready.
+    pub(crate) fn decoding_doubt(&self) -> Option<String> {
+        self.standing.decoding_doubt().filter(|_| self.has_entities)
+    }
+
+    /// Returns why an operation of the store does not finish.
+    pub(crate) fn store_trouble(&self, now: Time) -> Option<String> {
+        self.local_shards()?.store_trouble(now).or_else(|| self.gauges.check_failure())
+    }
+
+    /// Returns the kinds to which the shards of this node have sent messages.
+    pub(crate) fn receivers(&self) -> Vec<Arc<str>> {
+        self.report().receivers
+    }
+
+    /// The oldest message is first.
+    pub(crate) fn failed_messages(&self, wall: WallTime) -> Vec<FailedMessage> {
+        self.with_stranded(self.report().failed_messages, wall)
+    }
+
+    fn with_stranded(
+        &self,
+        mut failed: Vec<ordu_shards::FailedMessage>,
+        wall: WallTime,
+    ) -> Vec<FailedMessage> {
+        failed.extend(self.gauges.stranded());
+        failed.order_by_key(|message| message.sent_at);
+        failed.into_iter().map(|message| failed_message::describe(message, wall)).collect()
+    }
+
+    pub(crate) fn store_problems(
+        &self,
+        now: Time,
+        wall: WallTime,
+    ) -> impl Iterator<Item = Problem> {
+        let trouble = self.store_trouble(now).or_else(|| self.standing.store_mismatch());
+        let trouble = trouble.or_else(|| self.obstacle(now)).or(self.standing.trial_failure());
+        let report = self.report();
+        let failed = self.with_stranded(report.failed_messages, wall);
+        let degradation =
+            self.embedded().and_then(|store| store.problem().or_else(|| store.delay()));
+        let problems = [
+            trouble.map(|reason| Problem::StoreUnavailable { reason }),
+            report
+                .overdue_reason
+                .map(|reason| Problem::TimersOverdue { count: report.overdue_timers, reason }),
+            failed.first().map(|oldest| Problem::MessagesFail {
+                count: failed.len(),
+                oldest: Box::new(oldest.clone()),
+            }),
+            report
+                .failing_job_reason
+                .map(|reason| Problem::JobsFail { count: report.failing_jobs, reason }),
+            (!report.halted.is_empty()).then(|| Problem::WritesLost {
+                shards: report.halted.iter().map(ToString::to_string).collect(),
+            }),
+            report.largest.map(|entity| Problem::EntityNearLimit {
+                kind: entity.shard.kind().to_owned(),
+                key: entity.key.to_string(),
+                bytes: entity.bytes,
+                limit: ENTITY_BYTES_MAX,
+            }),
+            degradation.map(|reason| Problem::StoreDegraded { reason }),
+        ];
+        self.standing.problems().into_iter().chain(problems.into_iter().flatten())
+    }
+
+    pub(crate) fn set_local_shards(&self, shards: Weak<dyn LocalShards>) {
+        self.local_shards.get_or_init(|| shards);
+    }
+
+    /// See [`LocalShards::stop_jobs`].
+    pub(crate) fn stop_jobs(&self, end: Time) {
+        if let Some(shards) = self.local_shards() {
+            shards.stop_jobs(end);
+        }
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        self.local_shards().map(|shards| shards.report()).unwrap_or_default()
+    }
+
+    pub(crate) fn local_shards(&self) -> Option<Arc<dyn LocalShards>> {
+        self.local_shards.get()?.upgrade()
+    }
+}

@@ -1,0 +1,95 @@
+//! Drives the [`StoreWatch`] of a node, and brings its verdicts to the shards and to the members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu_core::placement::Fitness;
+use ordu_core::{Input, Time};
+use ordu_shards::{Obstacle, Probe, StoreWatch};
+use tokio::select;
+
+use crate::engine::mail::Mail;
+use crate::entity::cluster::placement::{has_fit_heir, members_up, runs_shards};
+use crate::entity::driver::ShardDriver;
+use crate::entity::node_state::LocalShards;
+use crate::entity::store::Heartbeat;
+use crate::entity::store_calls;
+use crate::node::Node;
+use crate::node::shard_kind::ShardKind;
+
+/// Runs until the node leaves.
+pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'static str]) {
+    let runtime = node.runtime();
+    let store = node.entity_store();
+    let standing = store.standing();
+    let mut announced = Vec::new();
+    node.lifecycle().joined().await;
+    while !standing.has_left() {
+        standing.with_watch(|watch| watch.tick(runtime.now()));
+        let has_store = store.id().is_some();
+        if has_store {
+            begin_probe(node, driver);
+        }
+        let mut fitness = Vec::from_iter(
+            kinds.iter().map(|kind| (ShardKind::of(kind).to_string(), standing.fitness(kind))),
+        );
+        fitness.retain(|(_, fitness)| *fitness != Fitness::Fit);
+        // Nodes that recover together each believe that the others still doubt. Each would start
+        // all shards that wait for their first owner.
+        let is_early = fitness.is_empty() && !node.entity_store().has_created_shards();
+        if fitness != announced && !is_early {
+            tracing::info!(?fitness, "the fitness of this node for shards has changed");
+            announced.clone_from(&fitness);
+            node.engine().send(Mail::Input(Input::Fitness(fitness))).await;
+        }
+        if must_hurry(node) {
+            Arc::clone(driver).shorten_releases(Duration::ZERO);
+        }
+        select! {
+            biased;
+            _ = store.wait_for_id(), if !has_store => (),
+            () = runtime.sleep_until(runtime.now() + StoreWatch::PERIOD) => (),
+        }
+    }
+}
+
+/// Returns whether a moving shard should not wait for its turns, which cannot commit here.
+pub(crate) fn must_hurry(node: &Node) -> bool {
+    node.entity_store().standing().obstacle() == Some(Obstacle::OutOfReach) && has_fit_heir(node)
+}
+
+fn begin_probe(node: &Node, driver: &Arc<ShardDriver>) {
+    let own = node.identity().key().0;
+    let up = members_up(node);
+    let standing = node.entity_store().standing();
+    let is_able = runs_shards(node) && !standing.has_unreadable_kind();
+    let probe = standing.with_watch(|watch| watch.poll_probe(own, &up, is_able));
+    if let Some(probe) = probe {
+        node.runtime().spawn(Box::pin(send(node.clone(), Arc::clone(driver), probe)));
+    }
+}
+
+async fn send(node: Node, driver: Arc<ShardDriver>, probe: Probe) {
+    let store = node.entity_store();
+    let began = node.runtime().now();
+    let deadline = began + probe.timeout();
+    let heartbeat = ShardDriver::store(&driver).heartbeat(probe.heartbeat());
+    let notes = store_calls::limited(&node, deadline, heartbeat).await;
+    if notes.is_ok() {
+        store.standing().record_success(node.runtime().now().since(began));
+    }
+    store.gauges().set_check_failure(notes.as_ref().err().map(ToString::to_string));
+    store.standing().with_watch(|watch| watch.handle_probe(probe, notes.ok()));
+    if !store.standing().may_own() {
+        driver.release_all();
+    }
+}
+
+/// Removes the note of a leaving node, so that the next start need not wait until it is stale.
+pub(crate) async fn end(node: &Node, deadline: Time) {
+    node.entity_store().standing().leave();
+    let Some(store) = node.entity_store().store() else { return };
+    let heartbeat = Heartbeat { note: None, removed: vec![node.identity().key().0] };
+    let deadline = deadline.min(node.runtime().now() + StoreWatch::PERIOD);
+    store_calls::limited(node, deadline, store.heartbeat(&heartbeat)).await.ok();
+}

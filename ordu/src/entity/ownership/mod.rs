@@ -1,0 +1,5 @@
+//! The child that owns a shard, and the checks that decide whether this node is fit to own one.
+
+pub(crate) mod heartbeats;
+pub(crate) mod shard;
+pub(crate) mod trial;

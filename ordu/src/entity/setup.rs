@@ -1,0 +1,260 @@
+//! The builder's settings for entities, and the start of the layer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{OptionFuture, join, join3};
+use ordu_core::NodeId;
+use ordu_core::transport::Runtime;
+use ordu_shards::internal::Bounds;
+use ordu_shards::{Config, Input};
+use tokio::sync::SetOnce;
+
+use crate::builder::NodeBuilder;
+use crate::encoding::EncodingError;
+use crate::entity::admin::copy::is_unfinished_copy;
+use crate::entity::api::Entity;
+use crate::entity::api::config::EntityConfig;
+use crate::entity::call::shard::SHARD_METHOD;
+use crate::entity::cluster::peers::NodePeers;
+use crate::entity::cluster::{placement, stranded};
+use crate::entity::driver::ShardDriver;
+use crate::entity::execution::kind::EntityKind;
+use crate::entity::node_state::EntityStore;
+use crate::entity::ownership::{heartbeats, shard, trial};
+use crate::entity::store::{Manifest, Store, StoreError};
+use crate::entity::store_calls;
+use crate::entity::telemetry::trace::EntityTrace;
+use crate::instance::kind::Kind;
+use crate::node::Node;
+use crate::node::layer::LayerSetup;
+use crate::node::shard_kind::ShardKind;
+use crate::process::runner::ProcessFn;
+use crate::telemetry::flight::Flight;
+
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long one check of an embedded store may take at first, and the pause before the next one.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_PAUSE: Duration = Duration::from_millis(100);
+
+impl NodeBuilder {
+    /// Lets the node run [entities](Node::entity) of type `E`, with the environment `env`. The node
+    /// needs a [store](Self::store).
+    pub fn entity<E: Entity>(self, env: E::Env) -> Self {
+        self.entity_with::<E>(env, EntityConfig::new())
+    }
+
+    /// Like [`entity`](Self::entity), with other settings than the default ones.
+    pub fn entity_with<E: Entity>(mut self, env: E::Env, config: EntityConfig) -> Self {
+        self.valid(format!("settings of entity {:?}", E::KIND), config.check());
+        let added = self.entities().add::<E>(env, config);
+        let Some((kind, code)) = self.valid(format!("entity {:?}", E::KIND), added) else {
+            return self;
+        };
+        let version = (1 < E::VERSION).then(|| (kind.name().to_owned(), E::VERSION));
+        self.configure(|config| config.versions.extend(version)).add_kind(kind, code)
+    }
+
+    /// Sets where entities keep their records. All nodes that run entities need the same store.
+    /// [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait for a
+    /// store that runs [inside the nodes](crate::store::Embedded).
+    pub fn store(mut self, store: impl Store) -> Self {
+        self.entities().store = Some(Arc::new(store));
+        self
+    }
+
+    /// Sets the number of shards of each kind of entity, from 1 to 1,024. The store keeps it from
+    /// its first use. Choose about four for each node that the cluster may get. Default: 64.
+    pub fn shards(mut self, shards: u32) -> Self {
+        let is_valid = (1..=1_024).contains(&shards);
+        self.valid("number of shards", is_valid.then_some(()).ok_or("use 1 to 1024"));
+        self.entities().settings.shards = shards;
+        self
+    }
+
+    /// Sets the memory for the idle entities of all kinds together. Above it, the least recently
+    /// used ones sleep early. An entity counts as twice its encoded record, and 768 bytes more.
+    /// Default: 256 MiB.
+    pub fn max_awake_bytes(mut self, bytes: usize) -> Self {
+        self.entities().settings.max_awake_bytes = bytes;
+        self
+    }
+
+    fn entities(&mut self) -> &mut EntitySetup {
+        self.layer_setup(EntitySetup::new)
+    }
+}
+
+/// Lets a simulation shrink the internal bounds of the shards.
+pub fn with_shard_bounds(mut builder: NodeBuilder, bounds: Bounds) -> NodeBuilder {
+    builder.entities().settings.bounds = bounds;
+    builder
+}
+
+#[derive(Clone, Copy)]
+struct EntitySettings {
+    shards: u32,
+    max_awake_bytes: usize,
+    bounds: Bounds,
+}
+
+/// The entities of a node that has not started yet.
+struct EntitySetup {
+    settings: EntitySettings,
+    store: Option<Arc<dyn Store>>,
+    /// Known from the start of the node, unless the store is embedded.
+    store_id: Arc<SetOnce<u64>>,
+    kinds: Vec<Arc<EntityKind>>,
+    started: shard::Started,
+}
+
+impl EntitySetup {
+    fn new() -> Self {
+        let max_awake_bytes = 256 << 20;
+        let settings = EntitySettings { shards: 64, max_awake_bytes, bounds: Bounds::default() };
+        Self {
+            settings,
+            store: None,
+            store_id: Arc::default(),
+            kinds: Vec::new(),
+            started: Arc::default(),
+        }
+    }
+
+    /// Returns the kind and the code of the shards of `P`.
+    fn add<P>(
+        &mut self,
+        env: P::Env,
+        config: EntityConfig,
+    ) -> Result<(Arc<Kind>, Arc<ProcessFn>), EncodingError>
+    where
+        P: Entity,
+    {
+        let kind = Arc::new(EntityKind::new::<P>(env, config)?);
+        self.kinds.push(Arc::clone(&kind));
+        let code = shard::code(kind, Arc::clone(&self.started));
+        Ok((Kind::new(&ShardKind::of(P::KIND).to_string(), vec![SHARD_METHOD], ()), code))
+    }
+
+    fn has_kinds(&self) -> bool {
+        !self.kinds.is_empty()
+    }
+
+    fn propose(&self, cluster: &str, runtime: &dyn Runtime) -> Manifest {
+        let shards = self.settings.shards;
+        let mut id = [0; 8];
+        runtime.fill_random(&mut id);
+        Manifest { cluster: cluster.to_owned(), shards, id: u64::from_le_bytes(id) }
+    }
+
+    /// Lets the shards of this node use the store, if it fits.
+    async fn admit(&self, store: &dyn Store, proposed: &Manifest) -> Result<(), StoreError> {
+        let found = store.prepare(proposed).await?;
+        found.admit(proposed)?;
+        if is_unfinished_copy(store, found.shards).await? {
+            return Err(StoreError::new("a copy into it has not finished; repeat that copy"));
+        }
+        self.store_id.set(found.id).ok();
+        Ok(())
+    }
+
+    /// Repeats [`admit`](Self::admit) until it succeeds. Health shows its last error meanwhile.
+    async fn admit_embedded(&self, node: &Node, store: &dyn Store) {
+        let runtime = node.runtime();
+        let proposed = self.propose(node.cluster(), &**runtime);
+        let gauges = node.entity_store().gauges();
+        let mut timeout = CHECK_TIMEOUT;
+        while let Err(failure) =
+            store_calls::limited(node, runtime.now() + timeout, self.admit(store, &proposed)).await
+        {
+            gauges.set_check_failure(Some(failure.to_string()));
+            timeout = PREPARE_TIMEOUT.min(2 * timeout);
+            runtime.sleep_until(runtime.now() + CHECK_PAUSE).await;
+        }
+        gauges.set_check_failure(None);
+    }
+
+    fn start_driver(&self, node: &Node, store: Arc<dyn Store>, trace: Option<Arc<EntityTrace>>) {
+        let mut config =
+            Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
+        config.mailbox_capacity = node.mailbox_capacity();
+        config.max_awake_bytes = self.settings.max_awake_bytes;
+        config.bounds = self.settings.bounds;
+        let driver = ShardDriver::new(node, store, &self.kinds, config, trace);
+        self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
+        node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);
+        let own = node.clone();
+        let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
+        node.runtime().spawn(Box::pin(async move {
+            let stranded = stranded::watch(&own, &**driver.store());
+            let heartbeats = (!kinds.is_empty()).then(|| heartbeats::run(&own, &driver, &kinds));
+            own.until_stopped(join3(driver.run(), stranded, OptionFuture::from(heartbeats))).await;
+            // A node that has panicked has not done this yet.
+            driver.handle(Input::Stop);
+        }));
+    }
+}
+
+#[async_trait]
+impl LayerSetup for EntitySetup {
+    /// Checks that the store is there, and belongs to this cluster. Of an embedded store, it checks
+    /// only the files of this node.
+    async fn prepare(
+        &mut self,
+        cluster: &str,
+        node: &NodeId,
+        runtime: &Arc<dyn Runtime>,
+    ) -> Result<(), StoreError> {
+        let refuse = |reason: &str| Err(StoreError::new(reason));
+        let Some(store) = &self.store else {
+            let advice = "there is none; add `.store(..)` to the builder";
+            return if self.has_kinds() { refuse(advice) } else { Ok(()) };
+        };
+        let proposed = self.propose(cluster, &**runtime);
+        if let Some(embedded) = store.embedded() {
+            return embedded.mount(node, &proposed, runtime).await;
+        }
+        tokio::select! {
+            biased;
+            admitted = self.admit(&**store, &proposed) => admitted,
+            () = runtime.sleep_until(runtime.now() + PREPARE_TIMEOUT) => {
+                refuse("it does not answer; check its address and its load")
+            }
+        }
+    }
+
+    fn attach(self: Box<Self>, node: &Node, flight: Option<&mut Flight>) {
+        let Some(store) = self.store.clone() else { return };
+        node.layer_slot().get_or_init(|| {
+            let store_id = Arc::clone(&self.store_id);
+            EntityStore::new(node.id().clone(), store_id, self.has_kinds(), store.embedded())
+        });
+        let trace = flight.map(EntityTrace::attach);
+        node.entity_store().set_shards(self.settings.shards);
+        self.start_driver(node, Arc::clone(&store), trace);
+        let node = node.clone();
+        let embedded = node.entity_store().embedded().cloned();
+        let run_store = embedded.map(|store| store.run(Arc::new(NodePeers(node.clone()))));
+        Arc::clone(node.runtime()).spawn(Box::pin(async move {
+            let run_shards = async {
+                if node.entity_store().embedded().is_some() && self.has_kinds() {
+                    self.admit_embedded(&node, &*store).await;
+                }
+                let kinds = Vec::from_iter(self.kinds.iter().map(|kind| kind.name()));
+                let store_id = *self.store_id.wait().await;
+                let checks = async {
+                    node.lifecycle().joined().await;
+                    if self.has_kinds() {
+                        placement::check_store(&node).await;
+                        trial::run(&node, &*store, &self.kinds).await;
+                    }
+                };
+                let shards = self.settings.shards;
+                join(placement::ensure_shards(&node, &kinds, shards, store_id), checks).await;
+            };
+            node.until_stopped(join(OptionFuture::from(run_store), run_shards)).await;
+        }));
+    }
+}

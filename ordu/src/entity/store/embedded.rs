@@ -1,0 +1,56 @@
+//! A store that runs inside the nodes, and talks over their sessions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ordu_core::messages::Payload;
+use ordu_core::transport::{BoxFuture, Runtime};
+use ordu_core::{NodeId, limits};
+
+use crate::entity::store::{Manifest, StoreError};
+
+/// The part of a [`Store`](crate::store::Store) that runs inside each node.
+///
+/// Such a store needs other nodes, so the start of a node does not wait for it. The node is not
+/// [ready](crate::Node::wait_ready) until the store is.
+#[async_trait]
+pub trait Embedded: Send + Sync + 'static {
+    /// Opens the files of `node`, before it starts. An error stops the start.
+    async fn mount(
+        &self,
+        node: &NodeId,
+        proposed: &Manifest,
+        runtime: &Arc<dyn Runtime>,
+    ) -> Result<(), StoreError>;
+
+    /// Returns the work of the store, as the node starts. The node drops it when it stops.
+    fn run(self: Arc<Self>, peers: Arc<dyn Peers>) -> BoxFuture<()>;
+
+    /// Answers a [`Peers::call`] with up to [`PEER_BYTES_MAX`] bytes. The node drops this future
+    /// at the deadline of the call.
+    async fn answer(&self, from: &NodeId, request: &[u8]) -> Vec<u8>;
+
+    /// Returns why the node is not ready yet. After `None`, it stays `None`.
+    fn delay(&self) -> Option<String>;
+
+    /// Returns what an operator must mend, although calls may still succeed.
+    fn problem(&self) -> Option<String>;
+
+    /// Hands over the duties of a leaving node, after its shards have moved.
+    async fn hand_over(&self);
+}
+
+/// The way from an [`Embedded`] store to the same store on other nodes.
+#[async_trait]
+pub trait Peers: Send + Sync + 'static {
+    /// Returns all members, or `None` while the node is still joining.
+    fn members(&self) -> Option<Vec<NodeId>>;
+
+    /// Returns the [answer](Embedded::answer) of another node. Returns `None` at once if there is
+    /// no session or no store. After any other failure, the request may have taken effect.
+    async fn call(&self, to: &NodeId, request: &[u8], timeout: Duration) -> Option<Payload>;
+}
+
+/// The largest request to an [`Embedded`] store, and its largest answer.
+pub const PEER_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX;

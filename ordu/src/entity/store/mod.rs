@@ -1,0 +1,135 @@
+//! Where [entities](crate::Node::entity) keep their rows.
+//!
+//! The cluster proposes an owner for each shard, and the store decides. An owner begins with
+//! [`Store::open`], which raises the epoch of the shard. The store refuses each commit of an older
+//! epoch, so safety needs no lease and no clock. Temporal fences its history shards in this way.
+
+#[cfg(feature = "conformance")]
+pub mod conformance;
+mod embedded;
+pub(crate) mod memory;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ordu_core::Blob;
+pub use ordu_core::messages::Payload;
+pub use ordu_shards::store::{
+    Commit, CommitId, DueQuery, DueRow, Fence, Heartbeat, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX,
+    Read, Row, RowId, RowRange, Selection, Shard,
+};
+use serde::{Deserialize, Serialize};
+
+pub use crate::entity::store::embedded::{Embedded, PEER_BYTES_MAX, Peers};
+pub use crate::entity::store::memory::{Fault, MemoryStore};
+pub use crate::node::store_error::{StoreError, StoreErrorKind};
+
+/// Durable, ordered rows, which only the latest owner of a shard can write.
+///
+/// Each row belongs to one entity, and has a key within it. The row with the empty key is the
+/// record of the entity. One entity can have billions of rows. No operation may take longer for
+/// the rows that it does not return.
+///
+/// Each operation must be linearizable for each shard. It can fail or hang at any point, and can
+/// still take effect after its future was dropped. The node repeats it until it succeeds.
+///
+/// A batch has up to 4,096 items, and should cost one round trip. Batches of several nodes can name
+/// the same shards in any order, and must not deadlock. The commits of one batch have up to 16 MiB
+/// together, in up to 200,000 writes.
+#[async_trait]
+pub trait Store: Send + Sync + 'static {
+    /// Creates or migrates the store. A new store keeps `proposed` forever. Returns what the store
+    /// keeps. Many nodes can do this at the same moment.
+    async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError>;
+
+    /// Raises the epoch of each shard durably by `step`, and returns the new epochs in order. Each
+    /// shard occurs once, and begins with the epoch 0. Each commit of an older epoch takes effect
+    /// before this operation returns, or never.
+    ///
+    /// The step is at least 1. Nodes draw it at random, so that a store which has lost an open does
+    /// not return that epoch again.
+    async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError>;
+
+    /// Returns a page for each read, in order. All parts of a page are of one moment.
+    async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError>;
+
+    /// Returns for each commit, in order, whether its epoch is the current one of its shard, and
+    /// all lower sequences of that epoch have taken effect. [`Fence`] has these rules as code.
+    ///
+    /// If so, its writes are durable. They take effect all at once, and only if no commit with
+    /// writes, the same epoch and the same or a higher sequence has taken effect. So a commit can
+    /// be repeated. A shard can occur several times, with different epochs.
+    ///
+    /// A commit can write rows of other shards, and only its own epoch counts for them. Two commits
+    /// that write to each other's shards must not deadlock.
+    ///
+    /// An idle node checks all its epochs by commits without writes. Such a commit should write
+    /// nothing, and wait for no lock.
+    async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError>;
+
+    /// Returns for each query, in order, rows with a [due time](Row::due). They are sorted, and
+    /// fewer than the limit only if no further row matches.
+    async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError>;
+
+    /// Returns the first `limit` keys of `kind` that [are listed](Row::is_listed) and follow
+    /// `after`, in their order.
+    async fn scan(
+        &self,
+        kind: &str,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Vec<Key>, StoreError>;
+
+    /// Returns up to `limit` rows of all kinds, in a fixed order of the store's choice. `after` is
+    /// the last row of the previous page, which may be gone. A page can be short to bound its
+    /// bytes. Only an empty page is the end.
+    ///
+    /// A store that was never prepared returns no rows, and stays unprepared.
+    async fn export(
+        &self,
+        after: Option<&RowId>,
+        limit: usize,
+    ) -> Result<Vec<(RowId, Row)>, StoreError>;
+
+    /// Applies `heartbeat`, and then returns each member with its note, in any order. Each node
+    /// calls this twice a second, so it should be cheap.
+    ///
+    /// A store that only one side of a split can reach may keep no notes, and return none. It must
+    /// still fail or hang while the node cannot reach it.
+    async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError>;
+
+    /// Returns the part that runs inside the node, for a store without a server. Default: `None`.
+    fn embedded(&self) -> Option<Arc<dyn Embedded>> {
+        None
+    }
+}
+
+/// What all users of a store must agree on.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The number of shards of each kind.
+    pub shards: u32,
+    /// A random number, by which nodes detect that they use different stores.
+    pub id: u64,
+}
+
+impl Manifest {
+    /// Checks that a node which proposes `own` can use the store of this manifest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster or the number of shards differs.
+    pub fn admit(&self, own: &Self) -> Result<(), StoreError> {
+        let Self { cluster, shards, .. } = self;
+        let reason = if *cluster != own.cluster {
+            format!("it belongs to cluster {cluster:?}; give {:?} its own store", own.cluster)
+        } else if *shards != own.shards {
+            format!("it has {shards} shards, not {}; set `.shards({shards})`", own.shards)
+        } else {
+            return Ok(());
+        };
+        Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason))
+    }
+}

@@ -1,0 +1,142 @@
+//! Measures the recent calls and turns of one kind of entity on a node.
+
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use ordu_core::internal::Map;
+use ordu_core::transport::Runtime;
+use ordu_core::{Blob, Time};
+use ordu_shards::{KindReport, Response};
+
+use crate::entity::store::Key;
+use crate::telemetry::entity_reports::{KindStats, LISTED_MAX};
+use crate::util::locks::lock;
+
+/// The numbers cover the current window, and the one before it.
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// A window finds each entity that has more than one of so many turns.
+const COUNTERS: usize = 64;
+
+/// The length of a reason in [`KindStats`].
+const REASON_CHARS_MAX: usize = 300;
+
+#[derive(Default)]
+pub(crate) struct KindMeter(Mutex<Windows>);
+
+#[derive(Default)]
+struct Windows {
+    current: Window,
+    previous: Option<Window>,
+}
+
+#[derive(Default)]
+struct Window {
+    began: Time,
+    calls: u32,
+    failures: u32,
+    total_latency: Duration,
+    max_latency: Duration,
+    turns: Vec<(Key, u32)>,
+    discards: Map<Blob, String>,
+}
+
+/// A call that has reached the owner of its entity.
+pub(crate) struct MeteredCall {
+    meter: Arc<KindMeter>,
+    runtime: Arc<dyn Runtime>,
+    arrived: Time,
+}
+
+impl KindMeter {
+    pub(crate) fn begin_call(
+        self: &Arc<Self>,
+        runtime: &Arc<dyn Runtime>,
+        arrived: Time,
+    ) -> MeteredCall {
+        MeteredCall { meter: Arc::clone(self), runtime: Arc::clone(runtime), arrived }
+    }
+
+    /// Source: Misra and Gries, "Finding Repeated Elements", 1982.
+    pub(crate) fn count_turn(&self, now: Time, key: &Key) {
+        let turns = &mut self.windows(now).current.turns;
+        if let Some((_, count)) = turns.iter_mut().find(|(counted, _)| counted == key) {
+            *count += 1;
+        } else if turns.len() < COUNTERS {
+            turns.push((key.clone(), 1));
+        } else {
+            turns.iter_mut().for_each(|(_, count)| *count -= 1);
+            turns.retain(|(_, count)| 0 < *count);
+        }
+    }
+
+    pub(crate) fn count_discard(&self, now: Time, key: &Blob, cause: &dyn ToString) {
+        let discards = &mut self.windows(now).current.discards;
+        if discards.len() < COUNTERS {
+            discards.insert(key.clone(), cause.to_string());
+        }
+    }
+
+    pub(crate) fn stats(&self, now: Time, report: KindReport) -> KindStats {
+        let KindReport { shards, awake, waiting, message_delay, largest, failing, .. } = report;
+        let mut stats =
+            KindStats { shards, awake, waiting, message_delay, largest, ..KindStats::default() };
+        let mut reasons = Map::new();
+        let Windows { current, previous } = &*self.windows(now);
+        let seconds = now.since(previous.as_ref().unwrap_or(current).began).as_secs_f64().max(1.0);
+        let rate = |count: u32| f64::from(count) / seconds;
+        for window in previous.iter().chain([current]) {
+            let busiest =
+                window.turns.iter().map(|(key, count)| (key.bytes().clone(), rate(*count)));
+            stats.merge(KindStats {
+                calls_per_second: rate(window.calls),
+                failures_per_second: rate(window.failures),
+                mean_latency: window.total_latency / window.calls.max(1),
+                max_latency: window.max_latency,
+                busiest: busiest.collect(),
+                ..KindStats::default()
+            });
+            reasons.extend(window.discards.clone());
+        }
+        reasons.extend(failing);
+        stats.failing_count = reasons.len();
+        for (key, reason) in reasons.into_iter().take(LISTED_MAX) {
+            stats.failing.push((key, reason.chars().take(REASON_CHARS_MAX).collect()));
+        }
+        stats
+    }
+
+    fn windows(&self, now: Time) -> MutexGuard<'_, Windows> {
+        let mut windows = lock(&self.0);
+        let end = windows.current.began + WINDOW;
+        if end <= now {
+            let follows = now < end + WINDOW;
+            let next = Window { began: if follows { end } else { now }, ..Window::default() };
+            windows.previous = Some(mem::replace(&mut windows.current, next)).filter(|_| follows);
+        }
+        windows
+    }
+}
+
+impl MeteredCall {
+    pub(crate) fn end(self, response: &Response) {
+        let is_redirected = matches!(
+            response,
+            Response::NotOwner
+                | Response::BelowWatermark(_)
+                | Response::WrongShard(_)
+                | Response::WrongStore(_)
+        );
+        if is_redirected {
+            return;
+        }
+        let now = self.runtime.now();
+        let latency = now.since(self.arrived);
+        let window = &mut self.meter.windows(now).current;
+        window.calls += 1;
+        window.failures += u32::from(!matches!(response, Response::Reply(_)));
+        window.total_latency += latency;
+        window.max_latency = window.max_latency.max(latency);
+    }
+}

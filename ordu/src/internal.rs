@@ -1,0 +1,65 @@
+//! What Ordu's other crates and the code of its macros need. Any release can change these items.
+
+use std::time::Duration;
+
+pub use ordu_core::Backoff;
+pub use ordu_core::internal::Random;
+use ordu_core::{Command, Reply, RequestError};
+pub use serde;
+
+use crate::api::admin::Admin;
+pub use crate::builder::sandbox::{Sandbox, WAITS, idle_node, process_sandbox, unpack_state};
+pub use crate::builder::sandbox_rows::SandboxRows;
+pub use crate::builder::with_observer;
+pub use crate::encoding::message::parts_of;
+pub use crate::encoding::parts::digest;
+pub use crate::encoding::versions::value::{Unversioned, VersionOf};
+#[cfg(feature = "entities")]
+pub use crate::entity::{
+    setup::with_shard_bounds, store::memory::has_committed, testing::rows::stored_entities,
+    testing::sandbox::entity_sandbox,
+};
+use crate::node::Node;
+use crate::node::operation::{Operation, QueryError};
+pub use crate::node::shard_kind::ShardKind;
+pub use crate::process::state::fields_of;
+pub use crate::process::{IntoStart, NoArguments, WithoutNew};
+use crate::telemetry::entity_reports::EntityStats;
+pub use crate::telemetry::observer::{
+    Activity, Cause, Fact, Observer, Reading, StagedCommit, Work,
+};
+
+/// Passes a command to the state machine, for the conformance suite of shells.
+pub async fn execute(
+    node: &Node,
+    command: Command,
+    timeout: Duration,
+) -> Result<Reply, RequestError> {
+    node.requests().execute(command, None, timeout).await
+}
+
+/// Returns only [`Stats::entities`](crate::inspect::Stats::entities), which reads no children.
+pub fn entity_stats(admin: &Admin) -> EntityStats {
+    admin.node.layer().stats()
+}
+
+/// Calls `read` with the state machine, between two inputs. Tools use this function to share code
+/// with the simulator.
+///
+/// The node handles no inputs during the call, so `read` must be quick. It can still run
+/// after a timeout. If `read` panics, the node stops.
+pub fn with_machine<T: Send + 'static>(
+    admin: &Admin,
+    read: impl FnOnce(&ordu_core::Node) -> T + Send + 'static,
+) -> Operation<Result<T, QueryError>> {
+    Operation::query(&admin.node, read)
+}
+
+/// Returns a number that rises after each change of the node's local view: of members,
+/// children, names, groups or metadata. Takes no lock.
+///
+/// Read the number before the view. The view needs no second reading while the number stays
+/// the same.
+pub fn view_version(admin: &Admin) -> u64 {
+    admin.node.view().changes()
+}

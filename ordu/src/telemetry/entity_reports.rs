@@ -1,0 +1,149 @@
+//! What the entity layer reports to health, metrics and surveys.
+//!
+//! These types are plain data, and exist without the feature `entities`, because any node can
+//! survey members that have entities.
+
+use std::cmp::Reverse;
+use std::fmt;
+use std::time::Duration;
+
+use ordu_core::Blob;
+use ordu_core::internal::{Map, Sort as _};
+use serde::{Deserialize, Serialize};
+
+use crate::telemetry::counters::Histogram;
+
+/// The length of each list in [`KindStats`].
+pub(crate) const LISTED_MAX: usize = 20;
+
+/// The entities on one node.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct EntityStats {
+    /// The shards that this node owns.
+    pub shards: usize,
+    /// The entities in memory.
+    pub awake: usize,
+    /// The estimated memory of those that wait for a message.
+    pub awake_bytes: usize,
+    /// The entities with a timer that has failed, or is more than 10 s late.
+    pub overdue_timers: usize,
+    /// The messages that the shards of this node have stored, with replies and outcomes of jobs.
+    pub sent_messages: u64,
+    /// The messages that have left the store through these shards. In the whole cluster, the
+    /// difference of the two rates is the growth of the backlog.
+    pub handled_messages: u64,
+    /// The age of the oldest message that is next for its entity, without the failed ones.
+    pub message_delay: Duration,
+    /// The length of [`Admin::failed_messages`](crate::admin::Admin::failed_messages).
+    pub failed_messages: usize,
+    /// The attempts of jobs that run on this node.
+    pub running_jobs: usize,
+    /// The duration of each batch with writes, including repetitions.
+    pub commit_latency: Histogram,
+    /// The records in these batches.
+    pub committed_records: u64,
+    /// How often another node has taken a shard that this node still ran.
+    pub fences: u64,
+}
+
+/// The entities of one kind, on one node or [on several](Self::merge). The rates and the latencies
+/// cover the last 10 to 20 s. Each list has up to 20 entities.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct KindStats {
+    /// The shards that run.
+    pub shards: usize,
+    /// The entities in memory.
+    pub awake: usize,
+    /// The calls that have got an answer. Each attempt of a repeated call counts.
+    pub calls_per_second: f64,
+    /// The calls among them without a reply of their method.
+    pub failures_per_second: f64,
+    /// The mean time from the arrival of a call at its owner to its answer, with the commit.
+    pub mean_latency: Duration,
+    /// The longest such time.
+    pub max_latency: Duration,
+    /// The calls and the timers that wait for their turns.
+    pub waiting: usize,
+    /// The age of the oldest message that is next for its entity, without the failed ones.
+    pub message_delay: Duration,
+    /// The keys with the most turns a second. A rate can be too low by 2 % of all turns of a node.
+    pub busiest: Vec<(Blob, f64)>,
+    /// The keys with the most bytes of state, timers and jobs, of those that their present owner
+    /// has used. The entries of maps and logs do not count.
+    pub largest: Vec<(Blob, usize)>,
+    /// The keys with a failing timer, job or message, or with a recent discarded turn, and why.
+    pub failing: Vec<(Blob, String)>,
+    /// The number of such entities. A shard counts some hundreds.
+    pub failing_count: usize,
+}
+
+impl KindStats {
+    /// Adds the entities of another node.
+    pub fn merge(&mut self, other: Self) {
+        let busy = |stats: &Self| stats.mean_latency.as_secs_f64() * stats.calls_per_second;
+        let calls = self.calls_per_second + other.calls_per_second;
+        let mean = (busy(self) + busy(&other)) / calls;
+        self.mean_latency = Duration::try_from_secs_f64(mean).unwrap_or_default();
+        self.max_latency = self.max_latency.max(other.max_latency);
+        self.calls_per_second = calls;
+        self.failures_per_second += other.failures_per_second;
+        self.shards = self.shards.saturating_add(other.shards);
+        self.awake = self.awake.saturating_add(other.awake);
+        self.waiting = self.waiting.saturating_add(other.waiting);
+        self.message_delay = self.message_delay.max(other.message_delay);
+        self.failing_count = self.failing_count.saturating_add(other.failing_count);
+        self.busiest.extend(other.busiest);
+        self.largest.extend(other.largest);
+        self.failing.extend(other.failing);
+        self.shorten();
+    }
+
+    fn shorten(&mut self) {
+        let mut rates = Map::<Blob, f64>::new();
+        for (key, rate) in self.busiest.drain(..) {
+            *rates.get_or_default(key) += rate;
+        }
+        self.busiest.extend(rates);
+        self.busiest.order_by(|(_, a), (_, b)| b.total_cmp(a));
+        self.busiest.truncate(LISTED_MAX);
+        self.largest.order_by_key(|(_, bytes)| Reverse(*bytes));
+        self.largest.truncate(LISTED_MAX);
+        self.failing.truncate(LISTED_MAX);
+    }
+}
+
+/// A message that waits for another attempt, from
+/// [`Admin::failed_messages`](crate::admin::Admin::failed_messages). The later messages from its
+/// sender to its receiver wait behind it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct FailedMessage {
+    /// The kind of the receiver.
+    pub kind: String,
+    /// The key of the receiver.
+    pub key: String,
+    /// Identifies the message among those of the receiver, in hexadecimal digits.
+    pub id: String,
+    /// The kind and the key of the sender; `None` for code outside entities.
+    pub sender: Option<String>,
+    /// The name of the method.
+    pub method: String,
+    /// The time since it was sent.
+    pub age: Duration,
+    /// How often its turn has failed.
+    pub failures: u32,
+    /// Why it has not taken effect.
+    pub cause: String,
+}
+
+impl fmt::Display for FailedMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, key, method, age, cause, .. } = self;
+        let sender = self.sender.as_deref().unwrap_or("outside");
+        let seconds = age.as_secs();
+        write!(f, "`{method}` from {sender} to {kind} {key:?} has waited {seconds} s: {cause}")
+    }
+}
