@@ -47,6 +47,8 @@ jobs:
       - run: cargo run --locked -p tour
       - run: cargo test --locked --no-fail-fast --workspace --exclude ordu-tests --exclude recipes
         if: ${{ !cancelled() }}
+      - run: cargo test --locked -p ordu-tests --test in_memory
+        if: ${{ !cancelled() }}
 
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

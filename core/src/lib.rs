@@ -52,9 +52,6 @@ pub mod driver;
 mod effect;
 #[cfg(feature = "flight")]
 pub mod flight;
-#[cfg(test)]
-#[path = "../tests/golden/samples.rs"]
-mod golden;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod internal;

@@ -1,13 +1,11 @@
 //! The bytes that nodes of other releases read, in the frames and in the records of this one.
 
-#[path = "../../core/tests/golden/samples.rs"]
-pub(crate) mod golden;
-
 use std::net::IpAddr;
 use std::time::Duration;
 
 use ordu_core::placement::Placement;
 use ordu_core::{Blob, CallFailure, ChildSpec, DiscardCause, Name, Restart, WallTime};
+use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
 use ordu_shards::{
     Action, AttemptId, CallId, ClockReading, EntityRecord, JobReport, Request, Response,
     StoredCall, Timers,
@@ -43,7 +41,6 @@ use crate::node::testing::{SECOND, process};
 use crate::process::Actor;
 use crate::process::handle::Handle;
 use crate::process::state::UNFINISHED_IMPORT;
-use crate::tests::golden::{Samples, assert_golden, read_golden};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Jar {

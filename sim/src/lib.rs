@@ -39,7 +39,7 @@
 //! command runs two hundred seeds of five minutes with Ordu's own test processes:
 //!
 //! ```text
-//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test shell stress::
+//! ORDU_SEED_FACTOR=10 cargo test --release -p ordu-tests --test simulated stress::
 //! ```
 //!
 //! `ORDU_SEED_BASE` sets the first seed, and `ORDU_SEED` selects a single seed.

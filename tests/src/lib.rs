@@ -1,7 +1,13 @@
-//! Helpers shared by the integration tests.
+//! The workloads and checkers that the test rigs share, and helpers that read the repository.
 
 pub mod mutants;
 mod repository;
+#[cfg(feature = "rotation")]
+#[allow(missing_docs, reason = "only tests and benchmarks use it")]
+pub mod rotation;
+#[cfg(feature = "workloads")]
+#[allow(missing_docs, reason = "only tests and benchmarks use it")]
+pub mod workloads;
 
 pub use crate::repository::{cargo, example, root, sources};
 

@@ -25,7 +25,7 @@
 //! * `SCENARIO: bootstrap` names a test scenario of the simulator: random schedules do not reach
 //!   the bug.
 //! * `SHELL: engine` names a test of `ordu`: the bug is outside of the core.
-//! * `CLUSTER: entities` names a test in `tests/shell`: the bug needs several real nodes.
+//! * `CLUSTER: entities` names a test in `tests/simulated`: the bug needs several real nodes.
 //! * `POSTGRES: tests` names a unit test of `ordu-store-postgres`, which needs PostgreSQL.
 //!
 //! A mutant may have several blocks and change several files. The original lines of a block must
@@ -90,7 +90,7 @@ const SUITES: [Suite; 6] = [
     Suite { keyword: "SHARDS", target: "ordu_shards", sources: "entities/shards/src" },
     Suite { keyword: "SCENARIO", target: "scenarios", sources: "sim/tests/scenarios" },
     Suite { keyword: "SHELL", target: "ordu", sources: "ordu/src" },
-    Suite { keyword: "CLUSTER", target: "shell", sources: "tests/shell" },
+    Suite { keyword: "CLUSTER", target: "simulated", sources: "tests/simulated" },
     Suite {
         keyword: "POSTGRES",
         target: "ordu_store_postgres",

@@ -7,8 +7,6 @@
 //! There are no rows for credits or windows (`w9`, `w10`), because records have none. The core
 //! decodes the content of frames, and has its own tests.
 
-#[path = "../tests/it/authority.rs"]
-mod authority;
 mod mutations;
 mod scene;
 mod second;
@@ -23,6 +21,7 @@ use ordu_core::transport::RejectionKind::{
 use ordu_core::transport::{Lane, SendError, Transport};
 use ordu_core::wire::{Greeting, PROTOCOL_MAX, PROTOCOL_MIN};
 use ordu_core::{Address, Blob};
+use ordu_fixtures::authority::Authority;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, date_time_ymd};
 use rustls::client::{
     ClientSessionMemoryCache, ClientSessionStore, ResolvesClientCert, Resumption,
@@ -30,7 +29,6 @@ use rustls::client::{
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use self::authority::Authority;
 use self::scene::Mode::{Noise, Tls};
 use self::scene::Outcome::{self, Delivered, Ended, NoEvent, Rejected};
 use self::scene::{ATTACKER, FIRST, HOST, Scene, TARGET, node, write};

@@ -9,8 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-
-use crate::comparison::Work;
+use ordu_bench::Work;
 
 /// The capacity of a mailbox, as in Ordu.
 const MAILBOX: usize = 1_024;

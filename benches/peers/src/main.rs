@@ -11,8 +11,6 @@
 //! All projects do the same work: a process receives numbers, and replies with their sum.
 
 mod bare_tokio;
-#[path = "../../../ordu/benches/cluster/comparison.rs"]
-mod comparison;
 mod table;
 mod with_kameo;
 mod with_ordu;
@@ -22,8 +20,8 @@ use std::process::{Command, Stdio};
 use std::{array, env};
 
 use ordu_launcher::{NodeProcess, this_program};
+use ordu_bench::{ROUNDS, Work, median};
 
-use crate::comparison::{ROUNDS, Work, median};
 use crate::table::{Peers, Row};
 
 /// Each work with Ordu's target. The benchmark `cluster` measures Ordu's starts.

@@ -5,8 +5,7 @@ use std::fs;
 use std::thread::available_parallelism;
 
 use serde::Deserialize;
-
-use crate::comparison::Work;
+use ordu_bench::Work;
 
 /// A row of Ordu's benchmark.
 #[derive(Deserialize)]

@@ -3,8 +3,7 @@
 use kameo::Actor;
 use kameo::actor::{ActorRef, Spawn};
 use kameo::message::{Context, Message};
-
-use crate::comparison::Work;
+use ordu_bench::Work;
 
 /// An actor that returns the sum of all numbers that it has received.
 #[derive(Actor)]

@@ -1,8 +1,7 @@
 //! Children of Ordu, on two nodes with encrypted sessions.
 
 use ordu::{Node, NodeBuilder, NodeId, Secret, Supervisor};
-
-use crate::comparison::Work;
+use ordu_bench::Work;
 
 /// The names of the two nodes, and of the child on each of them.
 const CLIENT: &str = "client";

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, pg};
 use ractor_cluster::{NodeServer, NodeServerMessage, RactorClusterMessage, client_connect};
-
-use crate::comparison::Work;
+use ordu_bench::Work;
 
 /// The process group by which the client finds the actor of the server.
 const GROUP: &str = "sum";

@@ -469,8 +469,9 @@ pub enum ConfigError {
 
 #[cfg(test)]
 mod tests {
+    use ordu_fixtures::golden::Samples;
+
     use super::*;
-    use crate::golden::Samples;
     use crate::spec::{Candidate, Choice, PlacementStrategy};
     use crate::testing::network::{address, id};
 

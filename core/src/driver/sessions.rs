@@ -396,8 +396,9 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
+    use ordu_fixtures::golden::Samples;
+
     use super::*;
-    use crate::golden::Samples;
     use crate::testing::network::{address, id};
 
     /// Returns a node that has met so many other peers. All its starts have the same run.

@@ -237,11 +237,11 @@ mod tests {
     use alloc::vec;
     use core::iter;
 
+    use ordu_fixtures::golden::Samples;
     use proptest::collection::vec as list;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::golden::Samples;
 
     fn pair() -> [Stream; 2] {
         [(1 << 40, 2 << 40), (2 << 40, 1 << 40)].map(|(ours, theirs)| {

@@ -196,9 +196,10 @@ fn hash_rows(mut rows: Vec<(MemberKey, Version, u64)>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ordu_fixtures::golden::Samples;
+
     use super::*;
     use crate::api::{Command, Input, Output};
-    use crate::golden::Samples;
     use crate::node::tests::{ask, founder, member, outputs, start_cart};
 
     #[test]

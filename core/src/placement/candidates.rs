@@ -272,9 +272,10 @@ fn percentile(generation: Generation) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ordu_fixtures::golden::Samples;
+
     use super::*;
     use crate::codec::{decode, encode};
-    use crate::golden::Samples;
     use crate::spec::{Budget, Requirement};
     use crate::supervisor::{Child, Creation, RecentSettings};
     use crate::types::{Address, ChildId, Incarnation, MemberId};

@@ -1,9 +1,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec;
 
+use ordu_fixtures::golden::Samples;
+
 use super::*;
 use crate::codec::{decode_prefix, encode};
-use crate::golden::Samples;
 use crate::relay::packet::ROUTE_MAX;
 use crate::relay::queues::{BACKLOG_MAX, FRAME_COST};
 use crate::relay::tunnel::window;

@@ -1,5 +1,8 @@
-//! The virtual network of this crate's tests.
+//! The virtual network and the models of this crate's tests.
 
+#[cfg(feature = "network")]
+#[allow(clippy::arithmetic_side_effects, missing_docs, reason = "only tests use it")]
+pub mod follower;
 #[cfg(feature = "network")]
 #[allow(clippy::arithmetic_side_effects, reason = "only tests use it")]
 pub mod hosts;

@@ -89,9 +89,6 @@ mod calls;
 mod cluster_clock;
 mod commits;
 mod epoch;
-#[cfg(test)]
-#[path = "../../../core/tests/golden/samples.rs"]
-mod golden;
 mod interface;
 mod owned_shard;
 mod ownership;

@@ -3,7 +3,7 @@
 //! The parser of `tokio-postgres` refuses most parameters of TLS, and adds a `host` in the query to
 //! the others instead of replacing them. That of the crate `url` knows only one host.
 //!
-//! `tests/it/urls.rs` compares the results with those of `psql`.
+//! `tests/postgres_server/urls.rs` compares the results with those of `psql`.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -1,7 +1,5 @@
 //! The test suite of openraft for logs and state machines, and the golden messages.
 
-#[path = "../../../core/tests/golden/samples.rs"]
-pub(crate) mod golden;
 mod memory;
 
 use std::fmt::Debug;
@@ -15,6 +13,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use ordu::config::{BoxFuture, Runtime};
 use ordu::store::{Commit, Key, Row, Shard};
 use ordu::{Time, WallTime};
+use ordu_fixtures::golden;
 use ordu_transport_tcp::TokioNet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,8 +1,5 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../../../transport-tcp/tests/it/authority.rs"]
-mod authority;
-
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +8,7 @@ use async_trait::async_trait;
 use ordu::Node;
 use ordu_core::NodeId;
 use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
+use ordu_fixtures::authority::Authority;
 use ordu_transport_mem::conformance::{self, Factory};
 use ordu_transport_tcp::{Credentials, TokioNet};
 use quinn::Endpoint;
@@ -19,7 +17,6 @@ use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use quinn::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::time::timeout;
 
-use self::authority::Authority;
 use crate::session::read_frame;
 use crate::tls::{SERVER_NAME, endpoint};
 use crate::{Config, Quic};
@@ -27,16 +24,14 @@ use crate::{Config, Quic};
 /// The limit of every wait, sized for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Authority {
-    fn certify(&self, node: &str) -> Credentials {
-        self.certify_trusting(node, self)
-    }
+fn certify(authority: &Authority, node: &str) -> Credentials {
+    certify_trusting(authority, node, authority)
+}
 
-    /// Returns credentials that also trust `other`.
-    fn certify_trusting(&self, node: &str, other: &Self) -> Credentials {
-        let [chain, key] = self.issue(node);
-        Credentials::tls(chain, key, self.pem() + &other.pem()).unwrap()
-    }
+/// Returns credentials that also trust `other`.
+fn certify_trusting(authority: &Authority, node: &str, other: &Authority) -> Credentials {
+    let [chain, key] = authority.issue(node);
+    Credentials::tls(chain, key, authority.pem() + &other.pem()).unwrap()
 }
 
 fn bind(cluster: &str, node: &str, credentials: Credentials) -> Quic {
@@ -50,20 +45,22 @@ async fn event(transport: &Quic) -> TransportEvent {
     timeout(TIMEOUT, transport.next()).await.expect("an event arrives in time").unwrap()
 }
 
+struct QuicFactory(Authority);
+
 #[async_trait]
-impl Factory for Authority {
+impl Factory for QuicFactory {
     fn runtime(&self) -> Arc<dyn Runtime> {
         Arc::new(TokioNet::current())
     }
 
     async fn start(&self, cluster: &str, node: NodeId) -> Box<dyn Transport> {
-        Box::new(bind(cluster, node.as_str(), self.certify(node.as_str())))
+        Box::new(bind(cluster, node.as_str(), certify(&self.0, node.as_str())))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transport_conforms() {
-    conformance::all(&Authority::new("shop")).await;
+    conformance::all(&QuicFactory(Authority::new("shop"))).await;
 }
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -81,7 +78,7 @@ impl Counter {
 async fn two_nodes_call_and_hand_over_a_child() {
     let authority = Authority::new("shop");
     let builder = |name: &str| {
-        let quic = bind("shop", name, authority.certify(name));
+        let quic = bind("shop", name, certify(&authority, name));
         Node::builder(name).kind::<Counter>(()).failure_timeout(TIMEOUT).transport(Arc::new(quic))
     };
     let a = builder("a").start().await.unwrap();
@@ -102,14 +99,14 @@ async fn wrong_certificates_are_rejected_on_both_sides() {
     let other = Authority::new("shop");
     for is_dialer in [false, true] {
         for (name, credentials, expected) in [
-            ("b", other.certify_trusting("b", &ours), "handshake failed"),
-            ("b", ours.certify("c"), "not for node b"),
-            ("B", ours.certify("b"), "not for node B"),
-            ("b", ours.certify("B"), "not for node b"),
-            ("b.shop.example", ours.certify("*.shop.example"), "not for node b."),
-            ("b.", ours.certify("b"), "not for node b."),
+            ("b", certify_trusting(&other, "b", &ours), "handshake failed"),
+            ("b", certify(&ours, "c"), "not for node b"),
+            ("B", certify(&ours, "b"), "not for node B"),
+            ("b", certify(&ours, "B"), "not for node b"),
+            ("b.shop.example", certify(&ours, "*.shop.example"), "not for node b."),
+            ("b.", certify(&ours, "b"), "not for node b."),
         ] {
-            let a = bind("shop", "a", ours.certify("a"));
+            let a = bind("shop", "a", certify(&ours, "a"));
             let wrong = bind("shop", name, credentials);
             let (dialer, acceptor) = if is_dialer { (&wrong, &a) } else { (&a, &wrong) };
             dialer.dial(&acceptor.local_address());
@@ -141,7 +138,7 @@ async fn long_chain_is_refused_on_both_sides() {
         chain.extend((0..unused).map(|_| parse(Authority::new("shop").pem())));
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         // `Credentials::tls` would refuse a long chain.
-        let (mut client, mut server) = authority.certify("a").to_rustls().unwrap();
+        let (mut client, mut server) = certify(&authority, "a").to_rustls().unwrap();
         let pair = CertifiedKey::from_der(chain, key, client.crypto_provider()).unwrap();
         let resolver = Arc::new(SingleCertAndKey::from(pair));
         client.client_auth_cert_resolver = resolver.clone();
@@ -158,7 +155,7 @@ async fn long_chain_is_refused_on_both_sides() {
 #[tokio::test]
 async fn restarted_peer_replaces_its_session() {
     let authority = Authority::new("shop");
-    let start = |name| bind("shop", name, authority.certify(name));
+    let start = |name| bind("shop", name, certify(&authority, name));
     for (restarting, staying) in [("a", "b"), ("b", "a")] {
         let stays = start(staying);
         let first = start(restarting);
@@ -186,8 +183,8 @@ async fn length_above_the_limit_is_refused() {
 #[tokio::test]
 async fn member_connects_while_other_connections_stall() {
     let authority = Authority::new("shop");
-    let [seed, member] = ["a", "b"].map(|name| bind("shop", name, authority.certify(name)));
-    let settings = authority.certify("x").to_rustls().unwrap();
+    let [seed, member] = ["a", "b"].map(|name| bind("shop", name, certify(&authority, name)));
+    let settings = certify(&authority, "x").to_rustls().unwrap();
     let silent = endpoint((Ipv4Addr::LOCALHOST, 0).into(), settings).unwrap();
     let address = seed.local_address().as_str().parse().unwrap();
     let mut stalled = Vec::new();

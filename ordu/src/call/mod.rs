@@ -32,7 +32,7 @@
 //! * **Waiting.** `Router` fails at once. Only this shell repeats a message, when `routing::Resend`
 //!   allows it.
 //! * **Mailboxes.** `Router` leaves them to its embedder. So only this shell has their limits,
-//!   credits and `GoAway`, and only `tests/shell` simulates these.
+//!   credits and `GoAway`, and only `tests/simulated` simulates these.
 
 pub(crate) mod monitor;
 pub(crate) mod options;

@@ -1,7 +1,3 @@
-#[path = "../../../fuzz/inputs.rs"]
-#[allow(dead_code, reason = "random bytes are almost never a value")]
-mod inputs;
-
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -86,7 +82,7 @@ fn values_arrive_unchanged() {
 
 #[test]
 fn altered_values_are_decoded_or_rejected() {
-    for valid in inputs::corpus("encoding") {
+    for valid in ordu_fixtures::fuzz::corpus("encoding") {
         assert_eq!(fuzz::encoding(&valid), 1, "{valid:?} has unknown fields");
         for index in 0..valid.len() {
             fuzz::encoding(&valid[..index]);
@@ -99,7 +95,7 @@ fn altered_values_are_decoded_or_rejected() {
 
 #[test]
 fn regression_inputs_pass() {
-    for bytes in inputs::inputs("regressions/encoding") {
+    for bytes in ordu_fixtures::fuzz::inputs("regressions/encoding") {
         fuzz::encoding(&bytes);
     }
 }

@@ -3,11 +3,11 @@
 use ordu_core::crdt::{
     Applied, Change, Delta, DeltaEntry, DeltaLimits, Journal, JournalCopy, Written,
 };
+use ordu_core::internal::follower::{Follower, JournalStep};
 use ordu_core::wire::encode;
 use ordu_core::{Blob, Incarnation, MemberId, NodeId};
 
 use crate::fuzz::bytes::Bytes;
-use crate::fuzz::follower::{Follower, JournalStep};
 
 /// The outcome of one run; equal for equal bytes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

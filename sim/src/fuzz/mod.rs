@@ -6,7 +6,6 @@
 mod bytes;
 mod config;
 mod delta;
-mod follower;
 mod message;
 mod messages;
 mod node;

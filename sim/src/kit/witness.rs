@@ -8,7 +8,7 @@
 //!    with the clocks and the replies that they saw.
 //! 4. A failure shrinks like that of any plan. `story` and `diagram` show its history.
 //!
-//! Ordu tests its own shell with the kit, in `tests/shell/stress`.
+//! Ordu tests its own shell with the kit, in `tests/simulated/stress`.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -1,9 +1,10 @@
-//! Tests of the command line, and replays of all recorded failures.
+//! Tests of the command line, a short soak, and replays of all recorded failures.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 #[cfg(feature = "console")]
 mod console;
+mod soak;
 
 use std::fs;
 use std::path::{Path, PathBuf};

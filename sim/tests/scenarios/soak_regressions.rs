@@ -2,7 +2,7 @@
 
 use ordu_core::RequestError;
 
-use super::*;
+use crate::*;
 
 /// A node that restarts during a partition finds no peer that knows its previous incarnation, and
 /// may choose a lower one. Peers used to reject it forever. Now they report the higher incarnation,

@@ -28,6 +28,13 @@ error.";
 /// Time limit of one soak or test run: a mutant may make a node loop forever.
 const RUN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
+/// The arguments of `cargo test` for each build. As in the gate, only simulations are optimized,
+/// because optimizing the unit tests would take longer than running them.
+const BUILDS: [&str; 2] = [
+    "--profile dev --lib -p ordu-core -p ordu-shards -p ordu -p ordu-store-postgres",
+    "--test scenarios --test simulated -p ordu-sim -p ordu-tests",
+];
+
 /// Most mutants fail on the sample of seeds that the gate runs, so that is tried before all seeds.
 const SEED_FACTORS: [&str; 2] = ["0.125", "1"];
 
@@ -167,39 +174,13 @@ impl Workspace {
         let target = env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
         let ours = root().join(target).join("mutants");
         let tree = ours.join("tree");
-        let mut files = with_switches(&root(), mutants)?;
-        // No mutant needs the unit tests of the simulator, but `--lib` below would compile them.
-        if let Some(library) = files.get_mut(Path::new("sim/src/lib.rs")) {
-            library.insert_str(0, "#![cfg(not(test))]\n");
-        }
+        let files = with_switches(&root(), mutants)?;
         copy_files(Path::new(""), &tree, &files)?;
-        let output = cargo()
-            .current_dir(&tree)
-            .env("CARGO_TARGET_DIR", ours.join("build"))
-            .args(["test", "--no-run", "--locked", "--quiet"])
-            .args(["--message-format", "json-render-diagnostics"])
-            .args(["-p", "ordu-core", "-p", "ordu", "-p", "ordu-sim", "-p", "ordu-tests"])
-            .args(["-p", "ordu-shards", "-p", "ordu-store-postgres"])
-            .args(["--no-default-features", "--lib", "--test", "scenarios", "--test", "shell"])
-            .output()
-            .map_err(|error| format!("cannot run cargo: {error}"))?;
-        let errors = String::from_utf8_lossy(&output.stderr);
-        if !output.status.success() {
-            return Err(format!("cannot build:\n{errors}"));
+        let mut programs = BTreeMap::new();
+        for selection in BUILDS {
+            programs.extend(build_programs(&tree, &ours.join("build"), selection)?);
         }
-        let built = String::from_utf8_lossy(&output.stdout);
-        let built = built.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let program = |artifact: Value| {
-            let package = Path::new(artifact["manifest_path"].as_str()?).parent()?;
-            let executable = PathBuf::from(artifact["executable"].as_str()?);
-            let name = artifact["target"]["name"].as_str()?;
-            Some((name.to_owned(), (executable, package.to_owned())))
-        };
-        Ok(Self {
-            programs: built.filter_map(program).collect(),
-            failures: ours.join("found"),
-            clean_runs: Mutex::default(),
-        })
+        Ok(Self { programs, failures: ours.join("found"), clean_runs: Mutex::default() })
     }
 
     /// Returns the command that runs `program` with some mutants.
@@ -338,6 +319,34 @@ impl Workspace {
         let seed = seed.parse().map_err(|_| format!("invalid seed {seed:?}"))?;
         Ok(Some((seed, violation["promise"].as_str().unwrap_or("?").to_owned())))
     }
+}
+
+/// Builds the `selection` of tests in `tree`. Returns the entries for [`Workspace::programs`].
+fn build_programs(
+    tree: &Path,
+    target: &Path,
+    selection: &str,
+) -> Result<BTreeMap<String, (PathBuf, PathBuf)>, String> {
+    let output = cargo()
+        .current_dir(tree)
+        .env("CARGO_TARGET_DIR", target)
+        .args(["test", "--no-run", "--locked", "--quiet"])
+        .args(["--message-format", "json-render-diagnostics"])
+        .args(selection.split(' '))
+        .output()
+        .map_err(|error| format!("cannot run cargo: {error}"))?;
+    if !output.status.success() {
+        return Err(format!("cannot build:\n{}", String::from_utf8_lossy(&output.stderr)));
+    }
+    let built = String::from_utf8_lossy(&output.stdout);
+    let built = built.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let program = |artifact: Value| {
+        let package = Path::new(artifact["manifest_path"].as_str()?).parent()?;
+        let executable = PathBuf::from(artifact["executable"].as_str()?);
+        let name = artifact["target"]["name"].as_str()?;
+        Some((name.to_owned(), (executable, package.to_owned())))
+    };
+    Ok(built.filter_map(program).collect())
 }
 
 /// Copies `directory` of the repository below `tree`, with the text of the files in `mutated`.

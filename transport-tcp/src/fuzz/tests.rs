@@ -1,11 +1,8 @@
 //! Runs the fuzz targets on the committed corpus and on random bytes.
 
-#[path = "../../../fuzz/inputs.rs"]
-mod files;
-
 use ordu_core::wire::decode_frame;
+use ordu_fixtures::fuzz::{corpus, for_random_bytes, inputs};
 
-use self::files::{corpus, for_random_bytes, inputs};
 use super::*;
 
 /// The number of random inputs for the slowest target.

@@ -2,11 +2,11 @@
 
 use std::sync::LazyLock;
 
+use ordu_fixtures::authority::Authority;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::authority::Authority;
 use crate::channel::Channel;
 use crate::credentials::certificates::Certificates;
 

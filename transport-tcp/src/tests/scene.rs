@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use ordu_core::transport::{Lane, RejectionKind, Runtime, Transport, TransportEvent};
 use ordu_core::wire::Greeting;
 use ordu_core::{Blob, NodeId};
+use ordu_fixtures::authority::Authority;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-use super::authority::Authority;
 use crate::channel::Channel;
 use crate::config::Config;
 use crate::credentials::certificates::Certificates;

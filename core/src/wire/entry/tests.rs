@@ -3,9 +3,10 @@
 use alloc::collections::BTreeSet;
 use alloc::{format, vec};
 
+use ordu_fixtures::golden::{Samples, hex};
+
 use super::*;
 use crate::crdt::Write;
-use crate::golden::{Samples, hex};
 use crate::placement::Cordon;
 use crate::spec::{Budget, Placement, Requirement};
 use crate::types::WallTime;

@@ -203,8 +203,9 @@ impl Strength {
 
 #[cfg(test)]
 mod tests {
+    use ordu_fixtures::golden::Samples;
+
     use super::*;
-    use crate::golden::Samples;
 
     #[test]
     fn golden_note_keeps_its_bytes() {

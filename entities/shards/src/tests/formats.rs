@@ -5,9 +5,9 @@ use alloc::vec::Vec;
 
 use ordu_core::WallTime;
 use ordu_core::wire::{PackedState, encode};
+use ordu_fixtures::golden::{Numbers, Samples, variants};
 
 use crate::calls::idempotency::KeyedCall;
-use crate::golden::{Numbers, Samples, variants};
 use crate::rows::encode_row;
 use crate::store::Key;
 use crate::stored_calls::jobs::Jobs;

@@ -167,8 +167,9 @@ pub(super) fn parse_value(value: &[u8]) -> io::Result<Row> {
 
 #[cfg(test)]
 mod tests {
+    use ordu_fixtures::golden::Samples;
+
     use super::*;
-    use crate::tests::golden::Samples;
 
     #[test]
     fn golden_keys_and_values_keep_their_bytes() {

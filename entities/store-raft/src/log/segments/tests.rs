@@ -2,13 +2,13 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 use ordu::store::Shard;
+use ordu_fixtures::golden::Samples;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
 use crate::disk::SimulatedDisk;
 use crate::protocol::{Command, Identity};
-use crate::tests::golden::Samples;
 
 /// Has about `bytes` bytes. The term tells entries with one index apart.
 fn entry(term: u64, index: u64, bytes: usize) -> Entry {

@@ -1,0 +1,79 @@
+//! Benchmarks a cluster of node processes on this machine.
+//!
+//! ```sh
+//! cargo bench -p ordu-bench                # all measurements
+//! cargo bench -p ordu-bench -- children    # or capacity, states, rebalancing,
+//!                                                    # names, channels, rotation
+//! cargo bench -p ordu-bench -- --json
+//! cargo bench -p ordu-bench -- attacks     # a hostile member; runs only on request
+//! cargo bench -p ordu-bench -- overload    # starved nodes; runs only on request
+//! cargo bench -p ordu-bench -- fleet       # fifty nodes; runs only on request
+//! ```
+//!
+//! Times depend on the machine, so compare them only with other times of the same run.
+//! `benches/peers` runs this benchmark beside ractor, kameo and bare tokio.
+
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![allow(clippy::disallowed_methods, reason = "real processes need the real clock")]
+
+mod attacks;
+mod fleet;
+mod node;
+mod overload;
+mod process;
+mod protocol;
+mod rows;
+
+use std::process::ExitCode;
+
+use clap::{Command, arg, value_parser};
+
+use crate::rows::Row;
+
+fn main() -> ExitCode {
+    if let Some(setup) = ordu_launcher::setup() {
+        node::main(setup);
+    }
+    let part = |name, names: &[&'static str]| {
+        Command::new(name).arg(arg!([NAME] ... "Default: all").value_parser(names.to_vec()))
+    };
+    let sizes =
+        [arg!(--nodes <N>).default_value("50"), arg!(--children <N>).default_value("10000")];
+    let command = part("cluster", &rows::GROUPS.map(|(name, _)| name))
+        .arg(arg!(--json "Print JSON instead of text"))
+        // Cargo passes this flag.
+        .arg(arg!(--bench).hide(true).global(true))
+        .subcommand(part("attacks", &attacks::ATTACKS.map(|(name, ..)| name)))
+        .subcommand(part("overload", &overload::DRILLS.map(|(name, ..)| name)))
+        .subcommand(
+            Command::new("fleet").args(sizes.map(|of| of.value_parser(value_parser!(usize)))),
+        );
+    let given = command.get_matches();
+    let (part, chosen) = given.subcommand().unwrap_or(("", &given));
+    let names = || chosen.get_many::<String>("NAME");
+    let is_chosen = |name: &str| names().is_none_or(|mut all| all.any(|chosen| chosen == name));
+    let size = |name| *chosen.get_one::<usize>(name).expect("the size has a default");
+    match part {
+        "attacks" => attacks::print_table(is_chosen),
+        "overload" => return overload::run(is_chosen),
+        "fleet" => fleet::run(size("nodes"), size("children")),
+        _ => print_rows(is_chosen, given.get_flag("json")),
+    }
+    ExitCode::SUCCESS
+}
+
+fn print_rows(is_chosen: impl Fn(&str) -> bool, json: bool) {
+    let mut rows = Vec::new();
+    let mut report = |row: Row<'_>| match json {
+        true => rows.push(serde_json::json!(row)),
+        false => {
+            println!("{}\n  {:.1} {}   (target: {})", row.work, row.value, row.unit, row.target)
+        }
+    };
+    for (_, measurements) in rows::GROUPS.iter().filter(|(name, _)| is_chosen(name)) {
+        measurements.iter().for_each(|measure| measure(&mut report));
+    }
+    if json {
+        println!("{}", serde_json::json!(rows));
+    }
+}

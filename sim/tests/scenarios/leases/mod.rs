@@ -1,0 +1,6 @@
+//! Leases, their voters, and quorums.
+
+pub(crate) mod drift;
+mod exclusive;
+mod minorities;
+mod voter_changes;

@@ -1,0 +1,12 @@
+//! How nodes find each other, join, leave and fail.
+
+mod bootstrap;
+mod discovery;
+mod faults;
+mod joins;
+mod large;
+mod leaves;
+mod link_reports;
+mod overload;
+mod policy;
+mod roles;

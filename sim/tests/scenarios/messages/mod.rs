@@ -1,0 +1,3 @@
+//! Calls, other messages and monitors.
+
+mod calls;

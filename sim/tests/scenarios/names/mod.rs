@@ -1,0 +1,7 @@
+//! Names, groups and metadata in registries.
+
+mod groups;
+pub(crate) mod metadata;
+mod registration;
+mod tokens;
+mod writes;

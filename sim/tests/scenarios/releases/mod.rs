@@ -1,0 +1,3 @@
+//! Clusters in which nodes run different releases.
+
+mod versions;

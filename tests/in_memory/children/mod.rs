@@ -1,0 +1,6 @@
+//! Children: their starts, restarts, placement and moves.
+
+mod lifecycle;
+mod placements;
+mod planned_moves;
+mod restarts;

@@ -1,0 +1,3 @@
+//! Partitions, and the conflicts and merges that follow them.
+
+mod wrong_merges;

@@ -1,0 +1,4 @@
+//! Leases, their voters, and quorums.
+
+mod exclusive;
+mod voters;

@@ -1,0 +1,6 @@
+//! How nodes find each other, join, leave and fail.
+
+mod discovery;
+mod joins;
+mod members;
+mod not_ready;

@@ -1,0 +1,6 @@
+//! Calls, other messages and monitors.
+
+mod calls;
+mod methods;
+mod overload;
+mod slow_links;

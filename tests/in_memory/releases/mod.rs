@@ -1,0 +1,4 @@
+//! Clusters in which nodes run different releases.
+
+mod supervisors;
+mod upgrades;

@@ -1,0 +1,3 @@
+//! Credentials and hostile peers.
+
+mod credentials;

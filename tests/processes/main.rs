@@ -1,0 +1,15 @@
+//! Real processes and sockets under faults. These tests take real time and depend on the speed of
+//! the machine. So `cargo test` leaves them out, and `.ci/long processes networks` runs them.
+
+#![cfg(unix)]
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+#![allow(clippy::disallowed_methods, reason = "real processes and sockets take real time")]
+
+mod common;
+mod embedding;
+#[cfg(target_os = "linux")]
+mod entities;
+mod leases;
+#[cfg(target_os = "linux")]
+mod networks;
+mod releases;

@@ -1,0 +1,12 @@
+//! Checks of the files in the repository: sources, manifests, documents, mutants and fuzz corpora.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod behaviours;
+mod dependencies;
+mod deploy;
+mod errors;
+mod fuzz;
+mod mutants;
+mod structure;
+mod tidy;

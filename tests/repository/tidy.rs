@@ -1,0 +1,221 @@
+//! Checks that the compiler does not make: dependencies between crates, line widths, access to
+//! clocks, and links.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use ordu_tests::{cargo, root, sources};
+
+const COLUMNS_MAX: usize = 100;
+
+/// The workspace crates that each crate may depend on. Tests and examples may use more.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("core", &[]),
+    ("transport-tcp", &["ordu-core"]),
+    ("transport-mem", &["ordu-core"]),
+    ("entities/shards", &["ordu-core"]),
+    ("entities/store-postgres", &["ordu"]),
+    ("entities/store-raft", &["ordu", "ordu-store-postgres"]),
+    ("core/conformance", &["ordu-core"]),
+    ("ordu/macros", &[]),
+    ("tests/fixtures", &["ordu-core"]),
+    ("tests/launcher", &[]),
+    (
+        "ordu",
+        &["ordu-core", "ordu-macros", "ordu-shards", "ordu-transport-mem", "ordu-transport-tcp"],
+    ),
+    ("console", &["ordu", "ordu-core"]),
+    (
+        "sim",
+        &[
+            "ordu",
+            "ordu-conformance",
+            "ordu-console",
+            "ordu-core",
+            "ordu-shards",
+            "ordu-transport-mem",
+            "ordu-transport-tcp",
+        ],
+    ),
+];
+
+/// The files that may read clocks and spawn tasks directly: the runtimes, and the time limit of a
+/// soak (`--minutes`). Simulation results do not depend on the speed of the machine.
+const RUNTIME_FILES: &[&str] =
+    &["transport-tcp/src/runtime.rs", "ordu/src/builder/test/clock.rs", "sim/src/search/soak.rs"];
+
+/// Clocks that only a runtime may read. Other code asks the runtime for the time.
+const CLOCKS: &[&str] = &["std::time::Instant", "Instant::now", "SystemTime"];
+
+/// Functions that only a runtime may call, and the simulator, which runs worlds in threads.
+const TASKS: &[&str] = &["tokio::spawn", "tokio::time", "thread::sleep", "thread::spawn"];
+
+#[test]
+fn crates_use_only_allowed_dependencies() {
+    let manifests = sources("", &["toml"]);
+    for (directory, allowed) in ALLOWED_DEPENDENCIES {
+        let manifest = &manifests[&format!("{directory}/Cargo.toml")];
+        for name in dependencies(manifest).filter(|name| name.starts_with("ordu")) {
+            assert!(allowed.contains(&name), "{directory} must not depend on {name}");
+        }
+    }
+}
+
+#[test]
+fn only_simulator_uses_madsim() {
+    for (file, text) in sources("", &["rs", "toml"]) {
+        let may_use =
+            ["sim/", "tests/simulated/", "tests/Cargo.toml"].map(|of| file.starts_with(of));
+        let uses_it = match file.ends_with(".toml") {
+            true => dependencies(&text).any(|name| name.starts_with("madsim")),
+            false => text.contains(concat!("madsim", "::")),
+        };
+        assert!(may_use.contains(&true) || !uses_it, "{file} must not use madsim");
+    }
+}
+
+#[test]
+fn only_runtimes_use_clocks_and_tasks() {
+    for package in ["core", "entities/shards", "ordu", "transport-tcp", "transport-mem", "sim"] {
+        for (file, code) in sources(&format!("{package}/src"), &["rs"]) {
+            let file = format!("{package}/src/{file}");
+            let is_test =
+                file.split('/').any(|of| ["tests", "tests.rs", "testing.rs"].contains(&of));
+            if is_test || RUNTIME_FILES.contains(&&*file) {
+                continue;
+            }
+            for (number, line) in code_before_tests(&code) {
+                for word in CLOCKS.iter().chain(TASKS.iter().filter(|_| package != "sim")) {
+                    assert!(!line.contains(word), "{file}:{number} uses {word}; use the runtime");
+                }
+            }
+        }
+    }
+}
+
+/// A file that several crates compile has no clear owner, and no manifest shows who uses it.
+#[test]
+fn no_path_attribute_leaves_its_folder() {
+    // This test compiles the shell of its own package again, against a driver with planted bugs.
+    let exception = "examples/embedding/tests/planted/mod.rs";
+    for (file, text) in sources("", &["rs"]) {
+        let leaves = |line: &str| line.trim_start().starts_with("#[path") && line.contains("..");
+        assert!(
+            file == exception || !text.lines().any(leaves),
+            "{file} includes a file of another folder; move that to tests/fixtures or tests/src"
+        );
+    }
+}
+
+/// `cargo test --workspace --test NAME` would build and run every binary with that name.
+#[test]
+fn test_binaries_have_unique_names() {
+    let arguments = ["metadata", "--no-deps", "--format-version=1"];
+    let output = cargo().args(arguments).current_dir(root()).output().unwrap();
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let packages = metadata["packages"].as_array().unwrap();
+    let targets = packages.iter().flat_map(|package| package["targets"].as_array().unwrap());
+    let mut names = BTreeSet::new();
+    for target in targets.filter(|target| target["kind"][0] == "test") {
+        assert!(names.insert(target["name"].as_str()), "rename {}", target["src_path"]);
+    }
+}
+
+#[test]
+fn no_line_is_too_wide() {
+    // Long string literals cannot be broken.
+    let is_wide = |line: &str| COLUMNS_MAX < line.chars().count() && !line.contains('"');
+    let mut found = Vec::new();
+    for (file, text) in sources("", &["rs", "toml"]) {
+        let wide = (1..).zip(text.lines()).filter(|(_, line)| is_wide(line));
+        found.extend(wide.map(|(number, line)| format!("{file}:{number}: {}", line.trim())));
+    }
+    assert!(found.is_empty(), "shorten these lines:\n{}", found.join("\n"));
+}
+
+/// Each `lib.rs` re-exports only items of its own crate, and by name. `ordu` also re-exports types
+/// of `ordu-core`.
+#[test]
+fn crates_reexport_only_their_own_items() {
+    for package in ["console", "core", "ordu", "transport-tcp", "transport-mem", "sim"] {
+        let face = fs::read_to_string(root().join(package).join("src/lib.rs")).unwrap();
+        for line in face.lines().filter(|line| line.starts_with("pub use ")) {
+            assert!(!line.contains("::*"), "{package} must re-export items by name: {line}");
+            let own = line.starts_with("pub use crate::") || line.starts_with("pub use self::");
+            let core_in_ordu = package == "ordu" && line.starts_with("pub use ordu_");
+            assert!(own || core_in_ordu, "{package} must re-export only its own items: {line}");
+        }
+    }
+}
+
+#[test]
+fn links_in_documents_lead_to_files() {
+    for (document, text) in sources("", &["md"]) {
+        let directory = root().join(&document).with_file_name("");
+        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
+            let target = link.split('#').next().unwrap();
+            let exists = target.contains("://") || directory.join(target).exists();
+            assert!(exists, "{document} has a broken link: {link}");
+        }
+    }
+}
+
+#[test]
+fn guide_names_each_golden_file_and_its_test() {
+    let page = fs::read_to_string(root().join("docs/src/versions.md")).unwrap();
+    let mut listed = Vec::new();
+    for section in page.split("### In `").skip(1) {
+        let (package, table) = section.split_once('`').unwrap();
+        let code = String::from_iter(sources(package, &["rs"]).into_values());
+        for row in table.lines().filter(|row| row.ends_with("` |")) {
+            let cells = Vec::from_iter(row.split('|'));
+            let test = cells[3].trim_matches([' ', '`']);
+            assert!(code.contains(&format!("fn {test}()")), "{package} has no test {test}");
+            let files = cells[2].split('`').skip(1).step_by(2);
+            listed.extend(files.map(|file| format!("{package}/tests/golden/{file}")));
+        }
+    }
+    for file in &listed {
+        assert!(root().join(file).exists(), "{file} is missing");
+    }
+    let files = sources("", &["txt", "sql", "jsonl"]).into_keys();
+    for file in files.filter(|file| file.contains("/tests/golden/")) {
+        assert!(listed.contains(&file), "docs/src/versions.md does not list {file}");
+    }
+}
+
+/// These pages show code that other tests run.
+#[test]
+fn pages_quote_the_tested_code() {
+    let words = |text: &str| String::from_iter(text.split_whitespace());
+    let files = ["tests/simulated", "examples/embedding", "ordu/macros/tests"]
+        .map(|folder| sources(folder, &["rs"]));
+    let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
+    let pages = sources("docs/src", &["md"]);
+    for page in ["six-bugs.md", "embedding.md", "testing-a-shell.md"] {
+        for rest in pages[page].split("```rust,ignore").skip(1) {
+            let quote = rest.split("```").next().unwrap();
+            assert!(code.contains(&words(quote)), "no test has this code of {page}: {quote}");
+        }
+    }
+}
+
+/// Returns the numbered lines of `code` without comments, up to the tests at its end.
+fn code_before_tests(code: &str) -> impl Iterator<Item = (usize, &str)> {
+    let lines = (1..).zip(code.lines()).take_while(|(_, line)| *line != "#[cfg(test)]");
+    lines.map(|(number, line)| (number, line.split("//").next().unwrap_or(line)))
+}
+
+/// Returns the names of all dependencies in `manifest`, including target-specific ones.
+fn dependencies(manifest: &str) -> impl Iterator<Item = &str> {
+    let mut inside = false;
+    manifest.lines().filter_map(move |line| {
+        if line.starts_with('[') {
+            inside = line.ends_with("dependencies]") && !line.contains("dev-dependencies");
+            inside &= line != "[workspace.dependencies]";
+            return None;
+        }
+        let name = line.split(['.', '=', ' ']).next().unwrap_or_default();
+        (inside && !name.is_empty() && !name.starts_with('#')).then_some(name)
+    })
+}

@@ -1,0 +1,4 @@
+//! Partitions, and the conflicts and merges that follow them.
+
+mod rules;
+mod splits;

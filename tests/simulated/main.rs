@@ -1,0 +1,24 @@
+//! Whole nodes on simulated machines, with either store, under scripted and random faults.
+//!
+//! The tests that use `transports::on_all_transports` also run once on real sockets, which shows
+//! that the simulation agrees with them.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+#![allow(clippy::print_stdout, reason = "a soak prints its sums")]
+
+mod children;
+mod conflicts;
+mod counter;
+mod disks;
+mod entities;
+mod harness;
+mod kept_seeds;
+mod kit;
+mod membership;
+mod messages;
+mod names;
+mod releases;
+mod runtime;
+mod simulator;
+mod stress;
+mod transports;

@@ -1,0 +1,6 @@
+//! How nodes find each other, join, leave and fail.
+
+mod discovery;
+mod faults;
+mod links;
+mod members;

@@ -1,0 +1,5 @@
+//! Calls, other messages and monitors.
+
+mod calls;
+mod errors;
+mod mailboxes;

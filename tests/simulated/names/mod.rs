@@ -1,0 +1,5 @@
+//! Names, groups and metadata in registries.
+
+mod metadata;
+mod queries;
+mod registration;

@@ -1,0 +1,56 @@
+//! Queries that return many names.
+
+use ordu::registry::Holder;
+use ordu::{Name, Node, Replicas};
+
+use crate::transports::{on_all_transports, spawn_idle};
+
+/// B70, B71. A query returns all names with their holders and values, on every member (B75), and
+/// nothing from an empty registry. B72, B73, B74, B81, B82. Names can be selected by prefix and by
+/// a filter on name, holder and value, to be listed or counted. The filter is a closure, so it
+/// cannot be malformed (B76). B79. The caller's closure runs if a name has a holder, and does not
+/// run otherwise.
+#[test]
+fn queries_return_same_names_on_every_node() {
+    on_all_transports(async |_, [a, b, c]| {
+        let all = |node: &Node| node.registry("carts").select().entries().unwrap();
+        assert_eq!(all(&b), []);
+        let first = spawn_idle(&a).await;
+        let second = spawn_idle(&c).await;
+        for number in 0..10 {
+            let process = if number % 2 == 0 { &first } else { &second };
+            let name = format!("cart/{number}");
+            let register = a.registry("carts").register(name, process).value(number.to_string());
+            register.replicated(Replicas::All).await.unwrap();
+        }
+        a.registry("carts").register("car", &first).replicated(Replicas::All).await.unwrap();
+        a.registry("default").register("cart/x", &first).replicated(Replicas::All).await.unwrap();
+
+        for node in [&a, &b, &c] {
+            let registry = node.registry("carts");
+            assert_eq!((registry.count(), all(node).len()), (11, 11));
+            let of_first = |_: &Name, found: &Holder| found.process == first;
+            let large = |_: &Name, found: &Holder| *b"5".as_slice() < *found.value;
+            let carts = || registry.select().prefix("cart/");
+            assert_eq!(carts().count(), Ok(10));
+            assert_eq!(carts().filter(of_first).count(), Ok(5));
+            let both = carts().filter(of_first).filter(large).names().unwrap();
+            assert_eq!(format!("{both:?}"), r#"["cart/6", "cart/8"]"#);
+            assert_eq!(carts().limit(3).count(), Ok(3));
+            let first_two = carts().filter(of_first).limit(2).names().unwrap();
+            assert_eq!(format!("{first_two:?}"), r#"["cart/0", "cart/2"]"#);
+            let by_name = registry.select().filter(|name, _| name.as_bytes().ends_with(b"r"));
+            assert_eq!(format!("{:?}", by_name.names().unwrap()), r#"["car"]"#);
+            // A filter can run queries itself.
+            let is_listed = |name: &Name, found: &Holder| {
+                registry.names_of(&found.process).contains(name) && carts().count() == Ok(10)
+            };
+            assert_eq!(registry.select().filter(is_listed).count(), Ok(11));
+            let snapshot = registry.snapshot().unwrap();
+            assert_eq!((snapshot.len(), &snapshot[b"cart/7".as_slice()].process), (11, &second));
+            let told = registry.lookup("cart/3").map(|found| (found.process, found.value));
+            assert_eq!(told, Some((second.clone(), "3".into())));
+            assert_eq!(registry.lookup("cart/x"), None);
+        }
+    });
+}

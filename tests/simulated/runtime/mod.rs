@@ -1,0 +1,3 @@
+//! The setup of a node, and what it needs from its runtime and its operating system.
+
+mod conformance;

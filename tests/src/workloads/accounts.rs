@@ -1,0 +1,322 @@
+//! A bank: accounts that pay each other and one slow shop, and that close and open again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ordu::{CallError, Job, JobEnd, JobError, JobOutcome, JobResult, Node, NodeBuilder, Turn};
+use serde::{Deserialize, Serialize};
+
+use super::books::{Bank, Books, Cheque, Event, OUTSIDE, SHOP, Series};
+use super::{RECOVERY, Workload};
+
+type Load = super::Load<Event>;
+
+/// Only these accounts close.
+const CUSTOMERS: [&str; 4] = ["ann", "bob", "cyd", "dee"];
+
+/// The account that sends the payments of a rush.
+const WHOLESALER: &str = "wholesaler";
+
+/// What the shop needs for one payment.
+const SERVICE_TIME: Duration = Duration::from_millis(50);
+
+/// A rush sends this multiple of what the shop can handle.
+const OVERLOAD: u64 = 5;
+
+/// A message and a job can each pause for a minute.
+pub const SETTLEMENT: Duration = Duration::from_secs(120);
+
+#[derive(Default, Deserialize, Serialize)]
+struct Account {
+    books: Books,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Payment {
+    from: String,
+    life: u64,
+    number: u64,
+    amount: i64,
+    /// Decides whether the receiver pays back, and whether its turn can fail.
+    dice: u64,
+}
+
+#[ordu::entity(kind = "account", env = Arc<Load>)]
+impl Account {
+    fn books(&self) -> Books {
+        self.books.clone()
+    }
+
+    fn pay(&mut self, to: String, dice: u64, cx: &mut Turn<Self>) {
+        for _ in 0..=dice % 3 {
+            self.transfer(&to, dice, cx);
+        }
+        if dice.is_multiple_of(13) {
+            cx.fail("on demand");
+        }
+    }
+
+    fn pay_for_receipt(&mut self, to: String, dice: u64, cx: &mut Turn<Self>) {
+        let payment = self.withdraw(&to, dice, cx);
+        self.books.asked.entry(to.clone()).or_default().push_back(payment.number);
+        let reply_to = cx.handle().receipt(to.clone(), payment.life);
+        cx.ask(account(cx.node(), &to).deposit(payment), reply_to);
+    }
+
+    async fn deposit(&mut self, payment: Payment, cx: &mut Turn<Self>) -> u64 {
+        let Payment { from, life, number, amount, dice } = payment;
+        if cx.key().as_bytes() == SHOP.as_bytes() {
+            cx.sleep(SERVICE_TIME).await;
+        }
+        self.books.balance += amount;
+        let series = Series { life, first: number, end: number + 1 };
+        series.append_to(self.books.received.entry(from.clone()).or_default());
+        if dice % 4 == 1 {
+            self.transfer(&from, dice + 1, cx);
+        }
+        // The later payments of the sender must wait behind one that fails.
+        if dice % 17 == 1 && !cx.env().is_stopped() && cx.env().below(2) == 0 {
+            cx.fail("on demand");
+        }
+        number
+    }
+
+    #[ordu(reply)]
+    fn receipt(&mut self, from: String, life: u64, number: u64) {
+        let expected = self.books.asked.entry(from.clone()).or_default().pop_front();
+        self.books.receipts += 1;
+        if (self.books.life, expected) != (Some(life), Some(number)) {
+            let mistake = format!("the receipt {number} of {from} came in place of {expected:?}");
+            self.books.mistakes.push(mistake);
+        }
+    }
+
+    fn write_cheque(&mut self, to: String, id: u64, cx: &mut Turn<Self>) {
+        let amount = amount_of(id);
+        self.books.balance -= amount;
+        self.books.cheques.insert(id, Cheque { amount, is_cancelled: false });
+        let job = cx.handle().clear(id).grace(Duration::from_millis(500));
+        cx.start_job(&id.to_string(), job, cx.handle().cleared(to, id));
+    }
+
+    fn cancel_cheque(&mut self, cx: &mut Turn<Self>) {
+        if let Some((id, cheque)) = self.books.cheques.iter_mut().next() {
+            cheque.is_cancelled = true;
+            cx.cancel_job(&id.to_string());
+        }
+    }
+
+    #[ordu(job)]
+    async fn clear(id: u64, job: &Job<Self>) -> JobResult<u64, u64> {
+        job.env().record(Event::Began(id));
+        job.sleep(Duration::from_millis(id % 3_001)).await;
+        if id.is_multiple_of(2) {
+            job.handle().endorse(id).await?;
+        }
+        if id.is_multiple_of(3) && job.attempt() == 1 {
+            return Err(JobError::Retry("on demand".into()));
+        }
+        if id.is_multiple_of(5) { Err(JobError::Final(id)) } else { Ok(id) }
+    }
+
+    fn endorse(&mut self, id: u64) {
+        if !self.books.cheques.contains_key(&id) {
+            self.books.mistakes.push(format!("the job of cheque {id} has called after its end"));
+        }
+    }
+
+    #[ordu(reply)]
+    fn cleared(&mut self, to: String, id: u64, outcome: JobOutcome<u64, u64>, cx: &mut Turn<Self>) {
+        let cheque = self.books.cheques.remove(&id);
+        let is_right = cheque.as_ref().is_some_and(|cheque| match &outcome {
+            JobOutcome::Done(own) => *own == id && !id.is_multiple_of(5),
+            JobOutcome::Failed(own) => *own == id && id.is_multiple_of(5),
+            JobOutcome::InDoubt { cause: JobEnd::KillsNodes, .. } => true,
+            JobOutcome::InDoubt { cause, .. } | JobOutcome::NeverBegan(cause) => {
+                cheque.is_cancelled && *cause == JobEnd::Cancelled
+            }
+        });
+        if !is_right {
+            self.books.mistakes.push(format!("cheque {id} was {cheque:?}, and got {outcome:?}"));
+        }
+        self.books.outcomes += 1;
+        self.books.balance += amount_of(id);
+        match outcome {
+            JobOutcome::Done(_) => self.transfer(&to, id, cx),
+            JobOutcome::NeverBegan(_) => self.books.never_began.push(id),
+            JobOutcome::Failed(_) | JobOutcome::InDoubt { .. } => (),
+        }
+    }
+
+    /// The last payment and the books leave in the commit that deletes their sender.
+    fn close(&mut self, heir: String, dice: u64, cx: &mut Turn<Self>) {
+        self.transfer(&heir, dice, cx);
+        cx.send(archive(cx.node()).file(cx.key().to_text(), self.books.clone()));
+        cx.delete();
+    }
+
+    /// The first payments give the shop a backlog at once.
+    fn begin_rush(&mut self, payments: u64, cx: &mut Turn<Self>) {
+        self.books.rush = payments;
+        cx.set_periodic_timer("rush", SERVICE_TIME, cx.handle().continue_rush());
+        self.send_rush(5 * OVERLOAD, cx);
+    }
+
+    fn continue_rush(&mut self, cx: &mut Turn<Self>) {
+        self.send_rush(OVERLOAD * (1 + cx.missed_periods()), cx);
+    }
+}
+
+impl Account {
+    fn withdraw(&mut self, to: &str, dice: u64, cx: &Turn<Self>) -> Payment {
+        let life = *self.books.life.get_or_insert_with(|| cx.env().below(u64::MAX));
+        let sent = self.books.sent.entry(to.to_owned()).or_default();
+        let number = std::mem::replace(sent, *sent + 1);
+        let amount = amount_of(dice);
+        self.books.balance -= amount;
+        Payment { from: cx.key().to_text(), life, number, amount, dice }
+    }
+
+    fn transfer(&mut self, to: &str, dice: u64, cx: &mut Turn<Self>) {
+        let payment = self.withdraw(to, dice, cx);
+        cx.send(account(cx.node(), to).deposit(payment));
+    }
+
+    fn send_rush(&mut self, payments: u64, cx: &mut Turn<Self>) {
+        for _ in 0..payments.min(self.books.rush) {
+            self.books.rush -= 1;
+            self.transfer(SHOP, 0, cx);
+        }
+        if self.books.rush == 0 {
+            cx.cancel_timer("rush");
+        }
+    }
+}
+
+/// The books of all lives that have ended.
+#[derive(Default, Deserialize, Serialize)]
+struct Archive {
+    closed: Bank,
+}
+
+#[ordu::entity(kind = "archive")]
+impl Archive {
+    fn file(&mut self, account: String, books: Books) {
+        self.closed.0.entry(account).or_default().push(books);
+    }
+
+    fn closed(&self) -> Bank {
+        self.closed.clone()
+    }
+}
+
+fn amount_of(dice: u64) -> i64 {
+    1 + (dice % 99).cast_signed()
+}
+
+fn account(node: &Node, key: &str) -> AccountHandle {
+    node.entity::<Account>(key)
+}
+
+fn archive(node: &Node) -> ArchiveHandle {
+    node.entity::<Archive>("all")
+}
+
+/// Sends so many `payments` to the shop, five times as fast as it handles them.
+pub async fn rush(node: &Node, payments: u64) -> Result<(), CallError> {
+    account(node, WHOLESALER).begin_rush(payments).await
+}
+
+/// Sends a payment without money from outside all entities.
+async fn tip(node: &Node, from: &str, number: u64) -> Result<(), CallError> {
+    let payment = Payment { from: from.to_owned(), life: 0, number, amount: 0, dice: 0 };
+    account(node, SHOP).deposit(payment).send().await
+}
+
+async fn read_bank(node: &Node) -> Result<Bank, CallError> {
+    let mut bank = archive(node).closed().timeout(RECOVERY).await?;
+    for key in CUSTOMERS.into_iter().chain([SHOP, WHOLESALER]) {
+        let books = account(node, key).books().timeout(RECOVERY).await?;
+        bank.0.entry(key.to_owned()).or_default().push(books);
+    }
+    Ok(bank)
+}
+
+impl Workload for Load {
+    fn add_entities(self: &Arc<Self>, builder: NodeBuilder) -> NodeBuilder {
+        let config = self.draw_config().max_concurrent_jobs([2, 1_024][self.below(2) as usize]);
+        builder.entity_with::<Account>(Arc::clone(self), config).entity::<Archive>(())
+    }
+
+    async fn run(&self, node: &Node, pause: Duration) {
+        tokio::join!(self.run_customer(node, pause), self.run_customer(node, pause));
+    }
+
+    /// The reads of an audit are not atomic, so two audits in a row must find the same books.
+    async fn check_recovery(&self, node: &Node) -> Result<(), String> {
+        let deadline = self.runtime.now() + SETTLEMENT;
+        let mut marker = None;
+        let mut previous = None;
+        loop {
+            if marker.is_none() {
+                let began = (self.clock)();
+                let from = self.draw_outsider();
+                marker = tip(node, &from, 0).await.ok().map(|()| (began, from));
+            }
+            let bank = read_bank(node).await.map_err(|error| format!("an audit fails: {error}"))?;
+            let differences = bank.differences();
+            if let Some((began, from)) = &marker
+                && !bank.received(from, SHOP).is_empty()
+                && differences.is_empty()
+                && previous.as_ref() == Some(&bank)
+            {
+                self.record(Event::Audit(*began, bank));
+                return Ok(());
+            }
+            if deadline < self.runtime.now() {
+                return Err(format!("the bank does not settle: {differences:#?}, {marker:?}"));
+            }
+            previous = Some(bank);
+            self.sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+impl Load {
+    async fn run_customer(&self, node: &Node, pause: Duration) {
+        let mut outsider = self.draw_outsider();
+        let mut tips = 0;
+        while !self.is_stopped() {
+            self.sleep(pause * self.below(1_000) as u32 / 1_000).await;
+            if 0 < self.below(12) {
+                // The books must be right with each outcome of a call.
+                drop(self.call(node).await);
+            } else if tip(node, &outsider, tips).await.is_ok() {
+                tips += 1;
+                self.record(Event::Stored(outsider.clone(), tips));
+            } else {
+                // The failed send can still take effect, also after a later one.
+                outsider = self.draw_outsider();
+                tips = 0;
+            }
+        }
+    }
+
+    async fn call(&self, node: &Node) -> Result<(), CallError> {
+        let customer = || CUSTOMERS[self.below(CUSTOMERS.len() as u64) as usize];
+        let from = account(node, customer());
+        let to = (if self.below(10) == 0 { SHOP } else { customer() }).to_owned();
+        let dice = self.below(1 << 48);
+        match self.below(12) {
+            0..4 => from.pay(to, dice).await,
+            4..8 => from.pay_for_receipt(to, dice).await,
+            8..10 => from.write_cheque(to, dice).await,
+            10 => from.cancel_cheque().await,
+            _ => from.close(to, dice).await,
+        }
+    }
+
+    fn draw_outsider(&self) -> String {
+        format!("{OUTSIDE}{}", self.below(1 << 48))
+    }
+}
