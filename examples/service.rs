@@ -1,5 +1,6 @@
-//! A node as a service: the program that the files in `examples/deploy/` run. It keeps twelve carts, and
-//! adds an item to one of them every second. With a directory they are entities, and else children.
+//! A node as a service: the program that the files in `examples/deploy/` run. It keeps twelve
+//! carts, and adds an item to one of them every second. With a directory they are entities, and
+//! otherwise children.
 //!
 //! | variable | meaning |
 //! |---|---|

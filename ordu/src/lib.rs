@@ -85,6 +85,7 @@ mod instance;
 pub mod internal;
 mod links;
 mod node;
+mod node_methods;
 mod process;
 mod samples;
 mod telemetry;

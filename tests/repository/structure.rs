@@ -146,7 +146,7 @@ fn first_column(heading: &str) -> Vec<String> {
 /// A type that needs more files consists of parts, and each of these should be a type.
 #[test]
 fn methods_of_a_core_type_stand_in_few_files() {
-    ["core", "entities/shards"].into_iter().for_each(check_spread);
+    ["core", "entities/shards", "ordu"].into_iter().for_each(check_spread);
 }
 
 fn check_spread(package: &str) {

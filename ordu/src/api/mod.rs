@@ -1,9 +1,8 @@
-//! The public methods of a node, and the types to which they lead.
+//! The types to which the public methods of a node lead.
 
 pub(crate) mod admin;
 pub(crate) mod credentials;
 pub(crate) mod groups;
 pub(crate) mod health;
-mod node;
 pub mod registry;
 pub(crate) mod stats;

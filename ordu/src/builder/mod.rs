@@ -20,7 +20,10 @@ use ordu_core::placement::{PlacementStrategy, Rebalance};
 use ordu_core::resolution::Rule;
 use ordu_core::ring::Weight;
 use ordu_core::transport::{BoxFuture, Runtime, Transport};
-use ordu_core::{Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Scope, Time};
+use ordu_core::{
+    Address, Blob, Config, ConfigError, Name, NameError, NodeId, Role, Scope, Time, Voters,
+    VotersError,
+};
 
 use crate::api::admin::survey::answer_surveys;
 use crate::api::credentials::CredentialFiles;
@@ -32,7 +35,7 @@ use crate::driver::effects::Effects;
 use crate::driver::machine::Machine;
 use crate::driver::transport_events::forward_events;
 use crate::driver::voter_store::{self, RecordSaver, VoterStorage};
-use crate::driver::watchdog::Watchdog;
+use crate::driver::watchdog::{OnLeaseExpiry, Watchdog};
 use crate::engine::scopes::Domains;
 use crate::instance::kind::Kind;
 use crate::links::Links;
@@ -81,16 +84,14 @@ pub struct NodeBuilder {
 /// and the runtime of the node.
 type MakeFlight = Box<dyn FnOnce(&Config, u64, Time, Arc<dyn Runtime>) -> Flight + Send>;
 
-impl Node {
-    /// Creates a builder for a node called `node`. Each node of a cluster needs its own name, which
-    /// stays the same after a restart.
-    pub fn builder(node: impl Into<String>) -> NodeBuilder {
+impl NodeBuilder {
+    pub(crate) fn new(node: String) -> Self {
         let checked_id = NodeId::new(node);
         let placeholder = |_| NodeId::new("invalid").expect("valid name");
         let id = checked_id.clone().unwrap_or_else(placeholder);
         let unbound = Address::new("unbound").expect("valid address");
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        let mut builder = NodeBuilder {
+        let mut builder = Self {
             config: Config::new(id.clone(), unbound),
             tcp: ordu_transport_tcp::Config::new("ordu", id, listen),
             error: None,
@@ -112,9 +113,7 @@ impl Node {
         builder.valid("node name", checked_id);
         builder
     }
-}
 
-impl NodeBuilder {
     /// Returns the value of the setting `what`, or `None` if the value is invalid.
     /// [`NodeBuilder::start`] returns the first invalid setting as an error.
     pub(crate) fn valid<T>(
@@ -504,6 +503,72 @@ impl NodeBuilder {
             return Err(StartNodeError::NoSeeds);
         }
         Ok(())
+    }
+
+    /// Declares a registry in addition to `default`.
+    ///
+    /// A node replicates undeclared registries for its peers, but rejects operations on them, to
+    /// detect misspelt names.
+    pub fn registry(mut self, name: &str) -> Self {
+        self.valid(format!("registry name {name:?}"), Name::new(name));
+        self.domains.registries.declare(name);
+        self
+    }
+
+    /// Sets what happens to the children of a supervisor when the network splits. By default, each
+    /// side of the split runs all children. A later configuration of the same supervisor replaces
+    /// the earlier one.
+    pub fn supervisor(mut self, supervisor: SupervisorConfig) -> Self {
+        let SupervisorConfig { name, mode, on_lease_expiry } = supervisor;
+        let scope = Scope::named(&name);
+        self.domains.supervisors.declare(&name);
+        self.valid(format!("supervisor name {name:?}"), Name::new(name.as_str()));
+        self.config.modes.insert(scope, mode);
+        self.config.supervisor_names.insert(scope, name.clone());
+        if on_lease_expiry == OnLeaseExpiry::Stop {
+            self.watched.remove(&scope);
+        } else if mode.is_exclusive() {
+            self.watched.insert(scope);
+        } else {
+            self.error.get_or_insert(StartNodeError::NotExclusive { supervisor: name });
+        }
+        self
+    }
+
+    /// Sets the voters, the nodes that grant leases. [Exclusive](SupervisorConfig::exclusive)
+    /// supervisors need leases. Use 3 or 5 members that are unlikely to fail together. Nodes with
+    /// different voters reject each other, and report the mismatch in an [`Event`](crate::Event).
+    ///
+    /// By default, a lease lasts 5 s, and is safe if clocks run up to 1 % too fast or too slow.
+    /// Pass [`Voters`] instead of names to change these values.
+    /// [`SupervisorConfig::exclusive`] has an example.
+    pub fn voters(mut self, voters: impl TryInto<Voters, Error: Into<VotersError>>) -> Self {
+        let voters = voters.try_into().map_err(Into::<VotersError>::into);
+        self.config.voters = self.valid("voters", voters);
+        self
+    }
+
+    /// Sets the store for the decisions that this node makes as a voter. A voter needs a store to
+    /// take part in changes of the voters ([`Admin::add_voter`](crate::admin::Admin::add_voter)),
+    /// so configure a store on every node that is a voter or can become one. If the store contains
+    /// a later voter set than the configuration, the node uses the stored set.
+    ///
+    /// A voter without a store can still grant leases.
+    pub fn voter_storage(mut self, store: impl VoterStorage) -> Self {
+        self.voter_store = Some(Arc::new(store));
+        self
+    }
+
+    /// Checks the settings of the state machine, which knows a supervisor only by a hash.
+    fn check_config(&self) -> Result<(), StartNodeError> {
+        let Err(source) = self.config.check() else { return Ok(()) };
+        let mut declared = self.domains.supervisors.iter();
+        if let ConfigError::NoVoters { supervisor } = &source
+            && let Some((name, _)) = declared.find(|(_, scope)| scope == supervisor)
+        {
+            return Err(StartNodeError::NoVoters { supervisor: name.to_owned() });
+        }
+        Err(StartNodeError::Config { source })
     }
 }
 

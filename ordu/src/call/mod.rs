@@ -4,7 +4,7 @@
 //!
 //! Messages to processes bypass the state machine. This is `cart.add(item).await`:
 //!
-//! 1. `ordu/macros/src/expand.rs`: the generated `CartHandle::add` puts the arguments into a struct.
+//! 1. `ordu/macros/src/expand.rs`: the generated `CartHandle::add` puts the arguments in a struct.
 //! 2. `process/method.rs`: `Handle::call` adds the kind and the name of the method, and returns a
 //!    `Call`.
 //! 3. This file determines the deadline and the trace.

@@ -21,48 +21,48 @@
 //!
 //! # The path of a call
 //!
-//! This is `cart.add(item).await`, from the handle to the disk and back. "Core" stands for
+//! This is `cart.add(item).await`, from the handle to the disk and back. "Machine" stands for
 //! `entities/shards/src`.
 //!
 //! ```text
 //! shell  handle ──▶ shard (a child)    user's method           Store::commit        reply
 //!                       │ Request    Run ▲   │ TurnEnded    Store ▲   │ Stored       ▲ Respond
-//! core   Retries        └──▶ mailbox ────┘   └─▶ commit queue ────┘   └──▶ gate ─────┘
+//! shards Retries        └──▶ mailbox ────┘   └─▶ commit queue ────┘   └──▶ gate ─────┘
 //! ```
 //!
 //! 1. `call/route.rs` gives the call an id, and calls the shard of its key like any child.
 //! 2. `ownership/shard.rs` passes the request to the machine, through `driver/mod.rs`.
-//! 3. Core: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps. It
-//!    answers a repeated call from the dedup table, refuses a late one, and otherwise returns
+//! 3. Machine: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps.
+//!    It answers a repeated call from the dedup table, refuses a late one, and otherwise returns
 //!    `Run`.
 //! 4. `execution/turn.rs` runs the method, and encodes the state and the reply.
-//! 5. Core: `epoch/staging.rs` stages the record with the id of the call and the rows of the turn.
-//!    It holds the reply in the same batch.
-//! 6. Core: `store_client.rs` joins the batches of all shards in one operation, and repeats it
-//!    until it has an answer.
+//! 5. Machine: `epoch/staging.rs` stages the record with the id of the call and the rows of the
+//!    turn. It holds the reply in the same batch.
+//! 6. Machine: `commits/store_client.rs` joins the batches of all shards in one operation, and
+//!    repeats it until it has an answer.
 //! 7. `store_calls.rs` calls `Store::commit`. The store checks the epoch, and writes to its disks.
-//! 8. Core: `epoch/mod.rs` lets the reply and the effects pass the gate. If the store has refused,
-//!    the epoch ends instead.
-//! 9. Core: `caller.rs` returns the reply on the caller's node, or repeats from step 1 under the
-//!    same id.
+//! 8. Machine: `epoch/mod.rs` lets the reply and the effects pass the gate. If the store has
+//!    refused, the epoch ends instead.
+//! 9. Machine: `calls/caller.rs` returns the reply on the caller's node, or repeats from step 1
+//!    under the same id.
 //!
 //! # The path of a message
 //!
 //! This is `cx.send(bob.deposit(5))`:
 //!
 //! 1. `api/turn.rs` encodes the call, and keeps it until the turn ends.
-//! 2. Core: `epoch/staging.rs` stamps the message, and stages it as a row of Bob, in the batch of
-//!    the sender.
-//! 3. Core: `shards.rs` hints Bob's shard after the commit. If another node has that shard, the
+//! 2. Machine: `epoch/staging.rs` stamps the message, and stages it as a row of Bob, in the batch
+//!    of the sender.
+//! 3. Machine: `shards.rs` hints Bob's shard after the commit. If another node has that shard, the
 //!    shell's `call/shard.rs` carries the hint.
-//! 4. Core: `inboxes.rs` opens Bob's inbox, which reads a page. A poll finds the messages of a lost
-//!    hint.
-//! 5. Core: `epoch/dispatch.rs` runs the message as a turn. Its batch removes the row, and inserts
-//!    the reply if the sender wants one.
+//! 4. Machine: `stored_calls/inbox_scheduler.rs` opens Bob's inbox, which reads a page. A poll
+//!    finds the messages of a lost hint.
+//! 5. Machine: `epoch/dispatch.rs` runs the message as a turn. Its batch removes the row, and
+//!    inserts the reply if the sender wants one.
 //!
 //! # Sick nodes
 //!
-//! The core's `StoreWatch` judges whether its node reaches the store, and which side of a split
+//! The machine's `StoreWatch` judges whether its node reaches the store, and which side of a split
 //! keeps the shards. `heartbeats.rs` drives it, and `trial.rs` decodes a sample of each kind at the
 //! start. Both write into the node's `Standing`, which readiness and health read. The node
 //! announces the result as its `Fitness` for each kind of shard, and ordinary placement then moves

@@ -42,8 +42,8 @@ const SHORT_AFTER_TICKS: u64 = 3;
 /// It only improves availability: [`Shards`](crate::Shards) is safe without it. A shell calls
 /// [`tick`](Self::tick) and [`poll_probe`](Self::poll_probe) once in each [period](Self::PERIOD).
 /// It owns shards only [while it may](Self::may_own), and announces the [fitness](Self::fitness) by
-/// [`Input::Fitness`](ordu_core::Input::Fitness). Each probe writes one small note, and reads that of
-/// each node.
+/// [`Input::Fitness`](ordu_core::Input::Fitness). Each probe writes one small note, and reads that
+/// of each node.
 #[derive(Debug)]
 pub struct StoreWatch {
     sides: Sides,

@@ -17,6 +17,7 @@ use crate::api::groups::Groups;
 use crate::api::health::Health;
 use crate::api::registry::Registry;
 use crate::api::stats::Stats;
+use crate::builder::NodeBuilder;
 use crate::call::monitor::ProcessEnd;
 use crate::call::recipient::Recipient;
 use crate::encoding::encode;
@@ -33,6 +34,12 @@ use crate::process::{Process, Termination, kind_of};
 use crate::util::panics::Contained;
 
 impl Node {
+    /// Creates a builder for a node called `node`. Each node of a cluster needs its own name, which
+    /// stays the same after a restart.
+    pub fn builder(node: impl Into<String>) -> NodeBuilder {
+        NodeBuilder::new(node.into())
+    }
+
     /// Returns the supervisor called `name`. Supervisors need no declaration, and exist on every
     /// node. A name of `#` and 16 hexadecimal digits is a hash from
     /// [`Admin::supervisors`](crate::admin::Admin::supervisors).
