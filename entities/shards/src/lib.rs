@@ -122,6 +122,7 @@ pub use crate::rows::{
 };
 pub use crate::shards::Shards;
 pub use crate::stored_calls::due_index::Pending;
+pub use crate::stored_calls::entity_timers::{Firing, TimerView, Timers};
 pub use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
 pub use crate::stored_calls::jobs::{
     AttemptId, JobOrder, JobPolicy, JobReport, JobRun, JobVerdict, JobView,
@@ -129,7 +130,6 @@ pub use crate::stored_calls::jobs::{
 pub use crate::stored_calls::message::{
     Argument, Delivery, EntityName, FailedMessage, Message, StoredCall, WaitingMessage,
 };
-pub use crate::stored_calls::timers::{Firing, TimerView, Timers};
 
 /// Items for Ordu's own crates. They can change in any release.
 #[doc(hidden)]

@@ -3,4 +3,4 @@
 mod lifecycle;
 mod placements;
 mod planned_moves;
-mod restarts;
+mod starts_and_ends;

@@ -1,3 +1,3 @@
 //! Credentials and hostile peers.
 
-mod credentials;
+mod credential_rotation;

@@ -15,9 +15,9 @@ use crate::calls::protocol::{CallId, Request, Response};
 use crate::interface::event::Event;
 use crate::rows::{Generation, RowChanges, Rows};
 use crate::store::{Answer, Attempt, CommitId, Failure, Key, RowRange, Selection, Shard};
+use crate::stored_calls::entity_timers::{Firing, Timers};
 use crate::stored_calls::jobs::{AttemptId, JobOrder, JobRun};
 use crate::stored_calls::message::{Delivery, Message};
-use crate::stored_calls::timers::{Firing, Timers};
 
 /// The types of a shell that the machine keeps for it, and never looks into. Each caller, value and
 /// effect returns in an [`Output`], so no destructor of a user runs within the machine.

@@ -13,9 +13,9 @@ use crate::records::cleanup::Cleanup;
 use crate::rows::{Generation, RowChanges, decode_row, encode_row};
 use crate::store::Row;
 use crate::stored_calls::due_index::Band;
+use crate::stored_calls::entity_timers::Timers;
 use crate::stored_calls::jobs::{JobView, Jobs};
 use crate::stored_calls::message::Stamp;
-use crate::stored_calls::timers::Timers;
 
 /// The limit for the state, the timers and the jobs of an entity together. A second encoding of the
 /// state for its previous version does not count.

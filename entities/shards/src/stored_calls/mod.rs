@@ -5,10 +5,10 @@
 
 pub(crate) mod crash_scan;
 pub(crate) mod due_index;
+pub(crate) mod entity_timers;
 pub(crate) mod inbox;
 pub(crate) mod inbox_scheduler;
 pub(crate) mod job_outcome;
 pub(crate) mod jobs;
 pub(crate) mod message;
 pub(crate) mod timer_queue;
-pub(crate) mod timers;

@@ -1,10 +1,10 @@
 //! Tests of the machine alone, on virtual time.
 
 mod backlogs;
-mod callers;
+mod caller_retries;
 mod cleanup;
 mod clocks;
-mod faults;
+mod exactly_once_under_faults;
 mod formats;
 mod jobs;
 mod lost_commits;

@@ -1,5 +1,6 @@
 //! Children: their starts, restarts, placement and moves.
 
+mod backoff_and_quarantines;
 mod churn;
 mod ends;
 mod failovers;
@@ -10,8 +11,7 @@ mod moves;
 mod named_children;
 mod nested;
 mod placements;
-mod quarantines;
-mod restarts;
+mod requested_restarts;
 mod restrictions;
 mod starts;
 mod strategies;

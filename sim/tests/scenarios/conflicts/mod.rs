@@ -1,4 +1,4 @@
 //! Partitions, and the conflicts and merges that follow them.
 
+mod children_in_splits;
 mod rules;
-mod splits;

@@ -162,11 +162,12 @@ async fn secrets_and_keys_are_never_shown() {
         let folder = tempdir().unwrap();
         let paths = ["a", "b"].map(|node| all.write(folder.path(), node, &[OLD, NEW]));
         let text = fs::read_to_string(&paths[0][private]).unwrap();
-        let output =
-            ordu_launcher::this_test("security::credentials::secrets_and_keys_are_never_shown")
-                .env(VARIABLE, env::join_paths(paths.concat()).unwrap())
-                .output()
-                .unwrap();
+        let output = ordu_launcher::this_test(
+            "security::credential_rotation::secrets_and_keys_are_never_shown",
+        )
+        .env(VARIABLE, env::join_paths(paths.concat()).unwrap())
+        .output()
+        .unwrap();
         let shown = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success(), "{shown}");
         assert_eq!(shown.matches("cannot use the credential files").count(), 1, "{shown}");
