@@ -17,7 +17,7 @@ const COVERED: &[&str] = &[
 ];
 
 /// The page has those errors in these folders that `ordu` re-exports.
-const DEPENDENCIES: &[&str] = &["core/src", "transport-tcp/src"];
+const DEPENDENCIES: &[&str] = &["core/src", "entities/shards/src", "transport-tcp/src"];
 
 /// Users meet this type as the source of another error, although `ordu` does not export it.
 const BOXED_SOURCE: &str = "BindError";

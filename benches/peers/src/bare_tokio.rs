@@ -5,11 +5,11 @@ use std::io::Result;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use ordu_bench::Work;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use ordu_bench::Work;
 
 /// The capacity of a mailbox, as in Ordu.
 const MAILBOX: usize = 1_024;

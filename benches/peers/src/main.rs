@@ -19,8 +19,8 @@ mod with_ractor;
 use std::process::{Command, Stdio};
 use std::{array, env};
 
-use ordu_launcher::{NodeProcess, this_program};
 use ordu_bench::{ROUNDS, Work, median};
+use ordu_launcher::{NodeProcess, this_program};
 
 use crate::table::{Peers, Row};
 

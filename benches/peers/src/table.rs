@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::thread::available_parallelism;
 
-use serde::Deserialize;
 use ordu_bench::Work;
+use serde::Deserialize;
 
 /// A row of Ordu's benchmark.
 #[derive(Deserialize)]

@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
+use ordu_bench::Work;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, pg};
 use ractor_cluster::{NodeServer, NodeServerMessage, RactorClusterMessage, client_connect};
-use ordu_bench::Work;
 
 /// The process group by which the client finds the actor of the server.
 const GROUP: &str = "sum";

@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 16 << 10;
 const PREFIX_BYTES: usize = 10;
 
 /// Small one-way messages to the processes of one incarnation, which share the cost of a frame.
-/// [`Peer::send_bundle`](super::Peer::send_bundle) creates that frame.
+/// [`Peer::send_bundle`](super::peer::Peer::send_bundle) creates that frame.
 #[derive(Debug, Default)]
 pub struct Bundle {
     to: Option<MemberKey>,

@@ -190,7 +190,7 @@ headers! {
     69 Ended { key: CallKey, reason: EndReason, }
     /// The caller has canceled a call or monitor.
     70 Forget { key: CallKey, }
-    /// Several messages that need no answer. The payload is a [`Bundle`](super::Bundle).
+    /// Several messages that need no answer. The payload is a [`Bundle`](super::bundle::Bundle).
     71 Bundle { to: MemberKey, }
 }
 

@@ -5,10 +5,10 @@
 //! process exists, and needs no cluster state for the check. Messages therefore bypass the state
 //! machine of the [`Node`](crate::Node).
 //!
-//! * [`Peer`] contains the calls and monitors between this node and one peer. `Peer` values share
+//! * `Peer` contains the calls and monitors between this node and one peer. `Peer` values share
 //!   no state, so several threads can use different `Peer` values at the same time.
-//! * [`routing`] decides where a message goes, and how it fails.
-//! * [`Deadlines`] finds the calls that have timed out.
+//! * `routing` decides where a message goes, and how it fails.
+//! * `Deadlines` finds the calls that have timed out.
 //! * [`Router`] is the data plane of a whole node. Simulations use it, and so does the
 //!   [`Driver`](crate::driver::Driver).
 

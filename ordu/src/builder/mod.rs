@@ -68,7 +68,7 @@ pub struct NodeBuilder {
     mailbox_capacity: usize,
     domains: Domains,
     voter_store: Option<Arc<dyn VoterStorage>>,
-    /// The supervisors with [`OnLeaseExpiry::Abort`](crate::config::OnLeaseExpiry::Abort).
+    /// The supervisors with [`OnLeaseExpiry::Abort`].
     watched: Set<Scope>,
     discoveries: Vec<Box<dyn Discovery>>,
     flight: Option<MakeFlight>,
