@@ -2,49 +2,61 @@
 
 use std::time::Duration;
 
-use ordu_sim::seeds;
+use ordu_sim::plan::Plan;
 use ordu_sim::shell::{Log, replay, simulate};
+use ordu_sim::{Host, seeds};
 use ordu_tests::workloads::history::{Action, Event, History, Outcome, Request, Token};
 
 use crate::entities::deployment::{Deployment, Setup};
-use crate::entities::plans::dense_faults;
+use crate::entities::plans::{dense_faults, lone_empty_disk};
 
-async fn run(log: Log, has_disks: bool) -> (History, Result<(), String>) {
+type DrawPlan = fn(&[Host]) -> Plan;
+
+fn random_faults(hosts: &[Host]) -> Plan {
+    dense_faults(hosts, Duration::from_secs(12))
+}
+
+async fn run(log: Log, has_disks: bool, draw_plan: DrawPlan) -> (History, Result<(), String>) {
     let setup = Setup { has_disks, has_probes: false, pause: Duration::from_secs(2) };
     let (deployment, mut cluster) = Deployment::<Event>::boot(log, setup).await;
-    cluster.run_plan(&dense_faults(&cluster.hosts(), Duration::from_secs(12))).await;
+    cluster.run_plan(&draw_plan(&cluster.hosts())).await;
     let recovery = deployment.check_recovery(&cluster).await;
     (History::new(deployment.finish(cluster)), recovery)
 }
 
 #[test]
 fn entities_keep_their_promise_under_random_faults() {
-    check(100, false);
+    check(100, false, random_faults);
 }
 
 /// A crash loses what was not synced.
 #[test]
 fn entities_keep_their_promise_on_their_own_disks() {
-    check(20, true);
+    check(20, true, random_faults);
+}
+
+#[test]
+fn node_with_an_empty_disk_waits_for_the_other_replicas() {
+    check(4, true, lone_empty_disk);
 }
 
 #[test]
 fn seed_decides_a_run_on_own_disks() {
     for seed in seeds(1) {
         replay(seed, async |log: Log| {
-            let (history, _) = run(log.clone(), true).await;
+            let (history, _) = run(log.clone(), true, random_faults).await;
             history.calls().iter().for_each(|call| log.note(format_args!("{call:?}")));
         });
     }
 }
 
-fn check(count: u64, has_disks: bool) {
+fn check(count: u64, has_disks: bool, draw_plan: DrawPlan) {
     let mut calls = 0;
     let mut answered = 0;
     for seed in seeds(count) {
         // Porcupine needs threads, which a simulation forbids.
         let ((history, recovery), log) =
-            simulate(seed, async |log: Log| (run(log.clone(), has_disks).await, log));
+            simulate(seed, async |log: Log| (run(log.clone(), has_disks, draw_plan).await, log));
         let violations = [history.violations(), Vec::from_iter(recovery.err())].concat();
         if !violations.is_empty() {
             history.calls().iter().for_each(|call| println!("{call:?}"));

@@ -27,6 +27,19 @@ pub(super) fn dense_faults(hosts: &[Host], duration: Duration) -> Plan {
     plan
 }
 
+/// Returns a plan in which all nodes crash, and the first one returns early with an empty disk.
+/// Random plans rarely leave that node alone for long enough to start a store of its own.
+pub(super) fn lone_empty_disk(hosts: &[Host]) -> Plan {
+    let mut plan = Plan::new(0, hosts.len() as u16);
+    plan.steps.extend(hosts.iter().map(|host| Step::fault(10_000, Fault::Kill(*host))));
+    plan.steps.push(Step::fault(11_000, Fault::EraseDisk(N1)));
+    for host in hosts {
+        let at_ms = if *host == N1 { 12_000 } else { 30_000 };
+        plan.steps.push(Step::fault(at_ms, Fault::Boot(*host)));
+    }
+    plan
+}
+
 /// Lets about half of the nodes leave, one after another, as in a deploy.
 pub(super) fn add_leaves(plan: &mut Plan) {
     let mut at_ms = 0;
