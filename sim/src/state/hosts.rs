@@ -313,12 +313,15 @@ impl HostState {
         let host = self.host;
         let now = timeline.now();
         let local = self.clock.local(now);
+        // A node with tiny batches needs more timeouts for the same backlog, because each one makes
+        // fewer than the usual 512 steps.
+        let wakes_max = WAKES_MAX as usize * 512_usize.div_ceil(self.config().tuning.batch_max);
         let running = self.running();
         let (at, wakes) = running.timeout_count;
         let wakes = if at == now { wakes + 1 } else { 1 };
         running.timeout_count = (now, wakes);
         let timeout = running.machine.poll_timeout();
-        if wakes > WAKES_MAX {
+        if wakes as usize > wakes_max {
             let reason = format!("{host} handled its timeout, but its timer stays at {timeout:?}");
             timeline.violate("S32", reason);
         }
