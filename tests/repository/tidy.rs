@@ -65,7 +65,7 @@ fn crates_use_only_allowed_dependencies() {
 fn only_simulator_uses_madsim() {
     for (file, text) in sources("", &["rs", "toml"]) {
         let may_use =
-            ["sim/", "tests/simulated/", "tests/Cargo.toml"].map(|of| file.starts_with(of));
+            ["sim/", "tests/simulated/", "tests/Cargo.toml"].map(|prefix| file.starts_with(prefix));
         let uses_it = match file.ends_with(".toml") {
             true => dependencies(&text).any(|name| name.starts_with("madsim")),
             false => text.contains(concat!("madsim", "::")),

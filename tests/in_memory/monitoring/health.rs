@@ -289,7 +289,7 @@ async fn children_are_reported_while_they_cannot_run() {
 #[tokio::test(start_paused = true)]
 async fn children_wait_and_are_reported_while_too_few_members_are_up() {
     let rig = Rig::new();
-    let node = |name| rig.node(name).kind::<Puppet>(()).configure(|of| of.min_members = 2);
+    let node = |name| rig.node(name).kind::<Puppet>(()).configure(|config| config.min_members = 2);
     let a = started(node("a")).await;
     let start = a.supervisor("default").ensure::<Puppet>("early", ());
     let early = start.timeout(Duration::from_secs(1)).await;
@@ -307,7 +307,8 @@ async fn children_wait_and_are_reported_while_too_few_members_are_up() {
 
 #[tokio::test(start_paused = true)]
 async fn full_journal_is_reported_until_it_has_room() {
-    let a = started(Rig::new().node("a").configure(|of| of.max_journal_bytes = 1 << 20)).await;
+    let a =
+        started(Rig::new().node("a").configure(|config| config.max_journal_bytes = 1 << 20)).await;
     let registry = a.registry("default");
     let mut count = 0;
     while registry.put_meta(format!("key/{count}"), vec![7; 60_000]).await.is_ok() {
