@@ -41,6 +41,7 @@ use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::links::sessions::Sessions;
 use crate::node::layer::LayerSetup;
+use crate::node::shard_kind::ShardKind;
 use crate::node::{Node, NodeSetup};
 use crate::process::context::Context;
 use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
@@ -136,7 +137,7 @@ impl NodeBuilder {
     /// the type has no environment. A node can call a `P` without this.
     pub fn kind<P: Process>(mut self, env: P::Env) -> Self {
         self.config.versions.extend((1 < P::VERSION).then(|| (P::KIND.to_owned(), P::VERSION)));
-        self.add_kind(kind_of::<P>(env), process_code::<P>())
+        self.add_process_kind(kind_of::<P>(env), process_code::<P>())
     }
 
     /// Lets the node run the function `process` as a child of `kind`, like a `Task` of Horde. A
@@ -147,13 +148,23 @@ impl NodeBuilder {
         F: Fn(Context) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Termination> + Send + 'static,
     {
-        self.add_kind(Kind::function(kind), function_code(process))
+        self.add_process_kind(Kind::function(kind), function_code(process))
     }
 
     /// Returns the settings of the entity layer, which `create` makes on first use.
     pub(crate) fn layer_setup<S: LayerSetup>(&mut self, create: fn() -> S) -> &mut S {
         let setup: &mut dyn Any = &mut **self.layer.get_or_insert_with(|| Box::new(create()));
         setup.downcast_mut().expect("a node has only one type of layer")
+    }
+
+    /// Adds a user's kind. Its name must not read as a [`ShardKind`], or the cluster would take its
+    /// children for shards.
+    fn add_process_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
+        if ShardKind::decode(kind.name()).is_some() {
+            let reason = "this name is reserved for the shards of entities; choose another ending";
+            self.valid::<()>(format!("kind {:?}", kind.name()), Err(reason));
+        }
+        self.add_kind(kind, code)
     }
 
     pub(crate) fn add_kind(mut self, kind: Arc<Kind>, code: Arc<ProcessFn>) -> Self {
