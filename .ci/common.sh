@@ -10,8 +10,19 @@ export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_BENCH_DEBUG=false
 export CARGO_PROFILE_RELEASE_DEBUG=false
 # One unit for each crate takes less processor time than sixteen, but keeps only a few cores busy.
 [[ $(nproc) -gt 4 ]] || export CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+
+# Runs the README's test command. It links the optimized libraries of the profile `test`, which the
+# other checks need anyway, so that each library is built only once.
+quick_test() {
+    local levels
+    levels=$(sed -n '/^\[profile.test.package/ {
+        N; s/\[profile.test\(.*\)\]\n/--config=profile.dev\1./; s/ //g; p
+    }' Cargo.toml)
+    cargo quick-test $levels --locked --no-fail-fast "$@"
+}
 
 # Reports a check that cannot run on this machine. `run_parts` repeats the line in its summary.
 skipped() {

@@ -28,12 +28,9 @@ error.";
 /// Time limit of one soak or test run: a mutant may make a node loop forever.
 const RUN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// The arguments of `cargo test` for each build. As in the gate, only simulations are optimized,
-/// because optimizing the unit tests would take longer than running them.
-const BUILDS: [&str; 2] = [
-    "--profile dev --lib -p ordu-core -p ordu-shards -p ordu -p ordu-store-postgres",
-    "--test scenarios --test simulated -p ordu-sim -p ordu-tests",
-];
+/// The arguments of `cargo test` that select all programs that detect mutants.
+const PROGRAMS: &str = "--lib --test scenarios --test simulated -p ordu-core -p ordu-shards \
+                        -p ordu -p ordu-store-postgres -p ordu-sim -p ordu-tests";
 
 /// Most mutants fail on the sample of seeds that the gate runs, so that is tried before all seeds.
 const SEED_FACTORS: [&str; 2] = ["0.125", "1"];
@@ -176,10 +173,7 @@ impl Workspace {
         let tree = ours.join("tree");
         let files = with_switches(&root(), mutants)?;
         copy_files(Path::new(""), &tree, &files)?;
-        let mut programs = BTreeMap::new();
-        for selection in BUILDS {
-            programs.extend(build_programs(&tree, &ours.join("build"), selection)?);
-        }
+        let programs = build_programs(&tree, &ours.join("build"))?;
         Ok(Self { programs, failures: ours.join("found"), clean_runs: Mutex::default() })
     }
 
@@ -321,18 +315,17 @@ impl Workspace {
     }
 }
 
-/// Builds the `selection` of tests in `tree`. Returns the entries for [`Workspace::programs`].
+/// Builds [`PROGRAMS`] in `tree`. Returns the entries for [`Workspace::programs`].
 fn build_programs(
     tree: &Path,
     target: &Path,
-    selection: &str,
 ) -> Result<BTreeMap<String, (PathBuf, PathBuf)>, String> {
     let output = cargo()
         .current_dir(tree)
         .env("CARGO_TARGET_DIR", target)
         .args(["test", "--no-run", "--locked", "--quiet"])
         .args(["--message-format", "json-render-diagnostics"])
-        .args(selection.split(' '))
+        .args(PROGRAMS.split(' '))
         .output()
         .map_err(|error| format!("cannot run cargo: {error}"))?;
     if !output.status.success() {
