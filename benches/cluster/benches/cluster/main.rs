@@ -39,15 +39,18 @@ fn main() -> ExitCode {
     };
     let sizes =
         [arg!(--nodes <N>).default_value("50"), arg!(--children <N>).default_value("10000")];
-    let command = part("cluster", &rows::GROUPS.map(|(name, _)| name))
-        .arg(arg!(--json "Print JSON instead of text"))
-        // Cargo passes this flag.
-        .arg(arg!(--bench).hide(true).global(true))
-        .subcommand(part("attacks", &attacks::ATTACKS.map(|(name, ..)| name)))
-        .subcommand(part("overload", &overload::DRILLS.map(|(name, ..)| name)))
-        .subcommand(
-            Command::new("fleet").args(sizes.map(|of| of.value_parser(value_parser!(usize)))),
-        );
+    let command =
+        part("cluster", &rows::GROUPS.map(|(name, _)| name))
+            .arg(arg!(--json "Print JSON instead of text"))
+            // Cargo passes this flag.
+            .arg(arg!(--bench).hide(true).global(true))
+            .subcommand(part("attacks", &attacks::ATTACKS.map(|(name, ..)| name)))
+            .subcommand(part("overload", &overload::DRILLS.map(|(name, ..)| name)).arg(
+                arg!(--children <N>).default_value("100000").value_parser(value_parser!(usize)),
+            ))
+            .subcommand(
+                Command::new("fleet").args(sizes.map(|of| of.value_parser(value_parser!(usize)))),
+            );
     let given = command.get_matches();
     let (part, chosen) = given.subcommand().unwrap_or(("", &given));
     let names = || chosen.get_many::<String>("NAME");
@@ -55,7 +58,7 @@ fn main() -> ExitCode {
     let size = |name| *chosen.get_one::<usize>(name).expect("the size has a default");
     match part {
         "attacks" => attacks::print_table(is_chosen),
-        "overload" => return overload::run(is_chosen),
+        "overload" => return overload::run(size("children"), is_chosen),
         "fleet" => fleet::run(size("nodes"), size("children")),
         _ => print_rows(is_chosen, given.get_flag("json")),
     }

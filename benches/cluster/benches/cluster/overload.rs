@@ -1,4 +1,4 @@
-//! A drill: three nodes with 100,000 children get a sixth of a core each for a minute.
+//! A drill: three nodes with many children get a sixth of a core each for a minute.
 //!
 //! The drill stops and continues the node processes with signals, so it needs Unix. It fails unless
 //! the nodes are one cluster again within 30 s of the release, with one process for each child.
@@ -13,7 +13,6 @@ use ordu_launcher::{NodeProcess, Signal};
 use crate::process::{Cluster, await_whole};
 use crate::protocol::{Census, Request};
 
-const CHILDREN: usize = 100_000;
 const THROTTLED_FOR: Duration = Duration::from_secs(60);
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
@@ -34,10 +33,10 @@ pub(crate) const DRILLS: [(&str, u64, bool); 6] = [
     ("long-join", 1_000, true),
 ];
 
-pub(crate) fn run(is_chosen: impl Fn(&str) -> bool) -> ExitCode {
+pub(crate) fn run(children: usize, is_chosen: impl Fn(&str) -> bool) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for (name, turn_ms, has_newcomer) in DRILLS.into_iter().filter(|drill| is_chosen(drill.0)) {
-        match drill(Duration::from_millis(turn_ms), has_newcomer) {
+        match drill(children, Duration::from_millis(turn_ms), has_newcomer) {
             Ok(report) => println!("{name}: passed: {report}"),
             Err(report) => {
                 println!("{name}: FAILED: {report}");
@@ -48,11 +47,11 @@ pub(crate) fn run(is_chosen: impl Fn(&str) -> bool) -> ExitCode {
     code
 }
 
-fn drill(turn: Duration, has_newcomer: bool) -> Result<String, String> {
+fn drill(children: usize, turn: Duration, has_newcomer: bool) -> Result<String, String> {
     let mut cluster = Cluster::start(3);
     // Each node writes a third of the specifications.
     for index in 0..3 {
-        cluster.run(index, &Request::Start { count: (CHILDREN + index) / 3, concurrency: 256 });
+        cluster.run(index, &Request::Start { count: (children + index) / 3, concurrency: 256 });
     }
     cluster.await_converged();
 
@@ -68,14 +67,14 @@ fn drill(turn: Duration, has_newcomer: bool) -> Result<String, String> {
     if let Some((node, took)) = newcomer {
         let Census { known_when_ready, .. } = node.call(&Request::Census);
         joined = format!("n4 was ready after {took:.1?} with {known_when_ready} children; ");
-        if known_when_ready != CHILDREN {
+        if known_when_ready != children {
             return Err(joined);
         }
         cluster.nodes.push(node);
     }
 
     let released = Instant::now();
-    let failovers = await_whole(&cluster.nodes, CHILDREN, RECOVERY_MAX);
+    let failovers = await_whole(&cluster.nodes, children, RECOVERY_MAX);
     let failovers = failovers.map_err(|of| format!("{joined}{of}"))?;
     let took = released.elapsed();
     Ok(format!("{joined}one cluster {took:.1?} after the release; {failovers} failovers"))
