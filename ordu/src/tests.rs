@@ -327,11 +327,3 @@ fn golden_stored_values_keep_their_bytes() {
     samples.assert_golden("stored-values-1.txt");
     assert_eq!(entry_number(&[0, 0, 0, 0, 0, 0, 1, 2]), Some(258));
 }
-
-#[tokio::test]
-async fn process_kind_cannot_pose_as_the_shards_of_an_entity() {
-    let kind = ShardKind::of("jar").to_string();
-    let builder = crate::Node::builder("a").kind_fn(&kind, |_| async {});
-    let error = builder.start().await.unwrap_err();
-    assert_eq!(error.to_string(), "invalid kind \"jar/shard\"");
-}

@@ -99,3 +99,11 @@ async fn node_becomes_ready_although_its_shards_cannot_start() {
     assert!(began.elapsed() < Duration::from_secs(3));
     assert_eq!(host.stats().children["meter/shard"].running, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn kind_of_process_cannot_pose_as_the_shards_of_an_entity() {
+    let rig = Rig::with_shards(4);
+    let builder = rig.network.node("a").kind_fn("meter/shard", |_| async {});
+    let error = builder.start().await.unwrap_err();
+    assert_eq!(error.to_string(), "invalid kind \"meter/shard\"");
+}
