@@ -26,7 +26,7 @@ const HOUR_MS: i64 = 3_600_000;
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum RandomFault {
-    /// Links are cut for 0.1 to 60 s, in any [`Topology`](crate::Topology).
+    /// Links are cut for 0.1 to 60 s, in any [`Topology`].
     Partitions,
     /// A node is killed, or its machine loses its power. It returns within 60 s.
     Crashes,
