@@ -238,6 +238,8 @@ fn long_outage_outlasts_the_clients() {
 fn sick_node_runs_on_but_its_calls_fail() {
     let simulation = writers(|writer| writer.count()).faults([RandomFault::SickNodes]);
     let all_run = always("all run", |moment| equal(moment.nodes().len(), 2));
-    let summary = simulation.expect(all_run).duration(20 * SECOND).seeds(48).run();
+    // A call fails only if its node stays sick for longer than the call's timeout, which many short
+    // runs never see.
+    let summary = simulation.expect(all_run).duration(60 * SECOND).seeds(160).run();
     assert!(0 < summary.failed(), "{summary}");
 }
