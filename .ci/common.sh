@@ -18,6 +18,8 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 # other checks need anyway, so that each library is built only once.
 quick_test() {
     local levels
+    # Turns each `[profile.test.package.X]` and the one setting below it into an option, such as
+    # `--config=profile.dev.package.X.opt-level=2`.
     levels=$(sed -n '/^\[profile.test.package/ {
         N; s/\[profile.test\(.*\)\]\n/--config=profile.dev\1./; s/ //g; p
     }' Cargo.toml)

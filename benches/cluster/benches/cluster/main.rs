@@ -26,7 +26,7 @@ mod rows;
 
 use std::process::ExitCode;
 
-use clap::{Command, arg, value_parser};
+use clap::{Arg, Command, arg, value_parser};
 
 use crate::rows::Row;
 
@@ -37,20 +37,20 @@ fn main() -> ExitCode {
     let part = |name, names: &[&'static str]| {
         Command::new(name).arg(arg!([NAME] ... "Default: all").value_parser(names.to_vec()))
     };
-    let sizes =
-        [arg!(--nodes <N>).default_value("50"), arg!(--children <N>).default_value("10000")];
-    let command =
-        part("cluster", &rows::GROUPS.map(|(name, _)| name))
-            .arg(arg!(--json "Print JSON instead of text"))
-            // Cargo passes this flag.
-            .arg(arg!(--bench).hide(true).global(true))
-            .subcommand(part("attacks", &attacks::ATTACKS.map(|(name, ..)| name)))
-            .subcommand(part("overload", &overload::DRILLS.map(|(name, ..)| name)).arg(
-                arg!(--children <N>).default_value("100000").value_parser(value_parser!(usize)),
-            ))
-            .subcommand(
-                Command::new("fleet").args(sizes.map(|of| of.value_parser(value_parser!(usize)))),
-            );
+    let count =
+        |option: Arg, default| option.default_value(default).value_parser(value_parser!(usize));
+    let overload = part("overload", &overload::DRILLS.map(|(name, ..)| name))
+        .arg(count(arg!(--children <N>), "100000"));
+    let fleet = Command::new("fleet")
+        .arg(count(arg!(--nodes <N>), "50"))
+        .arg(count(arg!(--children <N>), "10000"));
+    let command = part("cluster", &rows::GROUPS.map(|(name, _)| name))
+        .arg(arg!(--json "Print JSON instead of text"))
+        // Cargo passes this flag.
+        .arg(arg!(--bench).hide(true).global(true))
+        .subcommand(part("attacks", &attacks::ATTACKS.map(|(name, ..)| name)))
+        .subcommand(overload)
+        .subcommand(fleet);
     let given = command.get_matches();
     let (part, chosen) = given.subcommand().unwrap_or(("", &given));
     let names = || chosen.get_many::<String>("NAME");
