@@ -69,6 +69,12 @@ impl Timeouts {
         self.clock.length(PeerTimeout::Heartbeat(self.failure_timeout))
     }
 
+    /// Like [`down_after`](Self::down_after), for an incarnation whose latest heartbeat came only
+    /// through another member, for example just after a partition has healed.
+    pub(super) fn down_after_second_hand(&self) -> Duration {
+        self.clock.second_hand(self.lag_max).length(PeerTimeout::Heartbeat(self.failure_timeout))
+    }
+
     /// Returns how long an incarnation must be unreachable for all members before this node marks
     /// it as down. The normal failure timeout may mark it as down sooner.
     pub(super) fn unreachable_after(&self, slowest_round_trip: Duration) -> Duration {

@@ -64,6 +64,12 @@ impl PeerClock {
         }
     }
 
+    /// Returns the clock for news that another member passes on. It waits in that member's queue
+    /// too, so the lag counts twice, up to `lag_max`.
+    pub(crate) fn second_hand(self, lag_max: Duration) -> Self {
+        Self { lag: self.lag.saturating_mul(2).min(lag_max), ..self }
+    }
+
     /// Returns whether this node has recently sent a heartbeat late.
     pub(crate) fn is_late(self) -> bool {
         0 < self.lateness

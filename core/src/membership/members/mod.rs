@@ -373,6 +373,7 @@ impl Members {
     ) -> bool {
         let suspect_after = timeouts.suspect_after();
         let down_after = timeouts.down_after();
+        let down_after_second_hand = timeouts.down_after_second_hand();
         let mut suspects = Vec::new();
         let mut fallen = Vec::new();
         for (key, record) in &self.incarnations {
@@ -380,7 +381,9 @@ impl Members {
             {
                 continue;
             }
-            let silent_at = record.silent_since + down_after;
+            let is_second_hand = record.direct_counter < record.counter;
+            let timeout = if is_second_hand { down_after_second_hand } else { down_after };
+            let silent_at = record.silent_since + timeout;
             let down_at = record.isolated.map_or(silent_at, |at| silent_at.min(at + cut_off_after));
             let suspected_at = record.silent_since + suspect_after;
             if down_at <= now && timeouts.grace_until() <= now {
