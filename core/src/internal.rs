@@ -14,9 +14,37 @@ pub use crate::types::time::millis;
 pub use crate::types::{HybridClock, Map, Random, Set, Sort, hash64, hash64_seeded, hash128};
 pub use crate::wire::packed_state::counted_bytes;
 
+/// The protocol of a connection.
+pub mod connection {
+    pub use crate::connection::connections::*;
+    #[cfg(feature = "tls")]
+    pub use crate::connection::crypto::certificates::{Certificates, SERVER_NAME};
+    pub use crate::connection::crypto::channel::{Channel, ChannelError, DecryptError, Proof};
+    pub use crate::connection::crypto::entropy::{Entropy, EntropySource};
+    pub use crate::connection::crypto::keyring::Keyring;
+    pub use crate::connection::dials::Redial;
+    pub use crate::connection::endpoint::*;
+    pub use crate::connection::handshake::*;
+    pub use crate::connection::permits::*;
+    pub use crate::connection::queue::*;
+    pub use crate::connection::records::*;
+    pub use crate::connection::stream::*;
+}
+
+/// The fuzz targets for handshakes and records.
+#[cfg(all(feature = "secret", any(test, fuzzing)))]
+pub mod fuzz {
+    pub use crate::connection::fuzz::*;
+}
+
 /// The control messages between nodes.
 pub mod message {
     pub use crate::wire::message::*;
+}
+
+/// The stamps by which subscribers detect a lost publication.
+pub mod publications {
+    pub use crate::messages::publications::*;
 }
 
 /// Sessions through other members.
@@ -27,4 +55,9 @@ pub mod relay {
 /// The rules by which a message finds its process.
 pub mod routing {
     pub use crate::messages::routing::*;
+}
+
+/// The calls that a node answers itself.
+pub mod services {
+    pub use crate::messages::services::*;
 }

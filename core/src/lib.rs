@@ -8,6 +8,9 @@
 //! Begin with [`driver`]. A [`Driver`](driver::Driver) is a whole node, and needs only clocks, byte
 //! streams and processes from you. [`Node`] is the state machine inside it.
 //!
+//! Such a node speaks the same protocol as those of the crate `ordu`, and can join their cluster.
+//! The feature `secret` encrypts its connections with a shared secret, and `tls` with certificates.
+//!
 //! # Four parts that stand alone
 //!
 //! A [`Node`] runs these modules, and each of them also works without one.
@@ -35,7 +38,7 @@
 )]
 
 extern crate alloc;
-#[cfg(test)]
+#[cfg(any(test, feature = "std"))]
 extern crate std;
 
 #[cfg(feature = "node")]
@@ -45,6 +48,8 @@ mod claims;
 mod codec;
 #[cfg(feature = "node")]
 mod conflicts;
+#[cfg(feature = "node")]
+mod connection;
 pub mod crdt;
 #[cfg(feature = "node")]
 pub mod driver;
@@ -95,6 +100,12 @@ pub use crate::api::{
 };
 #[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;
+#[cfg(feature = "secret")]
+pub use crate::connection::crypto::credentials::Credentials;
+#[cfg(feature = "secret")]
+pub use crate::connection::crypto::error::CredentialsError;
+#[cfg(feature = "secret")]
+pub use crate::connection::crypto::secret::{Secret, SecretError};
 pub use crate::crdt::token::CausalToken;
 #[cfg(feature = "node")]
 pub use crate::node::{Node, TimerKind};

@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    ordu_transport_tcp::fuzz::handshake(bytes);
+    ordu_core::internal::fuzz::handshake(bytes);
 });

@@ -184,7 +184,7 @@ pub mod config {
     pub use ordu_core::{
         ConfigError, IdError, LabelError, Labels, Role, VoterRecordError, Voters, VotersError,
     };
-    pub use ordu_transport_tcp::{Credentials, CredentialsError, SecretError};
+    pub use ordu_core::{Credentials, CredentialsError, SecretError};
 
     pub use crate::api::credentials::CredentialFiles;
     #[cfg(feature = "dns")]
@@ -296,6 +296,7 @@ pub mod manual {
     pub use crate::process::{Actor, Termination};
 }
 
+pub use ordu_core::Secret;
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::{
     Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config,
@@ -494,7 +495,6 @@ pub use ordu_macros::entity_without_feature as entity;
 pub use ordu_macros::process;
 #[cfg(feature = "entities")]
 pub use ordu_shards::{JobEnd, JobId};
-pub use ordu_transport_tcp::Secret;
 
 pub use crate::api::groups::Groups;
 pub use crate::api::groups::subscription::{Gap, Subscription};

@@ -3,6 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ordu_core::internal::publications::{Author, PUBLICATION_HEADER_BYTES, PublicationStamp};
+use ordu_core::internal::services::{
+    ASK_MAILBOX, ASK_ROOM, ASK_STATE, CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER,
+};
 use ordu_core::placement::Placement;
 use ordu_core::{Blob, CallFailure, ChildSpec, DiscardCause, Name, Restart, WallTime};
 use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
@@ -16,7 +20,7 @@ use crate::api::admin::survey::MemberReport;
 use crate::api::health::Finding;
 use crate::builder::sandbox::idle_node;
 use crate::call::recipient::To;
-use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES, open_pair};
+use crate::encoding::message::{Message, open_pair};
 use crate::encoding::{Data, encode};
 use crate::entity::api::job_call::JobOutcome;
 use crate::entity::call::shard::{
@@ -31,9 +35,7 @@ use crate::entity::store::{CommitId, Key, Shard};
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::Delivery;
 use crate::instance::handover_payload::HandoverPayload;
-use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, ASK_STATE, MailboxLoad, NoState};
-use crate::links::publications::{Author, PublicationStamp};
-use crate::links::{CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER};
+use crate::instance::inspection::{MailboxLoad, NoState};
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::shard_kind::{SHARDS, ShardKind};

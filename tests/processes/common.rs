@@ -24,10 +24,15 @@ pub(crate) fn runtime(threads: usize) -> Runtime {
     Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap()
 }
 
+const SECRET: &str = "known to everyone who reads this";
+
+pub(crate) fn secret() -> Secret {
+    SECRET.parse().unwrap()
+}
+
 /// Describes a node with encrypted sessions. Only a node without seeds creates a cluster.
 pub(crate) fn builder(name: &str, seeds: &[String]) -> NodeBuilder {
-    let secret = Secret::from_bytes(Vec::from_iter(1..=32)).unwrap();
-    Node::builder(name).secret(secret).may_create_cluster(seeds.is_empty()).seeds(seeds)
+    Node::builder(name).secret(secret()).may_create_cluster(seeds.is_empty()).seeds(seeds)
 }
 
 /// Starts an example once for each of [`NAMES`], with the arguments: the name, `argument`, and the
@@ -43,7 +48,7 @@ pub(crate) fn start_examples(
         let (listens, listening) = mpsc::channel();
         let on_line = on_line.clone();
         let mut command = Command::new(&program);
-        command.args([NAMES[node], argument]).args(&seed);
+        command.args([NAMES[node], argument]).args(&seed).env("ORDU_SECRET", SECRET);
         let process =
             Process::with_lines(&mut command, move |line| match line.strip_prefix("listening ") {
                 Some(address) => listens.send(address.to_owned()).unwrap(),

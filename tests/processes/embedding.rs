@@ -49,3 +49,8 @@ fn threads_example_survives_a_killed_node() {
 fn smol_example_survives_a_killed_node() {
     run("smol");
 }
+
+#[test]
+fn ordinary_example_survives_a_killed_node() {
+    run("ordinary");
+}

@@ -26,8 +26,11 @@ fn tree(arguments: &str) -> BTreeSet<String> {
 /// at any depth.
 #[test]
 fn core_dependencies_are_allowed() {
-    // The feature `proptest` is for tests.
-    let mut names = tree("--package ordu-core --edges normal --prune proptest");
+    assert!(!tree("--package ordu-core --edges normal").contains("tokio"));
+    // The feature `proptest` is for tests, and `secret` and `tls` add libraries for cryptography.
+    let optional = ["proptest", "snow", "zeroize", "der@0.8", "rustls", "rustls-webpki"];
+    let mut names =
+        tree(&format!("--package ordu-core --edges normal --prune {}", optional.join(" --prune ")));
     names.retain(|name| !CORE_TREE.split(' ').chain(COMPILE_TIME.split(' ')).any(|of| of == name));
     assert_eq!(Vec::from_iter(names), ["ordu-core"]);
     let face = fs::read_to_string(root().join("core/src/lib.rs")).unwrap();

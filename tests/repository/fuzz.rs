@@ -1,6 +1,6 @@
 //! Runs the fuzz targets on their corpus and on random bytes, without a fuzzer.
 //!
-//! The targets for handshakes and records are private to `ordu-transport-tcp`, which tests them
+//! The targets for handshakes and records are private to `ordu-core`, which tests them
 //! itself. So does `ordu` with the target for the encoding.
 
 use std::collections::BTreeSet;

@@ -192,7 +192,7 @@ fn pages_quote_the_tested_code() {
         .map(|folder| sources(folder, &["rs"]));
     let code = words(&String::from_iter(files.into_iter().flat_map(|files| files.into_values())));
     let pages = sources("docs/src", &["md"]);
-    for page in ["six-bugs.md", "embedding.md", "testing-a-shell.md"] {
+    for page in ["six-bugs.md", "embedding.md", "other-runtimes.md", "testing-a-shell.md"] {
         for rest in pages[page].split("```rust,ignore").skip(1) {
             let quote = rest.split("```").next().unwrap();
             assert!(code.contains(&words(quote)), "no test has this code of {page}: {quote}");

@@ -16,6 +16,7 @@ mod kept_seeds;
 mod kit;
 mod membership;
 mod messages;
+mod mixed;
 mod names;
 mod releases;
 mod runtime;

@@ -1,5 +1,8 @@
 //! The workloads and checkers that the test rigs share, and helpers that read the repository.
 
+#[cfg(feature = "mixed")]
+#[allow(missing_docs, reason = "only tests use it")]
+pub mod mixed;
 pub mod mutants;
 mod repository;
 #[cfg(feature = "rotation")]

@@ -4,11 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ordu_core::internal::connection::{HANDSHAKE_TIMEOUT, SESSIONS_MAX, UNAUTHENTICATED_MAX};
 use ordu_core::limits::CLUSTER_BYTES_MAX;
-use ordu_core::{Address, IdError, NodeId};
-
-use crate::credentials::{Credentials, CredentialsError};
-use crate::secret::Secret;
+use ordu_core::{Address, Credentials, CredentialsError, IdError, NodeId, Secret};
 
 /// The configuration of a TCP transport.
 #[derive(Clone, Debug)]
@@ -104,10 +102,10 @@ impl Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            handshake: Duration::from_secs(5),
+            handshake: HANDSHAKE_TIMEOUT,
             write_stall: Duration::from_secs(10),
-            unauthenticated: 64,
-            sessions: 2 * ordu_core::limits::MEMBERS_MAX,
+            unauthenticated: UNAUTHENTICATED_MAX,
+            sessions: SESSIONS_MAX,
         }
     }
 }

@@ -7,22 +7,16 @@ use std::time::Duration;
 use std::{io, mem};
 
 use ordu_core::Blob;
+use ordu_core::internal::connection::{FRAME_COST_BYTES, Handshake, Notice, Reader, Writer};
 use ordu_core::transport::{BoxFuture, Lane};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
-use crate::channel::Channel;
-use crate::handshake::Handshake;
 use crate::net::{Net, within};
-use crate::outbox::{FRAME_COST_BYTES, Outbox};
-use crate::records::{Notice, Packer, Unpacker};
+use crate::outbox::Outbox;
 use crate::session::{MessageDuty, Session};
 use crate::shared::{Delivery, Shared};
 
-/// The minimum space in the buffer for one read.
-const READ_BYTES: usize = 16 << 10;
-/// The size of each buffer of an idle session.
-const IDLE_BUFFER_BYTES: usize = 16 << 10;
 /// If the last write was this recent, other tasks run before the next one, because they probably
 /// have more frames to send. One caller that waits for each reply writes less often.
 const BUSY_PERIOD: Duration = Duration::from_micros(20);
@@ -43,21 +37,22 @@ pub(crate) fn carry<N: Net>(
     is_second: bool,
 ) -> BoxFuture<()> {
     let unsent = handshake.take_output();
-    let (channel, arrived) = handshake.into_channel();
+    let (reader, writer) = handshake.into_stream();
     let shared = Arc::clone(shared);
     let session = Arc::clone(session);
-    let connection = Arc::new(Connection { shared, session, channel, is_second });
-    let (reader, writer) = N::split(stream);
+    let connection = Arc::new(Connection { shared, session, is_second });
+    let (incoming, outgoing) = N::split(stream);
     let own = Arc::clone(&connection);
     connection.net().spawn(Box::pin(async move {
-        if let Some(Err(error)) = own.session.end.cancels(own.write(writer, unsent)).await {
+        if let Some(Err(error)) = own.session.end.cancels(own.write(outgoing, writer, unsent)).await
+        {
             tracing::debug!(peer = %own.session.peer, is_second, %error, "cannot write");
             own.session.end.raise();
         }
     }));
     Box::pin(async move {
         let Session { peer, end, .. } = &*connection.session;
-        let ended = end.cancels(connection.read(reader, arrived)).await;
+        let ended = end.cancels(connection.read(incoming, reader)).await;
         tracing::debug!(%peer, is_second, ?ended, "session ended");
         end.raise();
     })
@@ -67,7 +62,6 @@ pub(crate) fn carry<N: Net>(
 struct Connection<N: Net> {
     shared: Arc<Shared<N>>,
     session: Arc<Session>,
-    channel: Box<dyn Channel>,
     is_second: bool,
 }
 
@@ -76,14 +70,21 @@ impl<N: Net> Connection<N> {
         if self.is_second { self.shared.second_net() } else { &self.shared.net }
     }
 
+    fn outbox(&self) -> &Outbox {
+        if self.is_second { &self.session.second.outbox } else { &self.session.outbox }
+    }
+
     /// Sends `out`, and then the frames of the outbox. Sends one record at a time, so that a
     /// control frame waits for at most one record of bulk frames. Returns when the outbox is
     /// finished and empty.
-    async fn write(&self, mut stream: impl AsyncWrite + Unpin, mut out: Vec<u8>) -> io::Result<()> {
+    async fn write(
+        &self,
+        mut stream: impl AsyncWrite + Unpin,
+        mut writer: Writer,
+        mut out: Vec<u8>,
+    ) -> io::Result<()> {
         let session = &self.session;
-        let channel = &*self.channel;
-        let outbox = if self.is_second { &session.second.outbox } else { &session.outbox };
-        let mut packer = Packer::new();
+        let outbox = self.outbox();
         let mut written_at = None;
         let messages = &session.second.outbox;
         let mut turns = [outbox, messages];
@@ -92,9 +93,10 @@ impl<N: Net> Connection<N> {
             out.clear();
             // Take the notice before the frames, so that all frames that were pushed before
             // `Notice::Finished` are sent.
-            let notice = outbox.take_notice();
+            let (notice, acks) = outbox.take_notices();
+            writer.handle_acks(acks, &mut out);
             if notice == Some(Notice::NeedsSecond) {
-                packer.pack_notice(Notice::NeedsSecond, channel, &mut out);
+                writer.write_notice(Notice::NeedsSecond, &mut out);
             }
             let duty =
                 if self.is_second { MessageDuty::Leave } else { session.second.duty_of_first() };
@@ -103,20 +105,21 @@ impl<N: Net> Connection<N> {
                 MessageDuty::Switch if lane == Lane::Bulk => None,
                 MessageDuty::Switch | MessageDuty::Leave => outbox.pop(lane),
             };
-            if packer.pack(next, channel, &mut out) || !out.is_empty() {
+            if writer.write_frames(next, &mut out) || !out.is_empty() {
                 self.send(&mut stream, &out).await?;
                 written_at = Some(self.net().now());
+            } else if writer.is_blocked() {
+                outbox.wait_for_change().await;
             } else if duty == MessageDuty::Switch {
-                packer.pack_notice(Notice::Switched, channel, &mut out);
+                writer.write_notice(Notice::Switched, &mut out);
                 self.send(&mut stream, &out).await?;
                 session.second.has_switched.raise();
             } else if notice == Some(Notice::Finished) {
-                packer.pack_notice(Notice::Finished, channel, &mut out);
+                writer.write_notice(Notice::Finished, &mut out);
                 self.send(&mut stream, &out).await?;
                 return stream.shutdown().await;
             } else {
-                packer.shrink(IDLE_BUFFER_BYTES);
-                out.shrink_to(IDLE_BUFFER_BYTES);
+                writer.shrink(&mut out);
                 tokio::select! {
                     biased;
                     () = outbox.wait_for_change() => (),
@@ -145,43 +148,33 @@ impl<N: Net> Connection<N> {
         within(net, limit, stream.flush()).await.ok_or(stalled)?
     }
 
-    /// Delivers received frames until the session ends. `input` has arrived with the handshake.
-    /// Fails if the connection breaks, or if the peer sends an invalid record.
-    async fn read(&self, mut stream: impl AsyncRead + Unpin, mut input: Vec<u8>) -> io::Result<()> {
-        let mut unpacker = Unpacker::new();
+    /// Delivers received frames until the session ends. Fails if the connection breaks, or if the
+    /// peer sends an invalid record.
+    async fn read(&self, mut stream: impl AsyncRead + Unpin, mut reader: Reader) -> io::Result<()> {
         let budget = Arc::new(Semaphore::new(INBOUND_BYTES_MAX));
+        let mut is_confirmed = self.is_second;
         loop {
-            let mut used = 0;
-            let missing = loop {
-                let rest = &input[used..];
-                let record = match Unpacker::record_bytes(rest) {
-                    Ok(bytes) => &rest[..bytes],
-                    Err(bytes) => break bytes - rest.len(),
-                };
-                let unpacked = unpacker.unpack(record, &*self.channel).map_err(io::Error::other)?;
-                used += record.len();
-                for frame in unpacked.frames {
+            while let Some(record) = reader.next_record().map_err(io::Error::other)? {
+                if !mem::replace(&mut is_confirmed, true) {
+                    self.shared.state().endpoint.confirm(&self.session.identity_of_peer());
+                }
+                for frame in record.frames {
                     if !self.deliver(&budget, frame).await {
                         return Ok(());
                     }
                 }
-                match unpacked.notice {
+                if !record.acks.is_empty() {
+                    self.outbox().post_acks(record.acks);
+                }
+                match record.notice {
                     Some(Notice::Finished) => return Ok(()),
                     Some(Notice::NeedsSecond) => self.session.second.request(),
                     Some(Notice::Switched) => self.handle_switch().await?,
-                    None => (),
+                    Some(Notice::Ack) | None => (),
                 }
-            };
-            input.drain(..used);
-            input.reserve(missing.max(READ_BYTES));
-            let start = input.len();
-            if stream.read_buf(&mut input).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            self.channel.decrypt_stream(&mut input, start).map_err(io::Error::other)?;
-            if missing < READ_BYTES && input.len() < READ_BYTES {
-                input.shrink_to(2 * IDLE_BUFFER_BYTES);
-                unpacker.shrink(IDLE_BUFFER_BYTES);
+            if stream.read_buf(reader.buffer()).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
     }

@@ -4,17 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use ordu_core::Address;
-use ordu_core::transport::TransportEvent;
+use ordu_core::internal::connection::{Admission, ConnectError, Handshake, Peer, Redial};
 
 use crate::first;
-use crate::greet::{self, GreetError};
-use crate::handshake::{Handshake, HandshakeError, Peer};
+use crate::greet;
 use crate::net::{Net, within};
-use crate::redial::Redial;
 use crate::session::Session;
 use crate::shared::{Delivery, Shared};
 use crate::signal::Signal;
-use crate::table::Outcome;
 
 /// The repeated attempts to dial one address, until `stop` is raised or a session starts.
 pub(crate) struct Dial<N: Net> {
@@ -37,71 +34,49 @@ impl<N: Net> Dial<N> {
         let mut redial = Redial::new(shared.random());
         loop {
             let Err(error) = self.attempt().await else { return };
-            let address = address.clone();
-            let event = match &error {
-                GreetError::Handshake(HandshakeError::OwnAddress) => {
-                    self.remove_dial();
-                    let event = TransportEvent::OwnAddress { address };
-                    shared.report(Delivery::Other(event)).await;
-                    return;
-                }
-                GreetError::Handshake(_) | GreetError::TimedOut => {
-                    let address = Some(address);
-                    let reason = error.to_string();
-                    let kind = error.kind();
-                    Some(TransportEvent::Rejected { address, from: None, kind, reason })
-                }
-                GreetError::Io(source) if source.kind() == io::ErrorKind::ConnectionRefused => {
-                    Some(TransportEvent::Refused { address })
-                }
-                GreetError::Io(_)
-                | GreetError::Superseded { .. }
-                | GreetError::TooManySessions { .. }
-                | GreetError::NoSession
-                | GreetError::Crowded
-                | GreetError::Closing => {
-                    tracing::debug!(%address, %error, "cannot connect");
-                    None
-                }
-            };
-            if let Some(event) = event
+            tracing::debug!(%address, %error, "cannot connect");
+            if error.ends_dial() {
+                self.remove_dial();
+            }
+            if let Some(event) = error.dial_event(address.clone())
                 && !shared.report(Delivery::Other(event)).await
             {
                 return;
             }
-            redial.wait(&*shared.net).await;
+            if error.ends_dial() {
+                return;
+            }
+            shared.net.sleep_until(redial.retry_at(shared.net.now())).await;
         }
     }
 
     /// Tries once to connect. Succeeds if a session with the node exists, even if the session uses
     /// another connection.
-    async fn attempt(&self) -> Result<(), GreetError> {
+    async fn attempt(&self) -> Result<(), ConnectError> {
         let Self { shared, address, .. } = self;
         let net = &*shared.net;
         let limit = shared.limits.handshake;
         let stream = within(net, limit, net.connect(address.as_str())).await;
         let stream = stream.unwrap_or(Err(io::ErrorKind::TimedOut.into()))?;
-        within(net, limit, self.greet(stream)).await.unwrap_or(Err(GreetError::TimedOut))
+        within(net, limit, self.greet(stream)).await.unwrap_or(Err(ConnectError::TimedOut))
     }
 
     /// Performs the handshake on `stream`, and starts a session if the peer admits the connection.
-    async fn greet(&self, mut stream: N::Stream) -> Result<(), GreetError> {
+    async fn greet(&self, mut stream: N::Stream) -> Result<(), ConnectError> {
         let Self { shared, address, .. } = self;
-        let mut handshake = Handshake::dialer(Arc::clone(&shared.identity), shared.entropy());
+        let mut handshake = Handshake::dialer(shared.identity(), shared.entropy());
         let peer = greet::introduce(&mut stream, &mut handshake).await?;
-        let statement = shared.state().table.state(&peer);
+        let statement = shared.state().endpoint.state(&peer);
         let _pending = PendingHandshake { shared, peer: &peer };
         let verdict = greet::state(&mut stream, &mut handshake, &statement).await?;
 
-        let session = Session::new(&peer, handshake.channel().proof());
-        let mut state = shared.lock_for(&handshake)?;
+        let session = Session::new(&peer, &handshake);
+        let mut state = shared.open_state()?;
         let running = shared.run();
-        let outcome = state.table.apply_verdict(&peer, &verdict, Arc::clone(&session));
-        if state.table.held(&peer.node).is_none() {
-            return Err(GreetError::Superseded { peer: peer.node.clone() });
-        }
+        let admission =
+            state.endpoint.apply_verdict(&handshake, &peer, &verdict, Arc::clone(&session))?;
         state.dials.remove(address);
-        if let Outcome::Admitted { replaced } = outcome {
+        if let Admission::New { replaced } = admission {
             replaced.inspect(|replaced| replaced.end.raise());
             drop(state);
             let advertised = verdict.address.filter(|advertised| advertised != address);
@@ -129,6 +104,6 @@ struct PendingHandshake<'a, N: Net> {
 
 impl<N: Net> Drop for PendingHandshake<'_, N> {
     fn drop(&mut self) {
-        self.shared.state().table.abandon(self.peer);
+        self.shared.state().endpoint.abandon(self.peer);
     }
 }

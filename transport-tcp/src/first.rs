@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use ordu_core::Address;
+use ordu_core::internal::connection::Handshake;
 use ordu_core::transport::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::handshake::Handshake;
 use crate::net::Net;
 use crate::session::Session;
 use crate::shared::{Delivery, Shared};

@@ -2,58 +2,16 @@
 
 use std::io;
 
-use ordu_core::NodeId;
-use ordu_core::transport::RejectionKind;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-use crate::handshake::{
-    Handshake, HandshakeError, MESSAGE_BYTES_MAX, Peer, Statement, Step, Verdict,
+use ordu_core::internal::connection::{
+    ConnectError, Handshake, MESSAGE_BYTES_MAX, Peer, Statement, Step, Verdict,
 };
-
-/// The reason why a connection did not become a session.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum GreetError {
-    #[error(transparent)]
-    Handshake(#[from] HandshakeError),
-    #[error("the handshake did not finish in time; check that the peer is a node of the cluster")]
-    TimedOut,
-    #[error("node {peer} exceeds the limit of {max} sessions; check for ids that are not nodes")]
-    TooManySessions { peer: NodeId, max: usize },
-    #[error("the connection failed: {0}")]
-    Io(#[from] io::Error),
-    /// Another connection is or will become the session with `peer`.
-    #[error("another connection became the session with node {peer}")]
-    Superseded { peer: NodeId },
-    #[error("the second connection belongs to no session between these nodes")]
-    NoSession,
-    #[error("too many other connections are in their handshake")]
-    Crowded,
-    #[error(
-        "the transport is closing, is too busy for a new session, or has other credentials now"
-    )]
-    Closing,
-}
-
-impl GreetError {
-    pub(crate) fn kind(&self) -> RejectionKind {
-        match self {
-            Self::Handshake(error) => error.kind(),
-            Self::TimedOut => RejectionKind::TimedOut,
-            Self::TooManySessions { .. }
-            | Self::Io(_)
-            | Self::Superseded { .. }
-            | Self::NoSession
-            | Self::Crowded
-            | Self::Closing => RejectionKind::Other,
-        }
-    }
-}
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Runs the dialer's side of a handshake until it knows the peer.
 pub(crate) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     handshake: &mut Handshake,
-) -> Result<Peer, GreetError> {
+) -> Result<Peer, ConnectError> {
     let Step::State(peer) = advance(stream, handshake, |_| Ok(())).await? else {
         unreachable!("a dialer's first step is to state its sessions");
     };
@@ -65,7 +23,7 @@ pub(crate) async fn state<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     handshake: &mut Handshake,
     statement: &Statement,
-) -> Result<Verdict, GreetError> {
+) -> Result<Verdict, ConnectError> {
     handshake.state(statement);
     let Step::Answered(verdict) = advance(stream, handshake, |_| Ok(())).await? else {
         unreachable!("a dialer's second step is the answer");
@@ -81,8 +39,8 @@ pub(crate) async fn state<S: AsyncRead + AsyncWrite + Unpin>(
 pub(crate) async fn advance<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     handshake: &mut Handshake,
-    mut check: impl FnMut(&Handshake) -> Result<(), GreetError>,
-) -> Result<Step, GreetError> {
+    mut check: impl FnMut(&Handshake) -> Result<(), ConnectError>,
+) -> Result<Step, ConnectError> {
     let mut bytes = [0; MESSAGE_BYTES_MAX];
     let mut read = 0;
     loop {
@@ -103,7 +61,7 @@ pub(crate) async fn advance<S: AsyncRead + AsyncWrite + Unpin>(
         }
         read = stream.read(&mut bytes).await?;
         if read == 0 {
-            return Err(GreetError::Io(io::ErrorKind::UnexpectedEof.into()));
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
     }
 }

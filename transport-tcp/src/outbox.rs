@@ -1,25 +1,14 @@
 //! The frames that wait to be sent to one peer.
 
-use std::collections::VecDeque;
+use std::mem;
 use std::sync::{Mutex, MutexGuard};
 
 use ordu_core::Blob;
-use ordu_core::limits::FRAME_BYTES_MAX;
+use ordu_core::internal::connection::{Acks, Notice, SendQueue};
 use ordu_core::transport::Lane;
 use tokio::sync::Notify;
 
-use crate::records::Notice;
-
-/// Maximum size of the queued control frames for each peer, in bytes.
-const CONTROL_BYTES_MAX: usize = FRAME_BYTES_MAX;
-/// Maximum size of the queued bulk frames for each connection, in bytes.
-const BULK_BYTES_MAX: usize = 8 << 20;
-
-/// The cost of a queued frame in addition to its length. Even an empty frame has this cost, so the
-/// number of queued frames is limited.
-pub(crate) const FRAME_COST_BYTES: usize = 64;
-
-/// The two bounded queues of a connection: one for control frames, and one for bulk frames.
+/// What other tasks have for the writer of a connection.
 #[derive(Default)]
 pub(crate) struct Outbox {
     lanes: Mutex<Lanes>,
@@ -28,18 +17,10 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Lanes {
-    control: Queue,
-    bulk: Queue,
+    queue: SendQueue,
+    acks: Acks,
     /// After [`Notice::Finished`], new frames are rejected. Queued frames are still sent.
     notice: Option<Notice>,
-}
-
-/// Invariant: `bytes` is the total cost of the frames. It exceeds the limit only if there is a
-/// single frame.
-#[derive(Default)]
-struct Queue {
-    frames: VecDeque<Blob>,
-    bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -55,14 +36,10 @@ impl Outbox {
         if lanes.notice == Some(Notice::Finished) {
             return Err(PushError::Closed);
         }
-        let (queue, bytes_max) = lanes.queue(lane);
-        let was_empty = queue.bytes == 0;
-        let bytes = queue.bytes + frame.len() + FRAME_COST_BYTES;
-        if bytes_max < bytes && !was_empty {
+        let was_empty = lanes.queue.peek(lane).is_none();
+        if !lanes.queue.push(lane, frame) {
             return Err(PushError::Full);
         }
-        queue.bytes = bytes;
-        queue.frames.push_back(frame);
         drop(lanes);
         if was_empty {
             self.wake.notify_one();
@@ -71,15 +48,12 @@ impl Outbox {
     }
 
     pub(crate) fn pop(&self, lane: Lane) -> Option<Blob> {
-        let mut lanes = self.lock();
-        let (queue, _) = lanes.queue(lane);
-        let frame = queue.frames.pop_front()?;
-        queue.bytes -= frame.len() + FRAME_COST_BYTES;
-        if queue.frames.is_empty() {
-            assert!(queue.bytes == 0, "an empty queue has no cost");
-            queue.frames.shrink_to(64);
-        }
-        Some(frame)
+        self.lock().queue.pop(lane)
+    }
+
+    pub(crate) fn post_acks(&self, acks: Acks) {
+        self.lock().acks.append(acks);
+        self.wake.notify_one();
     }
 
     /// Queues `notice`, unless the outbox is finished.
@@ -89,10 +63,11 @@ impl Outbox {
         self.wake.notify_one();
     }
 
-    /// Takes the queued notice. [`Notice::Finished`] stays.
-    pub(crate) fn take_notice(&self) -> Option<Notice> {
+    /// Takes the queued notice and the acknowledgements. [`Notice::Finished`] stays.
+    pub(crate) fn take_notices(&self) -> (Option<Notice>, Acks) {
         let mut lanes = self.lock();
-        lanes.notice.take_if(|notice| *notice != Notice::Finished).or(lanes.notice)
+        let notice = lanes.notice.take_if(|notice| *notice != Notice::Finished).or(lanes.notice);
+        (notice, mem::take(&mut lanes.acks))
     }
 
     /// Rejects new frames and drops queued frames.
@@ -116,25 +91,18 @@ impl Outbox {
     }
 }
 
-impl Lanes {
-    /// Returns the queue of `lane`, and its limit.
-    fn queue(&mut self, lane: Lane) -> (&mut Queue, usize) {
-        match lane {
-            Lane::Control => (&mut self.control, CONTROL_BYTES_MAX),
-            Lane::Bulk => (&mut self.bulk, BULK_BYTES_MAX),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use ordu_core::internal::connection::FRAME_COST_BYTES;
+    use ordu_core::limits::FRAME_BYTES_MAX;
+
     use super::*;
 
     #[test]
     fn full_lane_does_not_block_the_other() {
         let outbox = Outbox::default();
         let frame = Blob::from(vec![0; FRAME_BYTES_MAX]);
-        let fit = BULK_BYTES_MAX / (FRAME_BYTES_MAX + FRAME_COST_BYTES);
+        let fit = SendQueue::BULK_BYTES / (FRAME_BYTES_MAX + FRAME_COST_BYTES);
         for _ in 0..fit {
             assert_eq!(outbox.push(Lane::Bulk, frame.clone()), Ok(()));
         }
@@ -164,6 +132,6 @@ mod tests {
         assert_eq!(outbox.pop(Lane::Control), Some(Blob::from("a")));
         outbox.close();
         assert_eq!(outbox.pop(Lane::Control), None);
-        assert_eq!(outbox.take_notice(), Some(Notice::Finished));
+        assert_eq!(outbox.take_notices().0, Some(Notice::Finished));
     }
 }

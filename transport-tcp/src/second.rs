@@ -14,13 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::Address;
+use ordu_core::internal::connection::{ConnectError, Handshake, Notice, Redial, Statement};
 
 use crate::connection;
-use crate::greet::{self, GreetError};
-use crate::handshake::{Handshake, Statement};
+use crate::greet;
 use crate::net::{Net, within};
-use crate::records::Notice;
-use crate::redial::Redial;
 use crate::session::Session;
 use crate::shared::Shared;
 
@@ -64,11 +62,11 @@ async fn dial<N: Net>(shared: &Arc<Shared<N>>, session: &Arc<Session>, addresses
         for address in addresses {
             let attempt = attempt(shared, session, address);
             let attempt = within(&*shared.net, shared.limits.handshake, attempt).await;
-            let Err(error) = attempt.unwrap_or(Err(GreetError::TimedOut)) else { return };
+            let Err(error) = attempt.unwrap_or(Err(ConnectError::TimedOut)) else { return };
             tracing::debug!(%address, %error, "cannot open a second connection");
             session.second.set_failure(format!("{address}: {error}"));
         }
-        redial.wait(&*shared.net).await;
+        shared.net.sleep_until(redial.retry_at(shared.net.now())).await;
     }
 }
 
@@ -76,12 +74,12 @@ async fn attempt<N: Net>(
     shared: &Arc<Shared<N>>,
     session: &Arc<Session>,
     address: &Address,
-) -> Result<(), GreetError> {
+) -> Result<(), ConnectError> {
     let mut stream = shared.net.connect(address.as_str()).await?;
-    let mut handshake = Handshake::dialer(Arc::clone(&shared.identity), shared.entropy());
+    let mut handshake = Handshake::dialer(shared.identity(), shared.entropy());
     // The address can belong to a load balancer.
     if greet::introduce(&mut stream, &mut handshake).await?.node != session.peer {
-        return Err(GreetError::NoSession);
+        return Err(ConnectError::NoSession);
     }
     let statement = Statement { second_of: Some(session.id), ..Statement::default() };
     greet::state(&mut stream, &mut handshake, &statement).await?;
@@ -94,15 +92,16 @@ pub(crate) fn start<N: Net>(
     session: Arc<Session>,
     mut stream: N::Stream,
     mut handshake: Handshake,
-) -> Result<(), GreetError> {
-    let state = shared.lock_for(&handshake)?;
+) -> Result<(), ConnectError> {
+    let state = shared.open_state()?;
+    state.endpoint.check_credentials(&handshake)?;
     // The dialer has given up a connection that this side has admitted.
     if session.second.proof.initialized() && !session.second.is_open.is_raised() {
         session.end.raise();
     }
     if shared.has_backlog(&state) || session.second.proof.set(handshake.channel().proof()).is_err()
     {
-        return Err(GreetError::Closing);
+        return Err(ConnectError::Closing);
     }
     let net = &shared.net;
     let running = shared.run();

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use ordu_core::NodeId;
+use ordu_core::internal::connection::{Handshake, Peer, Proof, SessionId};
 use tokio::sync::{Mutex, MutexGuard, SetOnce, watch};
 
-use crate::channel::Proof;
-use crate::handshake::{Peer, SessionId};
 use crate::outbox::Outbox;
 use crate::signal::Signal;
 
@@ -14,7 +13,10 @@ use crate::signal::Signal;
 pub(crate) struct Session {
     pub(crate) peer: NodeId,
     pub(crate) id: SessionId,
+    incarnation: u64,
     proof: Proof,
+    /// An embedded peer has only one connection.
+    pub(crate) allows_second: bool,
     pub(crate) outbox: Outbox,
     pub(crate) second: Second,
     /// Raising this signal ends the session.
@@ -22,15 +24,21 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(peer: &Peer, proof: Proof) -> Arc<Self> {
+    pub(crate) fn new(peer: &Peer, handshake: &Handshake) -> Arc<Self> {
         Arc::new(Self {
             peer: peer.node.clone(),
             id: peer.session,
-            proof,
+            incarnation: peer.incarnation,
+            proof: handshake.channel().proof(),
+            allows_second: handshake.terms().allows_second,
             outbox: Outbox::default(),
             second: Second::default(),
             end: Signal::default(),
         })
+    }
+
+    pub(crate) fn identity_of_peer(&self) -> Peer {
+        Peer { node: self.peer.clone(), incarnation: self.incarnation, session: self.id }
     }
 
     /// Returns what has authenticated the peer, for each connection.

@@ -2,20 +2,17 @@
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::time::Duration;
 
 use ordu_core::internal::Map;
+use ordu_core::internal::connection::{ConnectError, Endpoint, Entropy, Identity};
 use ordu_core::transport::TransportEvent;
-use ordu_core::{Address, Blob, NodeId, Time};
+use ordu_core::{Address, Blob, NodeId};
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::config::Limits;
-use crate::greet::GreetError;
-use crate::handshake::{Entropy, Handshake, Identity};
 use crate::net::Net;
 use crate::session::Session;
 use crate::signal::Signal;
-use crate::table::Table;
 
 /// The capacity of the event queue. Tasks wait while the queue is full.
 pub(crate) const EVENTS_MAX: usize = 1_024;
@@ -28,7 +25,6 @@ const ENDED_MAX: usize = 64;
 
 pub(crate) struct Shared<N: Net> {
     pub(crate) net: Arc<N>,
-    pub(crate) identity: Arc<Identity>,
     pub(crate) limits: Limits,
     events: mpsc::Sender<Delivery>,
     pub(crate) messages: OnceLock<Messages<N>>,
@@ -41,14 +37,13 @@ pub(crate) struct Shared<N: Net> {
     state: Mutex<TransportState>,
     /// The sessions that were reported to the caller.
     routes: Mutex<Map<NodeId, Arc<Session>>>,
-    rejection_limiter: Mutex<RejectionLimiter>,
 }
 
 pub(crate) struct TransportState {
     pub(crate) address: Address,
     /// The error of the listener, if its last attempt to accept a connection has failed.
     pub(crate) accept_error: Option<String>,
-    pub(crate) table: Table<Arc<Session>>,
+    pub(crate) endpoint: Endpoint<Arc<Session>>,
     pub(crate) dials: Map<Address, Arc<Signal>>,
     /// A session holds the lock of its peer from its `Connected` event to its `Disconnected` event.
     report_locks: Map<NodeId, Arc<AsyncMutex<()>>>,
@@ -86,12 +81,11 @@ impl<N: Net> Shared<N> {
         limits: Limits,
         events: mpsc::Sender<Delivery>,
     ) -> Self {
-        let table = Table::new(identity.greeting.node.clone());
+        let endpoint = Endpoint::new(identity, limits.sessions);
         let dials = Map::new();
         let report_locks = Map::new();
         Self {
             net,
-            identity: Arc::new(identity),
             limits,
             events,
             messages: OnceLock::new(),
@@ -101,12 +95,11 @@ impl<N: Net> Shared<N> {
             state: Mutex::new(TransportState {
                 address,
                 accept_error: None,
-                table,
+                endpoint,
                 dials,
                 report_locks,
             }),
             routes: Mutex::default(),
-            rejection_limiter: Mutex::default(),
         }
     }
 
@@ -114,15 +107,15 @@ impl<N: Net> Shared<N> {
         self.messages.get().map_or(&self.net, |messages| &messages.net)
     }
 
-    /// Locks the state to admit the connection of `handshake`. Fails if the transport is closing,
-    /// or no longer accepts the credentials of the peer.
-    pub(crate) fn lock_for(
-        &self,
-        handshake: &Handshake,
-    ) -> Result<MutexGuard<'_, TransportState>, GreetError> {
+    /// Returns the identity with the current credentials.
+    pub(crate) fn identity(&self) -> Arc<Identity> {
+        self.state().endpoint.identity()
+    }
+
+    /// Locks the state to admit a connection. Fails if the transport is closing.
+    pub(crate) fn open_state(&self) -> Result<MutexGuard<'_, TransportState>, ConnectError> {
         let state = self.state();
-        let is_refused = self.closing.is_raised() || handshake.is_outdated();
-        if is_refused { Err(GreetError::Closing) } else { Ok(state) }
+        if self.closing.is_raised() { Err(ConnectError::Closing) } else { Ok(state) }
     }
 
     /// Locks the state. The lock must not be held across an `await`.
@@ -198,7 +191,7 @@ impl<N: Net> Shared<N> {
     /// runtime on which they run.
     pub(crate) fn has_backlog(&self, state: &TransportState) -> bool {
         let running = RUNNING_MAX as usize - self.running.available_permits();
-        state.table.sessions().flat_map(|session| session.proofs()).count() + ENDED_MAX < running
+        state.endpoint.sessions().flat_map(|session| session.proofs()).count() + ENDED_MAX < running
     }
 
     /// Waits until all tasks have ended. No new task may start during the wait.
@@ -217,60 +210,17 @@ impl<N: Net> Shared<N> {
 
     /// Removes `session` from the table and ends it.
     pub(crate) fn end(&self, session: &Session) {
-        self.state().table.end(&session.peer, session.id);
+        self.state().endpoint.end(&session.peer, session.id);
         session.end.raise();
     }
 
-    /// Reports that an incoming connection was rejected. The rate of these reports is limited.
-    pub(crate) fn report_rejection(&self, from: IpAddr, error: &GreetError) {
-        let node = &self.identity.greeting.node;
-        tracing::debug!(%node, %from, %error, "rejected a connection");
-        let mut rejection_limiter =
-            self.rejection_limiter.lock().expect("the lock is not poisoned");
-        if rejection_limiter.take(self.net.now()) {
-            let kind = error.kind();
-            let reason = error.to_string();
-            let event = TransportEvent::Rejected { address: None, from: Some(from), kind, reason };
+    /// Reports an incoming connection that has failed, if the endpoint finds it worth an event.
+    pub(crate) fn report_rejection(&self, from: IpAddr, error: &ConnectError) {
+        tracing::debug!(%from, %error, "an incoming connection failed");
+        let event = self.state().endpoint.accept_event(self.net.now(), Some(from), error);
+        if let Some(event) = event {
             // Drop the report if the queue is full, because the queued events are more important.
             let _ = self.events.try_send(Delivery::Other(event));
         }
-    }
-}
-
-/// Limits the reports of rejections to one per second, after an initial burst.
-#[derive(Debug, Default)]
-struct RejectionLimiter {
-    /// Each report adds one second to `used_until`. A report is refused if `used_until` would be
-    /// more than `BURST` seconds in the future.
-    used_until: Time,
-}
-
-impl RejectionLimiter {
-    const BURST: u32 = 8;
-    const INTERVAL: Duration = Duration::from_secs(1);
-
-    /// Returns whether a report is allowed at `now`.
-    fn take(&mut self, now: Time) -> bool {
-        let used_until = self.used_until.max(now) + Self::INTERVAL;
-        let is_allowed = used_until.since(now) <= Self::INTERVAL * Self::BURST;
-        if is_allowed {
-            self.used_until = used_until;
-        }
-        is_allowed
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rejection_reports_are_limited_to_one_per_second() {
-        let mut limiter = RejectionLimiter::default();
-        let mut reports =
-            |from, to| (from..to).filter(|&ms| limiter.take(Time::from_millis(ms))).count();
-        assert_eq!(reports(0, 1_000), 8, "the burst");
-        assert_eq!(reports(1_000, 11_000), 10, "one per second");
-        assert_eq!(reports(100_000, 100_500), 8, "after a pause, a full burst is allowed");
     }
 }

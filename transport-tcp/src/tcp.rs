@@ -6,20 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ordu_core::internal::connection::{Identity, Keyring, Notice};
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::{Lane, SendError, Transport, TransportEvent};
 use ordu_core::wire::{Greeting, Plane, plane_of};
-use ordu_core::{Address, Blob, NodeId};
+use ordu_core::{Address, Blob, Credentials, CredentialsError, NodeId};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
 use crate::accept;
 use crate::config::{BindError, Config};
-use crate::credentials::{Credentials, CredentialsError, Keyring};
 use crate::dial::Dial;
-use crate::handshake::Identity;
 use crate::net::{Net, within};
 use crate::outbox::PushError;
-use crate::records::Notice;
 use crate::session::Session;
 use crate::shared::{Delivery, EVENTS_MAX, Messages, Shared};
 use crate::signal::Signal;
@@ -89,10 +87,7 @@ impl<N: Net> Tcp<N> {
     ///
     /// Fails if a certificate does not contain the name of the node. The old credentials then stay.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), CredentialsError> {
-        let identity = &self.shared.identity;
-        let keyring = Keyring::new(credentials, &identity.greeting)?;
-        *identity.keyring() = Arc::new(keyring);
-        Ok(())
+        self.shared.state().endpoint.set_credentials(credentials)
     }
 
     /// Ends each session that the current credentials would not admit, and returns their peers.
@@ -102,9 +97,9 @@ impl<N: Net> Tcp<N> {
     /// session. With certificates, the call verifies the chain of each session.
     pub fn end_outdated_sessions(&self) -> BTreeSet<NodeId> {
         // A handshake checks its credentials under the lock of the state, so none starts later.
-        let keyring = Arc::clone(&self.shared.identity.keyring());
-        let mut sessions: Vec<_> = self.shared.state().table.sessions().cloned().collect();
-        sessions.retain(|session| !session.proofs().all(|proof| keyring.accepts(proof)));
+        let identity = self.shared.identity();
+        let mut sessions: Vec<_> = self.shared.state().endpoint.sessions().cloned().collect();
+        sessions.retain(|session| !session.proofs().all(|proof| identity.keyring.accepts(proof)));
         sessions.iter().for_each(|session| self.shared.end(session));
         sessions.iter().map(|session| session.peer.clone()).collect()
     }
@@ -116,6 +111,7 @@ impl<N: Net> Tcp<N> {
     /// The connection opens when either side sends its first such frame. If that takes more than
     /// 250 ms, the first connection carries the frames meanwhile, and `next` returns them. The
     /// session ends if either connection breaks. [`Transport::close`] does not wait for the second.
+    /// A session with an embedded node has no second connection.
     ///
     /// The task that reads the second connection passes each frame to `receive`, so a frame waits
     /// for no other task. That begins with a call of `next` after all earlier such frames, so the
@@ -147,7 +143,7 @@ impl<N: Net> Tcp<N> {
             }
             Some((session.peer.clone(), reason))
         };
-        state.table.sessions().filter_map(failure).collect()
+        state.endpoint.sessions().filter_map(failure).collect()
     }
 
     /// Prevents new dials and sessions. Returns the current sessions.
@@ -155,7 +151,7 @@ impl<N: Net> Tcp<N> {
         let mut state = self.shared.state();
         state.dials.clear();
         self.shared.closing.raise();
-        state.table.sessions().cloned().collect()
+        state.endpoint.sessions().cloned().collect()
     }
 }
 
@@ -197,7 +193,10 @@ impl<N: Net> Transport for Tcp<N> {
         let no_session = || SendError::NoSession { peer: peer.clone() };
         let session = self.shared.route(peer).ok_or_else(no_session)?;
         let mut outbox = &session.outbox;
-        if self.shared.messages.get().is_some() && plane_of(&frame) == Plane::Data {
+        if session.allows_second
+            && self.shared.messages.get().is_some()
+            && plane_of(&frame) == Plane::Data
+        {
             session.second.request();
             outbox = &session.second.outbox;
         }

@@ -4,23 +4,26 @@
 //! `r` for resources. A row lists the channels that it applies to, and the expected [`Outcome`]. In
 //! each row, the session with an honest peer must continue, and a new peer must be able to connect.
 //!
-//! There are no rows for credits or windows (`w9`, `w10`), because records have none. The core
+//! Each row runs against this transport, and against the connections of an embedded node. The core
 //! decodes the content of frames, and has its own tests.
 
-mod mutations;
 mod scene;
 mod second;
 mod strangers;
+mod targets;
 
 use std::sync::Arc;
 
+use ordu_core::internal::connection::{
+    Certificates, Entropy, Handshake, Identity, Keyring, SERVER_NAME, SessionId, Statement, Verdict,
+};
 use ordu_core::limits::FRAME_BYTES_MAX;
 use ordu_core::transport::RejectionKind::{
     DuplicateName, Incompatible, Other, OtherCluster, TimedOut, WrongCertificate, WrongSecret,
 };
-use ordu_core::transport::{Lane, SendError, Transport};
+use ordu_core::transport::{Lane, SendError};
 use ordu_core::wire::{Greeting, PROTOCOL_MAX, PROTOCOL_MIN};
-use ordu_core::{Address, Blob};
+use ordu_core::{Address, Blob, Credentials, CredentialsError};
 use ordu_fixtures::authority::Authority;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, date_time_ymd};
 use rustls::client::{
@@ -33,9 +36,6 @@ use self::scene::Mode::{Noise, Tls};
 use self::scene::Outcome::{self, Delivered, Ended, NoEvent, Rejected};
 use self::scene::{ATTACKER, FIRST, HOST, Scene, TARGET, node, write};
 use crate::config::{BindError, Config};
-use crate::credentials::certificates::{Certificates, SERVER_NAME};
-use crate::credentials::{Credentials, CredentialsError, Keyring};
-use crate::handshake::{Entropy, Handshake, Identity, SessionId, Statement, Verdict};
 use crate::net::Net;
 use crate::tcp::Tcp;
 use crate::testing::{pass, soon};
@@ -348,6 +348,9 @@ table! {
         s.send_records(&[b"\x00\x00\x00"]).await;
         s.send_records(&[b"\x00\x00\x01a", b"\x02\x00\x00"]).await;
     };
+    w9_acknowledgements_of_nothing, [Noise, Tls], Delivered(1), |s| {
+        s.send_records(&[b"\x20\x00\x00", b"\x20\x00\x00", FRAME]).await
+    };
     w11_switch_without_a_second_connection, [Noise, Tls], Ended(0), |s| {
         s.send_records(&[b"\x10\x00\x00", FRAME]).await
     };
@@ -394,6 +397,10 @@ table! {
         let frame = Blob::from(vec![7; FRAME_BYTES_MAX]);
         let send = |_| s.target.send(&node(ATTACKER), Lane::Bulk, frame.clone()).err();
         assert!(matches!((0..16).find_map(send), Some(SendError::QueueFull { .. })));
+        // A driver does not see a stalled write, and ends the session on this error instead.
+        if s.is_embedded {
+            s.target.disconnect(&node(ATTACKER));
+        }
         pass(5_000).await;
     };
     r10_sessions_replace_each_other, [Noise, Tls], Ended(0), |s| {
@@ -536,7 +543,7 @@ async fn answer_after(
         let mut handshake = Handshake::acceptor(identity, Entropy { key: [1; 32], nonce: 1 });
         if crate::greet::advance(&mut stream, &mut handshake, |_| Ok(())).await.is_ok() {
             before_verdict(scene);
-            handshake.decide(&Verdict { admitted: true, sequence: 1, address: None });
+            handshake.decide(&Verdict { admitted: true, sequence: 1, ..Verdict::default() });
             write(&mut stream, &handshake.take_output()).await;
         }
     } else {
@@ -546,6 +553,7 @@ async fn answer_after(
     }
     pass(1).await;
     scene.target.hang_up(&address);
+    scene.wait_for_linger().await;
     scene.kept.push(stream);
 }
 
@@ -596,6 +604,7 @@ async fn flood(scene: &mut Scene, count: usize, hosts: u8, bytes: &[u8]) -> usiz
         scene.kept.push(stream);
     }
     pass(200).await;
+    scene.wait_for_linger().await;
     scene.open_connections().await
 }
 

@@ -3,13 +3,17 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use ordu_core::driver::{Request, Response};
+use ordu_core::internal::services::CREDITS;
 use ordu_core::placement::Cordon;
-use ordu_core::{Command, Duty, Event, Reply, StartChildError, VoterChange};
+use ordu_core::{CallError, Command, Duty, Event, Reply, StartChildError, VoterChange};
 
 use crate::app::BROKEN;
-use crate::cluster::{Checked, Cluster, FAILURE_TIMEOUT, LEASE, MissedDuty, STEP_TIMEOUT, id};
+use crate::cluster::{
+    Checked, Cluster, FAILURE_TIMEOUT, LEASE, MissedDuty, REQUEST_TIMEOUT, STEP_TIMEOUT, id,
+};
 use crate::harness::Harness;
-use crate::history::{Fact, History, Message, State, key};
+use crate::history::{Fact, History, Message, State, key, target};
 
 const CART: &str = "cart";
 const IDLE: &str = "exclusive/idle";
@@ -24,6 +28,7 @@ pub async fn check(harness: &mut impl Harness) -> Result<(), MissedDuty> {
     processes_start_fail_and_stop(Cluster::new(harness)).await?;
     wall_time_advances(Cluster::new(harness)).await?;
     messages_arrive_and_a_child_fails_over(Cluster::new(harness)).await?;
+    end_of_a_stream_is_reported(Cluster::new(harness)).await?;
     dials_repeat(Cluster::new(harness)).await?;
     state_moves(Cluster::new(harness)).await?;
     duplicates_merge(Cluster::new(harness)).await?;
@@ -114,9 +119,37 @@ async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Ha
     let otherwise = format!("the messages 0 to 99 reached their process as {added:?}");
     ensure(added.into_iter().eq(0..100), Duty::Deliver, otherwise)?;
 
+    (0..CREDITS).for_each(|_| cluster.send("b", CART, &Message::Add(0)));
+    let gets_one_more = |cluster: &mut Cluster<'_, _>| {
+        cluster.send("b", CART, &Message::Add(100));
+        history.has(|fact| matches!(fact, Fact::Handled(_, Message::Add(100), _)))
+    };
+    let otherwise = "a sender still waits for room, although the process has handled its messages";
+    cluster.until(Duty::Deliver, otherwise, gets_one_more).await?;
+
     cluster.kill("a");
     let otherwise = "a child did not fail over: the killed node still runs, or its peer hangs";
     cluster.until(Duty::Disconnect, otherwise, |_| runs_on(&history, CART, "b")).await
+}
+
+/// A driver also closes a silent connection by itself, so this check must end before that.
+async fn end_of_a_stream_is_reported(mut cluster: Cluster<'_, impl Harness>) -> Checked {
+    let message = Message::Echo("anyone?".into());
+    cluster.extend_failure_timeout();
+    cluster.join("a").await?;
+    cluster.start("a", CART).await?;
+    cluster.join("b").await?;
+    cluster.call("b", CART, &message).await?;
+
+    cluster.kill("a");
+    cluster.sleep(FAILURE_TIMEOUT / 4).await?;
+    let call =
+        Request::Call { to: target(CART), payload: message.encode(), timeout: REQUEST_TIMEOUT };
+    let response = cluster.response(cluster.submit("b", call)).await?;
+    let has_waited = matches!(response, Response::Call(Err(CallError::TimedOut { .. })));
+    let otherwise = "a peer has closed its connection, but the node still waits for its reply; \
+                     pass `Disconnected` when a read ends or fails";
+    ensure(!has_waited, Duty::Disconnect, otherwise)
 }
 
 async fn dials_repeat(mut cluster: Cluster<'_, impl Harness>) -> Checked {

@@ -20,7 +20,7 @@ pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
 /// How long each step may take.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(15);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A duty that a shell has missed. `Debug` prints the same text as `Display`, so that a failed test
@@ -68,6 +68,7 @@ pub(crate) struct Cluster<'h, H: Harness> {
     history: History,
     nodes: BTreeMap<&'static str, (H::Node, Address)>,
     dead_seed: Option<Address>,
+    failure_timeout: Duration,
     /// The sum of all waits.
     waited: Duration,
 }
@@ -79,6 +80,7 @@ impl<'h, H: Harness> Cluster<'h, H> {
             history: History::default(),
             nodes: BTreeMap::new(),
             dead_seed: None,
+            failure_timeout: FAILURE_TIMEOUT,
             waited: Duration::ZERO,
         }
     }
@@ -95,6 +97,11 @@ impl<'h, H: Harness> Cluster<'h, H> {
         self.waited
     }
 
+    /// Keeps later nodes from noticing a silent peer within a step.
+    pub(crate) fn extend_failure_timeout(&mut self) {
+        self.failure_timeout = 4 * STEP_TIMEOUT;
+    }
+
     /// Gives later nodes a seed at which nothing listens.
     pub(crate) fn add_dead_seed(&mut self) {
         self.dead_seed = Some(self.harness.unused_address());
@@ -109,7 +116,7 @@ impl<'h, H: Harness> Cluster<'h, H> {
         config.may_create_cluster = self.nodes.is_empty();
         config.kinds = vec![KIND.into()];
         config.heartbeat_interval = FAILURE_TIMEOUT / 10;
-        config.failure_timeout = FAILURE_TIMEOUT;
+        config.failure_timeout = self.failure_timeout;
         config.start_timeout = 3 * FAILURE_TIMEOUT;
         config.voters = Some(Voters { lease: LEASE, ..Voters::new([id("a")]) });
         config.voter_store = VoterStore::Empty;
@@ -173,13 +180,13 @@ impl<'h, H: Harness> Cluster<'h, H> {
         Ok(())
     }
 
-    fn submit(&self, node: &str, request: Request) -> Receiver<Response> {
+    pub(crate) fn submit(&self, node: &str, request: Request) -> Receiver<Response> {
         let (caller, response) = mpsc::channel();
         self.nodes[node].0.request(request, caller);
         response
     }
 
-    async fn response(&mut self, pending: Receiver<Response>) -> Checked<Response> {
+    pub(crate) async fn response(&mut self, pending: Receiver<Response>) -> Checked<Response> {
         let mut response = None;
         let has_arrived = |_: &mut Self| {
             response = pending.try_recv().ok();

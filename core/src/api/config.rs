@@ -465,6 +465,12 @@ pub enum ConfigError {
         /// The name of the rule or strategy.
         name: String,
     },
+    /// The [`Access`](crate::driver::Access) or the seed of an embedded node is unusable.
+    #[error("cannot secure the connections of this node: {reason}")]
+    Access {
+        /// What is wrong, and what to do.
+        reason: String,
+    },
 }
 
 #[cfg(test)]

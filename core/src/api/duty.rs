@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub enum Duty {
     /// Pass the wall time with each input.
     WallTime,
-    /// Pass an input when the timeout of the driver expires.
+    /// Pass a tick when the timeout of the driver has expired, and no other input waits.
     Tick,
     /// Make each attempt to connect, and report its result.
     Dial,
@@ -54,13 +54,17 @@ impl fmt::Display for Duty {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let instruction = match self {
             Self::WallTime => "pass the current time since 1970 with each input",
-            Self::Tick => "pass an input at the time that `poll_timeout` returns",
+            Self::Tick => "pass `Tick` once `poll_timeout` has expired and no other input waits",
             Self::Dial => "connect for each `Dial`, and answer with `Connected` or `DialFailed`",
             Self::Send => "deliver all bytes of a connection once and in order, or close it",
-            Self::Disconnect => "close the connection, and answer with `Disconnected`",
+            Self::Disconnect => {
+                "close a connection on request, and report each end as `Disconnected`"
+            }
             Self::Start => "start the process, and report `Started` or `StartFailed`",
             Self::StartState => "start the process from `Start::state` if there is one",
-            Self::Deliver => "pass each message to its process in order, and `Answer` a call",
+            Self::Deliver => {
+                "pass each message to its process in order, and `Answer` a call or an `AwaitRoom`"
+            }
             Self::Exited => "report `Exited` when a process fails or ends by itself",
             Self::Stop => "stop the process within its grace period, and report `Stopped`",
             Self::Stopped => "answer `Stop` with `Stopped` and the final state, not with `Exited`",

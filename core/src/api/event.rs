@@ -19,6 +19,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::duty::Duty;
+use crate::api::transport::RejectionKind;
 use crate::resolution::Rank;
 use crate::spec::{Exclusion, VoterSet};
 use crate::types::{Address, ChildId, MemberId, NodeId, ProcessId, Scope, WallTime};
@@ -218,6 +219,18 @@ pub enum Event {
         duty: Duty,
         /// What the driver has observed.
         detail: String,
+    },
+    /// A connection of a [`Driver`](crate::driver::Driver) has failed its handshake, for example
+    /// because the peer has another secret. The crate `ordu` reports this in its log and its
+    /// health. Incoming connections cause at most two of these events a second, after a short
+    /// burst.
+    HandshakeFailed {
+        /// The dialled address, or else where the connection came from, as text for people.
+        peer: String,
+        /// The machine-readable kind of failure.
+        kind: RejectionKind,
+        /// Why the handshake failed, and how to solve the problem.
+        reason: String,
     },
 }
 

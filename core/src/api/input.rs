@@ -97,14 +97,11 @@ pub enum Input {
     HoldLeave(bool),
     /// The kinds for which this node is not fit. They replace all earlier ones.
     Fitness(Vec<(String, Fitness)>),
-    /// The current session runs through other members, or has returned to the direct link. Each
-    /// session begins as a direct one. [`Node::links`](crate::Node::links) shows the link of a
-    /// relayed session as broken.
-    Rerouted {
+    /// The session that has just started runs through another member.
+    /// [`Node::links`](crate::Node::links) then shows the link as broken.
+    Relayed {
         /// The node at the other end.
         peer: NodeId,
-        /// Whether the session now runs through other members.
-        is_relayed: bool,
     },
     /// How long the oldest message of a peer has waited in the queue of the caller. The value holds
     /// until the next one. Default: zero. A caller without such a queue does not need this input.

@@ -23,7 +23,7 @@ pub struct LinkView {
     /// The sending member.
     pub subject: NodeId,
     /// The state of the session between the members `observer` and `subject`, as `observer` sees
-    /// it. The session of a broken link is open if other members carry it.
+    /// it. The session of a broken link is open if another member carries it.
     pub session: Link,
     /// The time since the member `observer` last received a frame directly from the member
     /// `subject`. Heartbeats that other members relay do not reset this time. If no frame has ever

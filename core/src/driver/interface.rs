@@ -1,6 +1,7 @@
 //! The inputs and outputs of a [`Driver`](super::Driver).
 
 use alloc::vec::Vec;
+use core::net::IpAddr;
 use core::time::Duration;
 
 use crate::api::{
@@ -40,19 +41,29 @@ impl Now {
     }
 }
 
+/// Which side has opened a connection.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Origin {
+    /// This node, for the [`Output::Dial`] with this address.
+    Dialled(Address),
+    /// The peer, from this IP address if your network has any. The driver shares its handshakes
+    /// fairly between addresses, and names the address if one fails.
+    Accepted(Option<IpAddr>),
+}
+
 /// What a shell tells its driver. `T` is the [tag](Self::Request) of a request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "a box would burden each request")]
 pub enum Input<T> {
-    /// Only time has passed.
+    /// The timeout has expired, and no other input waits. The driver concludes from a missing tick
+    /// that it is overloaded, and then waits longer for its peers.
     Tick,
-    /// A connection is open. The node trusts the other side, so the shell must have authenticated
-    /// it.
+    /// A connection is open. The driver performs the handshake, which authenticates the peer.
     Connected {
         /// A number that no other open connection has. The shell chooses it.
         connection: u64,
-        /// The address of the [`Output::Dial`] that this answers; `None` if the peer has dialled.
-        dialled: Option<Address>,
+        /// Which side has opened it.
+        origin: Origin,
     },
     /// An [`Output::Dial`] has opened no connection.
     DialFailed {
@@ -83,7 +94,7 @@ pub enum Input<T> {
         /// What has happened.
         event: ProcessEvent,
     },
-    /// Answers an [`Output::Deliver`] that has a call.
+    /// Answers an [`Output::Deliver`] that has a call, and an [`Output::AwaitRoom`].
     Answer {
         /// The call.
         call: CallId,
@@ -116,9 +127,6 @@ pub enum Input<T> {
     Seeds(Vec<Address>),
     /// Replaces [`Config::address`](crate::Config::address).
     Address(Address),
-    /// How long the oldest received bytes have waited in the shell. This input is optional; see
-    /// [`Input::Lag`](crate::Input::Lag).
-    Lag(Duration),
 }
 
 /// What a driver asks of its shell, which must carry out all outputs in order.
@@ -138,7 +146,7 @@ pub enum Output<T> {
     },
     /// Write bytes. They must all arrive, once and in order, unless the connection ends.
     ///
-    /// At most 300 kB are on their way in each direction, so a queue needs no bound of its own.
+    /// At most 500 kB are on their way in each direction, so a queue needs no bound of its own.
     Send {
         /// The connection.
         connection: u64,
@@ -162,6 +170,17 @@ pub enum Output<T> {
         payload: Payload,
         /// The call; `None` if the sender expects no reply.
         call: Option<CallId>,
+        /// Whether the message was [published](Request::Publish) to a group of the process.
+        is_published: bool,
+    },
+    /// A peer asks whether it may send more one-way messages. Answer with an empty
+    /// [`Input::Answer`] once the process has handled the messages that it has now. So at most 768
+    /// of each peer wait.
+    AwaitRoom {
+        /// The local id of the process.
+        number: u64,
+        /// The peer's question.
+        call: CallId,
     },
     /// Let a process merge the final state of another one, which has run the same child or held
     /// the same name. Answer with [`Input::Merged`].
@@ -242,6 +261,9 @@ pub enum Request {
         timeout: Duration,
     },
     /// Sends a message that arrives at most once. Gets [`Response::Sent`] at once.
+    ///
+    /// It fails with [`CallFailure::Overloaded`] while 768 earlier messages are on their way to a
+    /// process of another node, or wait for room in its mailbox. Send it again later.
     Send {
         /// The receiver.
         to: Target,
@@ -254,7 +276,7 @@ pub enum Request {
         scope: Scope,
         /// The group.
         group: Name,
-        /// The message.
+        /// The message. Its limit is 50 bytes lower than that of a call.
         payload: Blob,
     },
     /// Waits until a process on any node ends. Gets [`Response::Ended`].

@@ -10,17 +10,18 @@
 //! A node without peers starts a child:
 //!
 //! ```
-//! use std::hash::{BuildHasher, RandomState};
 //! use std::time::{Duration, Instant, UNIX_EPOCH};
 //!
-//! use ordu_core::driver::{Driver, Input, Now, Output, Request, Response};
+//! use ordu_core::driver::{Access, Driver, Input, Now, Output, Request, Response};
 //! use ordu_core::{Address, ChildSpec, Command, Config, NodeId, ProcessEvent, Reply, Scope};
 //!
 //! let origin = Instant::now();
 //! let now = || Now::new(origin.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
 //! let mut config = Config::new(NodeId::new("a")?, Address::new("127.0.0.1:4000")?);
 //! config.kinds = vec!["cart".into()];
-//! let mut driver = Driver::new(config, RandomState::new().hash_one(()), now())?;
+//! let mut seed = [0; 32];
+//! getrandom::fill(&mut seed).expect("the system has random numbers");
+//! let mut driver = Driver::new(config, Access::unauthenticated("shop"), seed, now())?;
 //!
 //! let command = Command::Start { scope: Scope::named("shop"), spec: ChildSpec::new("cart", "") };
 //! let request = Request::Command { command, timeout: Duration::from_secs(60) };
@@ -42,43 +43,50 @@
 //! ```
 
 // The driver takes over each duty of a shell that needs no I/O. Its parts do not know each other,
-// and this file routes between them:
+// and this file, `messages.rs` and `network.rs` route between them:
 //
 // * `Planes` has the `Node` and the `Router`.
-// * `Sessions` has the connections with their handshakes, and one session for each peer. `Dials`
-//   repeats attempts, and a `Stream` has the checksums and the window of one connection.
+// * `Connections` turns byte streams into sessions, and `Relay` adds those around broken links.
+// * `LagMeter` notices an overload of this node, and `Credits` that of a peer's process.
 // * `Processes` has the phase, the lease and the open merges of each process.
 // * `Unanswered` has the outputs that wait for an answer.
 
-mod dials;
+mod access;
+mod credits;
 mod interface;
+mod lag;
+mod messages;
+mod network;
 pub(crate) mod planes;
 mod processes;
-mod sessions;
-mod stream;
 mod unanswered;
 
 use alloc::collections::VecDeque;
-use alloc::format;
-use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{
-    Config, ConfigError, Duty, Event, ExitReason, Input as NodeInput, Output as NodeOutput,
-    ProcessEvent, Reply, RequestError, StopReason,
+    Config, ConfigError, Event, ExitReason, Input as NodeInput, Output as NodeOutput, ProcessEvent,
+    Reply, RequestError, StopReason, ViewChange,
 };
 use crate::codec::encode;
+use crate::connection::connections::Connections;
+use crate::connection::crypto::entropy::EntropySource;
+use crate::connection::endpoint::HANDSHAKE_TIMEOUT;
+use crate::driver::credits::Credits;
+use crate::driver::lag::LagMeter;
 use crate::driver::planes::{Planes, PlanesOutput};
 use crate::driver::processes::Processes;
-use crate::driver::sessions::{SessionOutput, Sessions};
 use crate::driver::unanswered::{Awaited, Unanswered};
-use crate::messages::{CallInfo, EndReason, ReadView, RouterInput, RouterOutput};
+use crate::messages::publications::Publications;
+use crate::messages::services::CLOCK_NUMBER;
+use crate::messages::{EndReason, ReadView, RouterInput};
 use crate::node::Node;
-use crate::types::{Blob, Map, NodeId, Random, Time, WallTime, hash64};
-use crate::wire::message::Lane;
+use crate::relay::Relay;
+use crate::types::{Map, Time, WallTime};
 
-pub use crate::driver::interface::{Input, Now, Output, Request, Response};
+pub use crate::driver::access::Access;
+pub use crate::driver::interface::{Input, Now, Origin, Output, Request, Response};
 
 /// With so many bytes in the queue to a peer, new messages to its processes fail as overloaded.
 const CONGESTED_BYTES: usize = 4 << 20;
@@ -99,15 +107,20 @@ const EXIT_GRACE: Duration = Duration::from_secs(1);
 /// 2. Wait for an input, at most until [`poll_timeout`](Self::poll_timeout).
 /// 3. Pass that input, or else [`Input::Tick`], to [`handle`](Self::handle).
 ///
-/// The driver repeats dials, greets peers, chooses one connection for each, splits the bytes into
-/// frames, and limits the bytes on their way. It connects only with other drivers. If an output
-/// gets no answer, the driver reports [`Event::DutyMissed`].
+/// The driver retries dials, authenticates peers, encrypts, limits the bytes on their way, and
+/// routes around a broken link. Its peers can be other drivers, or nodes of the crate `ordu`. If an
+/// output gets no answer, the driver reports [`Event::DutyMissed`].
 ///
-/// The same configuration, seed, times and inputs always give the same outputs.
+/// The same configuration, seed, times and inputs always give the same outputs. TLS is the
+/// exception, because it uses the clock and the random numbers of the system.
 #[derive(Debug)]
 pub struct Driver<T> {
     planes: Planes<u64>,
-    sessions: Sessions,
+    connections: Connections,
+    relay: Relay,
+    lag: LagMeter,
+    credits: Credits,
+    publications: Publications,
     processes: Processes,
     unanswered: Unanswered,
     /// The tags of the open requests, by the ids that the node and the router know.
@@ -131,7 +144,7 @@ pub struct Driver<T> {
 enum Phase {
     Running,
     /// The node has handed over its children, and refuses new messages. Until this time, it waits
-    /// for its open calls and for its queues.
+    /// for its open calls, for those of its peers, and for its queues.
     Draining(Time),
     /// The node announces that it has left.
     Drained,
@@ -141,18 +154,38 @@ enum Phase {
 impl<T> Driver<T> {
     /// Creates a node, which begins to join its cluster.
     ///
-    /// `seed` should be random. The identity of this start of the node follows from the seed and
-    /// the wall time. If both repeat, the first peer that knows the earlier start makes the node
-    /// stop with [`ExitReason::Refused`].
+    /// Fill `seed` from a secure random source at each start, because the keys of the sessions and
+    /// the identity of this start follow from it and from the wall time. If both repeat, an
+    /// eavesdropper can replay and read sessions, and the first peer that knows the earlier start
+    /// makes the node stop with [`ExitReason::Refused`].
     ///
     /// # Errors
     ///
-    /// Returns the first invalid setting of `config`.
-    pub fn new(config: Config, seed: u64, now: Now) -> Result<Self, ConfigError> {
+    /// Returns the first invalid setting of `config` or `access`. With credentials, a seed that is
+    /// obviously not random is an error too.
+    pub fn new(
+        config: Config,
+        access: Access,
+        seed: [u8; 32],
+        now: Now,
+    ) -> Result<Self, ConfigError> {
         config.check()?;
-        let mut random = Random::new(hash64(&encode(&(seed, now.wall(), &config.id))));
+        let greeting = access.greeting(config.id.clone())?;
+        let keyring = access.keyring(&greeting, seed)?;
+        let mut entropy = EntropySource::new(&encode(&(seed, now.wall(), &config.id)));
+        let node_seed = entropy.number();
         let mut driver = Self {
-            sessions: Sessions::new(&config, Random::new(random.draw())),
+            relay: Relay::with_queue_limit(&config, entropy.number(), QUEUED_BYTES_MAX),
+            connections: Connections::new(
+                greeting,
+                keyring,
+                entropy,
+                HANDSHAKE_TIMEOUT,
+                QUEUED_BYTES_MAX,
+            ),
+            lag: LagMeter::default(),
+            credits: Credits::default(),
+            publications: Publications::default(),
             processes: Processes::default(),
             unanswered: Unanswered::new(now.time(), config.heartbeat_interval),
             tags: Map::new(),
@@ -164,10 +197,11 @@ impl<T> Driver<T> {
             phase: Phase::Running,
             network_outputs: VecDeque::new(),
             outputs: VecDeque::new(),
-            planes: Planes::new(config, random.draw(), now.time()),
+            planes: Planes::new(config, node_seed, now.time()),
         };
         driver.tell_node(NodeInput::WallTime(now.wall()));
         driver.tell_node(NodeInput::HoldLeave(true));
+        driver.planes.route(now.time(), RouterInput::Started { number: CLOCK_NUMBER });
         driver.settle();
         Ok(driver)
     }
@@ -178,6 +212,12 @@ impl<T> Driver<T> {
     /// Read the clocks just before the call. A monotonic one that goes back stops the node with
     /// [`ExitReason::BrokenClock`].
     pub fn handle(&mut self, now: Now, input: Input<T>) {
+        // The node must know of a lag before its timers expire.
+        let is_tick = matches!(input, Input::Tick);
+        if let Some(lag) = self.lag.measure(now.time(), is_tick, self.relay.echoed()) {
+            self.tell_node(NodeInput::Lag(lag));
+            self.settle();
+        }
         self.advance(now);
         if self.phase == Phase::Stopped {
             return self.refuse(input);
@@ -202,11 +242,19 @@ impl<T> Driver<T> {
     }
 
     /// Returns the monotonic time by which the driver needs its next input, or `None` once the node
-    /// has stopped. The time can already have passed.
+    /// has stopped. The time can already have passed. Inputs that wait then still come first, and
+    /// [`Input::Tick`] after them.
     pub fn poll_timeout(&self) -> Option<Time> {
         let sweep = Some(self.unanswered.next_sweep());
         let drain = if let Phase::Draining(until) = self.phase { Some(until) } else { None };
-        let timers = [self.planes.poll_timeout(), self.sessions.poll_timeout(), sweep, drain];
+        let timers = [
+            self.planes.poll_timeout(),
+            self.connections.poll_timeout(),
+            self.relay.poll_timeout(self.now),
+            self.lag.poll_timeout(),
+            sweep,
+            drain,
+        ];
         timers.into_iter().flatten().min().filter(|_| self.phase != Phase::Stopped)
     }
 
@@ -252,25 +300,20 @@ impl<T> Driver<T> {
     fn handle_input(&mut self, input: Input<T>) {
         match input {
             Input::Tick => (),
-            Input::Connected { connection, dialled } => {
-                if let Some(address) = &dialled {
-                    self.unanswered.handle_answer(&Awaited::Dial(address.clone()));
-                }
-                self.sessions.handle_connected(self.now, connection, dialled);
-            }
+            Input::Connected { connection, origin } => self.handle_connected(connection, origin),
             Input::DialFailed { address, is_refused } => {
-                self.unanswered.handle_answer(&Awaited::Dial(address.clone()));
-                self.sessions.handle_dial_failed(self.now, address, is_refused);
+                self.handle_dial_failed(address, is_refused)
             }
             Input::Received { connection, bytes } => {
-                self.sessions.receive(connection, &bytes);
-                while self.sessions.read(self.now, connection) {
+                self.connections.receive(self.now, connection, &bytes);
+                self.settle();
+                while self.connections.read(self.now, connection) {
                     self.settle();
                 }
             }
             Input::Disconnected { connection } => {
                 self.unanswered.handle_answer(&Awaited::Disconnect(connection));
-                self.sessions.handle_disconnected(self.now, connection);
+                self.connections.handle_disconnected(self.now, connection);
             }
             Input::Process { number, event } => self.handle_process(number, event),
             Input::Answer { call, result } => {
@@ -284,41 +327,9 @@ impl<T> Driver<T> {
                 self.tell_node(NodeInput::Persisted { number, is_stored });
             }
             Input::Request { tag, request } => self.handle_request(tag, request),
-            Input::Lag(lag) => self.tell_node(NodeInput::Lag(lag)),
             Input::Seeds(addresses) => self.tell_node(NodeInput::Seeds(addresses)),
             Input::Address(address) => self.tell_node(NodeInput::Address(address)),
         }
-    }
-
-    fn handle_request(&mut self, tag: T, request: Request) {
-        let is_message = !matches!(request, Request::Command { .. } | Request::Monitor(_));
-        if is_message && self.phase != Phase::Running {
-            return self.refuse(Input::Request { tag, request });
-        }
-        self.last_request_id = self.last_request_id.wrapping_add(1);
-        let id = self.last_request_id;
-        self.tags.insert(id, tag);
-        let routed = match request {
-            Request::Command { command, timeout } => {
-                return self.tell_node(NodeInput::Request { request_id: id, timeout, command });
-            }
-            Request::Call { to, payload, timeout } => {
-                let info = CallInfo { remaining: timeout, ..CallInfo::default() };
-                RouterInput::Call { tag: id, to, info, payload }
-            }
-            Request::Send { to, payload } => RouterInput::Send { tag: id, to, payload },
-            Request::Publish { scope, group, payload } => {
-                RouterInput::Publish { tag: id, scope, group, payload }
-            }
-            Request::Monitor(process) => RouterInput::Monitor { tag: id, process },
-        };
-        self.route(routed, CONGESTED_BYTES);
-    }
-
-    /// Passes `input` to the router. A peer has room while less than `bytes_max` wait for it.
-    fn route(&mut self, input: RouterInput<u64>, bytes_max: usize) {
-        let has_room = |peer: &NodeId| self.sessions.queued_bytes(peer) < bytes_max;
-        self.planes.route_with_room(self.now, input, &has_room);
     }
 
     /// Lets a leaving node announce its departure, once that cuts off no message.
@@ -327,9 +338,13 @@ impl<T> Driver<T> {
             && let Some(until) = self.planes.node().held_leave()
         {
             self.phase = Phase::Draining(until);
+            self.send_go_aways(until);
+            self.settle();
         }
         let Phase::Draining(until) = self.phase else { return };
-        let is_busy = self.planes.router().has_open_calls() || self.sessions.has_queued_frames();
+        let is_busy = self.planes.router().has_open_calls()
+            || self.connections.has_queued_frames()
+            || self.relay.holds_frames();
         if !is_busy || until <= self.now {
             self.phase = Phase::Drained;
             self.tell_node(NodeInput::HoldLeave(false));
@@ -378,13 +393,17 @@ impl<T> Driver<T> {
     }
 
     fn sweep(&mut self) {
-        self.sessions.close_expired(self.now);
+        if !self.lag.current().is_zero() {
+            self.relay.ping(self.now);
+        }
+        self.planes.report_gaps();
+        for process in self.credits.unasked() {
+            self.ask_for_room(process);
+        }
         for overdue in self.unanswered.sweep(self.now) {
             self.report(overdue.report());
             match overdue {
-                Awaited::Dial(address) => {
-                    self.sessions.handle_dial_failed(self.now, address, false);
-                }
+                Awaited::Dial(address) => self.handle_dial_failed(address, false),
                 Awaited::Start(number) => {
                     self.processes.time_out(number);
                     self.stop_process(number, StopReason::Restarting, Some(Duration::ZERO));
@@ -415,10 +434,11 @@ impl<T> Driver<T> {
                 Some(PlanesOutput::Send { to, lane, frame }) => self.send(to, lane, frame),
                 Some(PlanesOutput::Node(output)) => self.carry_out_node(output),
                 Some(PlanesOutput::Router(output)) => self.carry_out_router(output),
-                None => match self.sessions.poll_output() {
-                    Some(output) => self.carry_out_session(output),
-                    None => return,
-                },
+                None => {
+                    if !self.advance_network() {
+                        return;
+                    }
+                }
             }
         }
     }
@@ -428,26 +448,20 @@ impl<T> Driver<T> {
         self.planes.flush();
         self.settle();
         if self.phase != Phase::Stopped {
-            self.sessions.flush(self.now);
+            self.connections.handle_tick(self.now);
+            self.relay.handle_tick(self.now);
+            self.settle();
+            self.flush_network();
             self.settle();
         }
-    }
-
-    fn send(&mut self, peer: NodeId, lane: Lane, frame: Blob) {
-        if self.sessions.queued_bytes(&peer) < QUEUED_BYTES_MAX {
-            return self.sessions.send(&peer, lane, frame);
-        }
-        self.sessions.disconnect(self.now, &peer);
-        let reason = format!("it reads so slowly that {QUEUED_BYTES_MAX} bytes wait for it");
-        self.report(Event::Refused { peer, reason });
     }
 
     fn carry_out_node(&mut self, output: NodeOutput) {
         match output {
             NodeOutput::Send { .. } => unreachable!("the planes encode each envelope"),
-            NodeOutput::Dial { address } => self.sessions.dial(self.now, address),
-            NodeOutput::HangUp { address } => self.sessions.hang_up(&address),
-            NodeOutput::Disconnect { peer } => self.sessions.disconnect(self.now, &peer),
+            NodeOutput::Dial { address } => self.connections.dial(self.now, address),
+            NodeOutput::HangUp { address } => self.connections.hang_up(&address),
+            NodeOutput::Disconnect { peer } => self.relay.disconnect(self.now, &peer),
             NodeOutput::Start(start) => {
                 self.processes.start(&start);
                 self.unanswered.expect(Awaited::Start(start.number), start.timeout);
@@ -477,83 +491,15 @@ impl<T> Driver<T> {
                 }
                 self.respond(request_id, Response::Command(reply));
             }
-            NodeOutput::View(change) => self.outputs.push_back(Output::View(change)),
+            NodeOutput::View(change) => {
+                if let ViewChange::Member { node, view } = &change {
+                    self.relay.handle_member(self.now, node, view.as_ref());
+                }
+                self.outputs.push_back(Output::View(change));
+            }
             NodeOutput::Event(event) => self.report(event),
             NodeOutput::Exit(reason) => self.exit(reason),
             NodeOutput::Keep { .. } => (),
-        }
-    }
-
-    fn carry_out_router(&mut self, output: RouterOutput<u64>) {
-        match output {
-            RouterOutput::Send { .. } | RouterOutput::Disconnect { .. } => {
-                unreachable!("the planes convert these outputs")
-            }
-            RouterOutput::Deliver { number, payload, call } => {
-                self.outputs.push_back(Output::Deliver { number, payload, call });
-            }
-            RouterOutput::Reply { tag, result } => self.respond(tag, Response::Call(result)),
-            RouterOutput::Sent { tag, result } => self.respond(tag, Response::Sent(result)),
-            RouterOutput::Ended { tag, reason } => self.respond(tag, Response::Ended(reason)),
-            RouterOutput::Dropped { number, failure } => {
-                self.report(Event::MessageDropped { number, failure });
-            }
-            // The stream was intact, so the peer itself is faulty.
-            RouterOutput::OutOfOrder { from } => {
-                self.sessions.disconnect(self.now, &from);
-                let reason = "it sent a message out of order".into();
-                self.report(Event::Refused { peer: from, reason });
-            }
-        }
-    }
-
-    fn carry_out_session(&mut self, output: SessionOutput) {
-        match output {
-            SessionOutput::Dial(address) => {
-                let timeout = self.failure_timeout;
-                self.expect(Awaited::Dial(address.clone()), timeout);
-                self.network_outputs.push_back(Output::Dial { address, timeout });
-            }
-            SessionOutput::Write(connection, bytes) => {
-                self.network_outputs.push_back(Output::Send { connection, bytes });
-            }
-            SessionOutput::Close(connection) => {
-                self.expect(Awaited::Disconnect(connection), Duration::ZERO);
-                self.network_outputs.push_back(Output::Disconnect { connection });
-            }
-            SessionOutput::Opened(peer) => self.tell_node(NodeInput::Connected { peer }),
-            SessionOutput::Frame(peer, frame) => self.planes.handle_frame(self.now, peer, frame),
-            SessionOutput::Ended(peer) => self.tell_node(NodeInput::Disconnected { peer }),
-            SessionOutput::Refused(address) => self.tell_node(NodeInput::Refused { address }),
-            SessionOutput::Rejected { peer, dialled, error } => {
-                let reason = error.to_string();
-                self.report(Event::Incompatible { peer, reason: reason.clone() });
-                if let Some(address) = dialled {
-                    self.tell_node(NodeInput::Rejected { address, kind: (&error).into(), reason });
-                }
-            }
-            SessionOutput::Damaged { connection, peer } => {
-                let detail = format!(
-                    "the bytes of connection {connection} are not those that {peer} has sent: \
-                     some are missing, repeated, reordered or altered"
-                );
-                self.report(Event::DutyMissed { duty: Duty::Send, detail });
-            }
-            SessionOutput::NoGreeting(address) => {
-                let detail = format!("no driver listens at {address}, or its bytes arrive damaged");
-                self.report(Event::DutyMissed { duty: Duty::Send, detail });
-            }
-            SessionOutput::Reused(connection) => {
-                let detail = format!("a new connection has the number {connection} of an open one");
-                self.report(Event::DutyMissed { duty: Duty::Disconnect, detail });
-            }
-            SessionOutput::RepeatedRun(peer) => {
-                let reason = format!(
-                    "node {peer} knows an earlier start of this node with the same seed and wall \
-                     time; pass a random seed to `Driver::new`"
-                );
-                self.planes.stop(ExitReason::Refused { reason });
-            }
         }
     }
 
@@ -573,7 +519,8 @@ impl<T> Driver<T> {
             while self.end_merge(number, false) {}
             self.stop_process(number, StopReason::NodeDown, Some(EXIT_GRACE));
         }
-        self.sessions.close_all(self.now);
+        self.flush_network();
+        self.connections.close_all(self.now);
         self.settle();
         // The router has answered all its requests, so only a command can remain.
         while let Some((_, tag)) = self.tags.pop_first() {

@@ -84,7 +84,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Input::Persisted { .. }
             | Input::HoldLeave(_)
             | Input::Fitness(_)
-            | Input::Rerouted { .. }
+            | Input::Relayed { .. }
             | Input::Lag(_)
             | Input::Address(_)
             | Input::Seeds(_) => RouterInput::Tick,
@@ -102,6 +102,10 @@ impl<T: Clone + Ord> Planes<T> {
     pub(super) fn route_with_room(&mut self, now: Time, input: RouterInput<T>, has_room: Room<'_>) {
         self.now = self.now.max(now);
         self.router.handle_with_room(self.now, input, has_room);
+    }
+
+    pub(super) fn report_gaps(&mut self) {
+        self.router.report_gaps();
     }
 
     pub(super) fn stop(&mut self, reason: ExitReason) {

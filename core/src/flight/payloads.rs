@@ -64,7 +64,7 @@ impl Input {
             | Self::Persisted { .. }
             | Self::HoldLeave(_)
             | Self::Fitness(_)
-            | Self::Rerouted { .. }
+            | Self::Relayed { .. }
             | Self::Lag(_)
             | Self::Address(_)
             | Self::Seeds(_) => None,

@@ -59,9 +59,9 @@ impl Membership {
         self.peers.handle_disconnected(self.now, peer, &self.settings, &mut self.random);
     }
 
-    pub(crate) fn reroute(&mut self, peer: &NodeId, is_relayed: bool) {
+    pub(crate) fn handle_relayed(&mut self, peer: &NodeId) {
         if let Some(session) = self.peers.session_mut(peer) {
-            session.set_relayed(is_relayed);
+            session.set_relayed();
         }
     }
 

@@ -353,8 +353,8 @@ impl PeerSession {
         self.is_relayed
     }
 
-    pub(super) fn set_relayed(&mut self, is_relayed: bool) {
-        self.is_relayed = is_relayed;
+    pub(super) fn set_relayed(&mut self) {
+        self.is_relayed = true;
     }
 
     pub(super) fn is_ending(&self) -> bool {

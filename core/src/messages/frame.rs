@@ -100,6 +100,13 @@ pub struct Payload {
     start: usize,
 }
 
+impl Payload {
+    /// Returns the payload without its first `bytes`, or `None` if it is shorter.
+    pub(crate) fn skip(self, bytes: usize) -> Option<Self> {
+        (bytes <= self.len()).then(|| Self { start: self.start + bytes, ..self })
+    }
+}
+
 impl Deref for Payload {
     type Target = [u8];
 

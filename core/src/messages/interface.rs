@@ -138,6 +138,8 @@ pub enum RouterOutput<T> {
         payload: Payload,
         /// The call to answer with [`RouterInput::Answer`]; `None` if the sender expects no reply.
         call: Option<CallId>,
+        /// Whether the message went to a group of the process.
+        is_published: bool,
     },
     /// The result of a call.
     Reply {

@@ -77,7 +77,7 @@ impl ReadView {
         self.standing(node).up_key(node)
     }
 
-    pub(super) fn standing(&self, node: &NodeId) -> PeerStanding {
+    pub(crate) fn standing(&self, node: &NodeId) -> PeerStanding {
         PeerStanding::of(self.members.get(node))
     }
 

@@ -9,11 +9,12 @@ use crate::messages::deadlines::Deadlines;
 use crate::messages::frame::CallKey;
 use crate::messages::peer::{Arrival, Peer, RemoteCall};
 use crate::messages::routing::{self, Carriage, Mailboxes};
+use crate::messages::services::GO_AWAY_NUMBER;
 use crate::messages::{
     AnswerWhen, CallInfo, EndReason, Payload, ReadView, RouterInput, RouterOutput,
 };
 use crate::types::limits::PAYLOAD_BYTES_MAX;
-use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Time};
+use crate::types::{Blob, Map, MemberId, MemberKey, Name, NodeId, ProcessId, Scope, Set, Time};
 use crate::wire::message::CallFailure;
 
 /// Tells whether the queue to a peer has room for a new message.
@@ -76,6 +77,10 @@ pub struct Router<T> {
     /// that the caller chose to identify the call or monitor.
     waits: Map<T, OpenCall>,
     deadlines: Deadlines<T>,
+    /// The leaving peers, which get no new calls or sends. Each has its `GoAway` until the answer.
+    leaving: Map<NodeId, Option<RemoteCall>>,
+    /// The subscribers that have missed a publication, and do not know yet.
+    gaps: Set<(MemberId, (Scope, Name))>,
     outputs: VecDeque<RouterOutput<T>>,
 }
 
@@ -108,6 +113,8 @@ impl<T: Clone + Ord> Router<T> {
             last_served: 0,
             waits: Map::new(),
             deadlines: Deadlines::default(),
+            leaving: Map::new(),
+            gaps: Set::new(),
             outputs: VecDeque::new(),
         }
     }
@@ -224,6 +231,27 @@ impl<T: Clone + Ord> Router<T> {
             }
             RouterInput::Tick => (),
         }
+        if !self.leaving.is_empty() {
+            self.answer_go_aways();
+        }
+    }
+
+    /// Lets each leaving peer go once this node waits for none of its replies. Frames keep their
+    /// order, so the answer also proves that no message is in flight.
+    fn answer_go_aways(&mut self) {
+        let mut answers = Vec::new();
+        for (peer, go_away) in self.leaving.iter_mut() {
+            // Two leaving nodes must not wait for each other.
+            let is_open = |OpenCall { process, deadline, .. }: &OpenCall| {
+                deadline.is_some() && process.node() == peer && process.number != GO_AWAY_NUMBER
+            };
+            if let Some(call) = go_away.take_if(|_| !self.waits.values().any(is_open)) {
+                answers.push((peer.clone(), call));
+            }
+        }
+        for (peer, call) in answers {
+            self.answer(&peer, call, Ok(&[]));
+        }
     }
 
     fn call(
@@ -280,9 +308,21 @@ impl<T: Clone + Ord> Router<T> {
                 published.members += members;
             } else {
                 published.unreachable += members;
+                if !has_room(member_id.node()) {
+                    self.gaps.insert((member_id, group.clone()));
+                }
             }
         }
         Ok(published)
+    }
+
+    /// Tells subscribers by one empty publication that others have not fitted into their queue.
+    pub(crate) fn report_gaps(&mut self) {
+        while let Some((member_id, group)) = self.gaps.pop_first() {
+            let peer = connected(&mut self.peers, member_id.node());
+            let frame = peer.map(|peer| peer.publish(member_id.key(), &group, &[]));
+            self.send_frames(member_id.node(), frame);
+        }
     }
 
     fn monitor(&mut self, tag: T, process: ProcessId) {
@@ -313,7 +353,8 @@ impl<T: Clone + Ord> Router<T> {
         let process = self.view.process(target).ok_or(CallError::NotFound)?;
         let node = process.node();
         if !routing::is_local(me.node(), me.key(), &process)? {
-            let has_session = self.peers.get(node).is_some_and(Peer::is_connected);
+            let has_session = self.peers.get(node).is_some_and(Peer::is_connected)
+                && !self.leaving.contains_key(node);
             self.view.standing(node).admit(&process, has_session)?;
             if !has_room(node) {
                 return Err(CallFailure::Overloaded.at(process));
@@ -355,6 +396,7 @@ impl<T: Clone + Ord> Router<T> {
     fn handle_disconnected(&mut self, peer: &NodeId) {
         let Some(state) = self.peers.get_mut(peer) else { return };
         let calls = state.handle_disconnected();
+        self.leaving.remove(peer);
         self.prune(peer);
         self.served.retain(|_, served| served.by != *peer);
         for tag in calls {
@@ -507,14 +549,24 @@ struct Inbound<'a, T> {
 
 impl<T: Clone + Ord> Mailboxes for Inbound<'_, T> {
     fn deliver(&mut self, number: u64, payload: Payload, by: Carriage) -> Result<(), CallFailure> {
+        if let (GO_AWAY_NUMBER, Carriage::Call(call, _)) = (number, &by) {
+            self.router.leaving.insert(self.from.clone(), Some(*call));
+            return Ok(());
+        }
         if !self.router.is_reachable(number) {
             return Err(CallFailure::NoProcess);
         }
+        let is_published = matches!(by, Carriage::Published);
         let call = match by {
             Carriage::Call(call, _) => Some(self.router.serve(number, self.from, call, false)),
             Carriage::Confirmed | Carriage::OneWay | Carriage::Published => None,
         };
-        self.router.outputs.push_back(RouterOutput::Deliver { number, payload, call });
+        self.router.outputs.push_back(RouterOutput::Deliver {
+            number,
+            payload,
+            call,
+            is_published,
+        });
         Ok(())
     }
 

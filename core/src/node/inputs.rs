@@ -79,7 +79,7 @@ impl Node {
                     self.supervisor.runs_mut().leave_timer_mut().record_progress(now);
                 }
             }
-            Input::Rerouted { peer, is_relayed } => self.membership.reroute(&peer, is_relayed),
+            Input::Relayed { peer } => self.membership.handle_relayed(&peer),
             Input::Lag(lag) => self.membership.set_lag(lag),
             Input::Seeds(addresses) => self.membership.handle_seeds(&addresses),
             Input::Address(address) => {

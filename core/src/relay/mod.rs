@@ -1,22 +1,21 @@
-//! Carries the session with a member through other members, while the link to it is broken.
+//! Carries the session with a member through one other member, while the link to it is broken.
 //!
 //! A [`Relay`] stands between a node and its transport, and keeps the contract of a
 //! [`Transport`](crate::transport::Transport). While all members are heard, it sends nothing and
 //! needs no timer: their heartbeats are its clock.
 //!
 //! 1. **Search.** A node that misses a member sends probes through its *neighbours*, the peers with
-//!    a direct session. A neighbour that has a tunnel to the member extends the route by its own.
-//! 2. **Open.** An echo opens a *tunnel*, which is a new session. If the old session still exists,
-//!    it must stay silent between two echoes. So a slow or paused member keeps its session.
-//! 3. **Carry.** Frames travel in parts with offsets, within a window. No part is sent again: a gap
-//!    ends the session. So does the end of any session along the route.
-//! 4. **Return.** Both ends keep dialling. The node does not learn of a new direct session. The
-//!    ends pass through four stages, and the session then continues on the direct link.
+//!    a direct session.
+//! 2. **Open.** An echo opens a *tunnel*, a byte stream through that neighbour, the *carrier*. If
+//!    the old session still exists, it must stay silent between two echoes, so that a slow or
+//!    paused member keeps its session.
+//! 3. **Carry.** A tunnel is an ordinary [connection](crate::connection), with the same handshake,
+//!    records and window. Nothing is retransmitted: a lost packet fails the checksum of the next
+//!    record, which ends the session. Each of the two links has its own encryption.
+//! 4. **Replace.** Both ends keep dialling, and a new direct session ends the tunnel.
 
 mod arrivals;
 mod packet;
-mod queues;
-mod tunnel;
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -25,13 +24,21 @@ use core::time::Duration;
 
 use crate::api::transport::{SendError, TransportEvent};
 use crate::api::{Config, MemberStatus, MemberView};
-use crate::relay::packet::{Packet, Route, Segment, Stage};
-use crate::relay::queues::PacketQueues;
-use crate::relay::tunnel::{Opening, Tunnel};
-use crate::types::{Address, Blob, Map, NodeId, Random, Sort as _, Time};
+use crate::connection::connections::{ConnectionOutput, Connections, Origin};
+use crate::connection::crypto::entropy::EntropySource;
+use crate::connection::crypto::keyring::Keyring;
+use crate::connection::queue::SendQueue;
+use crate::relay::packet::{Body, LANE, Packet};
+use crate::types::{Address, Blob, Map, NodeId, Random, Set, Sort as _, Time};
+use crate::wire::Greeting;
 use crate::wire::message::Lane;
 
-pub use crate::relay::queues::Transmit;
+/// Passes a frame to the direct session with a peer.
+pub type Transmit<'a> = dyn FnMut(&NodeId, Lane, Blob) -> Result<(), SendError> + 'a;
+
+/// The most bytes of tunnels that wait for one neighbour, which is enough for many full windows.
+/// Further packets are lost, which ends their tunnels.
+const BACKLOG_MAX: usize = 32 << 20;
 
 /// How many neighbours get a probe for one member in each round.
 const PROBES_MAX: usize = 3;
@@ -48,12 +55,10 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 pub enum RelayEvent {
     /// An event of a direct session or of a tunnel.
     Transport(TransportEvent),
-    /// The current session runs through other members, or has returned to the direct link.
-    Rerouted {
+    /// The session that has just started runs through another member.
+    Relayed {
         /// The node at the other end.
         peer: NodeId,
-        /// Whether the session now runs through other members.
-        is_relayed: bool,
     },
 }
 
@@ -79,10 +84,18 @@ pub struct Relay {
     heartbeat_interval: Duration,
     failure_timeout: Duration,
     random: Random,
-    /// Has each node that is up, or has a direct session or a tunnel.
+    /// Has each node that is up, or has a session.
     contacts: Map<NodeId, Contact>,
-    tunnels: Map<NodeId, Tunnel>,
-    queues: PacketQueues,
+    /// The routes of the `connections`.
+    tunnels: Map<u64, Tunnel>,
+    connections: Connections,
+    /// The peers whose tunnel has ended without the node's knowledge so far. The node's frames for
+    /// that session must not enter the next one.
+    ending: Set<NodeId>,
+    /// The packets for each neighbour. They wait here, because other traffic can fill its session.
+    backlog: Map<NodeId, SendQueue>,
+    /// When the latest answered probe has left.
+    echoed: Time,
     next_round: Time,
     /// Whether a contact may have a search.
     is_searching: bool,
@@ -95,31 +108,24 @@ struct Contact {
     /// `None` unless the node is a member that is up.
     status: Option<MemberStatus>,
     address: Option<Address>,
-    direct: Direct,
-    /// Whether the relay has dialled `address` since the last direct session.
+    /// Whether the transport has a session with the node.
+    is_neighbour: bool,
+    /// Whether the relay has dialled `address` since the tunnel has opened.
     is_dialled: bool,
-    /// When a session has last brought a control frame or a packet, or the member has come up.
+    /// When a session has last started or brought a control frame, or the member has come up.
     heard: Time,
     search: Option<Search>,
-    /// No tunnel opens before this time, because the direct link has worked.
-    barred_until: Time,
-    /// The id of the last tunnel, which a late `Open` must not revive.
-    last_tunnel: Option<u64>,
-    /// The tunnels of other nodes that lead through this neighbour, by their origins.
-    carried: Map<NodeId, (u64, Route)>,
+    /// The neighbours with a tunnel to this one. They learn at once when its session ends.
+    carried: Set<NodeId>,
 }
 
-/// The session that the transport has with a node.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-enum Direct {
-    #[default]
-    Absent,
-    /// The node knows of it.
-    Reported,
-    /// It waits beside a tunnel.
-    Spare,
-    /// It was spare, and is about to end.
-    Discarded,
+#[derive(Debug)]
+struct Tunnel {
+    peer: NodeId,
+    carrier: NodeId,
+    is_dialer: bool,
+    /// The peer's first handshake message, while the old direct session has not ended.
+    early: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -151,6 +157,18 @@ impl Contact {
 impl Relay {
     /// Creates the relay of a node. `seed` must differ between all nodes, and between their runs.
     pub fn new(config: &Config, seed: u64) -> Self {
+        Self::with_queue_limit(config, seed, SendQueue::BULK_BYTES)
+    }
+
+    pub(crate) fn with_queue_limit(config: &Config, seed: u64, queue_bytes_max: usize) -> Self {
+        // The sessions with the carrier have already checked the cluster and the credentials.
+        let connections = Connections::new(
+            Greeting::new("", config.id.clone()),
+            Keyring::Plain,
+            EntropySource::new(&seed.to_le_bytes()),
+            config.failure_timeout,
+            queue_bytes_max,
+        );
         Self {
             me: config.id.clone(),
             heartbeat_interval: config.heartbeat_interval,
@@ -158,7 +176,10 @@ impl Relay {
             random: Random::new(seed),
             contacts: Map::new(),
             tunnels: Map::new(),
-            queues: PacketQueues::default(),
+            connections,
+            ending: Set::new(),
+            backlog: Map::new(),
+            echoed: Time::ZERO,
             next_round: Time::ZERO,
             is_searching: false,
             events: VecDeque::new(),
@@ -166,38 +187,45 @@ impl Relay {
         }
     }
 
-    /// Returns whether this node is an end of a tunnel. If not, all frames of the node and arriving
-    /// frames of the data plane can bypass the relay.
+    /// Returns whether this node is an end of a tunnel. If not, its frames can bypass the relay.
     pub fn has_tunnels(&self) -> bool {
-        !self.tunnels.is_empty()
+        !self.tunnels.is_empty() || !self.ending.is_empty()
     }
 
-    /// Returns whether a frame from the direct link to `peer` belongs to the node's session.
-    pub fn admits(&self, peer: &NodeId) -> bool {
-        match self.direct(peer) {
-            Direct::Reported => true,
-            Direct::Spare => Stage::Draining <= self.tunnels[peer].stage(),
-            Direct::Absent | Direct::Discarded => false,
+    /// Returns whether frames wait for the transport, or for the window of a tunnel.
+    pub fn holds_frames(&self) -> bool {
+        !self.backlog.is_empty() || self.connections.has_queued_frames()
+    }
+
+    /// Returns the size of the frames that wait for the tunnel to `peer`.
+    pub(crate) fn queued_bytes(&self, peer: &NodeId) -> usize {
+        self.connections.queued_bytes(peer)
+    }
+
+    /// Returns the members without a working link, each with the carrier of its session. There is
+    /// none if a search has failed for the failure timeout.
+    pub fn broken_links(&self, now: Time) -> Vec<(NodeId, Option<NodeId>)> {
+        let broken_link = |(peer, contact): (&NodeId, &Contact)| {
+            if let Some(id) = self.connections.session_of(peer) {
+                return Some((peer.clone(), Some(self.tunnels[&id].carrier.clone())));
+            }
+            let has_failed = self.failure_timeout <= now.since(contact.search.as_ref()?.since);
+            let is_suspect = contact.status == Some(MemberStatus::Suspect);
+            (has_failed && !is_suspect).then(|| (peer.clone(), None))
+        };
+        self.contacts.iter().filter_map(broken_link).collect()
+    }
+
+    /// Sends probes to a few neighbours themselves. An answer advances [`Self::echoed`].
+    pub(crate) fn ping(&mut self, now: Time) {
+        for neighbour in self.carriers().iter().take(PROBES_MAX) {
+            self.send_packet(neighbour, neighbour, Body::Probe(now));
         }
     }
 
-    /// Returns whether frames wait for the transport.
-    pub fn holds_frames(&self) -> bool {
-        !self.queues.is_empty() || self.tunnels.values().any(Tunnel::holds_frames)
-    }
-
-    /// Returns the members without a working link, each with the nodes that carry its session.
-    /// There are none if a search has failed for the failure timeout.
-    pub fn broken_links(&self, now: Time) -> Vec<(NodeId, Vec<NodeId>)> {
-        let via = |peer: &NodeId, contact: &Contact| match self.open_tunnel(peer) {
-            Some(tunnel) => Some(tunnel.route().split_last()?.1[1..].to_vec()),
-            None => {
-                let has_failed = self.failure_timeout <= now.since(contact.search.as_ref()?.since);
-                (has_failed && contact.status != Some(MemberStatus::Suspect)).then(Vec::new)
-            }
-        };
-        let contacts = self.contacts.iter();
-        contacts.filter_map(|(peer, contact)| Some((peer.clone(), via(peer, contact)?))).collect()
+    /// Returns when the latest answered probe has left this node.
+    pub(crate) const fn echoed(&self) -> Time {
+        self.echoed
     }
 
     /// Takes a [`ViewChange::Member`](crate::ViewChange::Member).
@@ -228,28 +256,38 @@ impl Relay {
         frame: Blob,
         transmit: &mut Transmit<'_>,
     ) -> Result<(), SendError> {
-        let direct = self.direct(peer);
-        match self.tunnels.get_mut(peer) {
-            Some(tunnel) => tunnel.send(lane, frame, &mut self.queues),
-            None if direct == Direct::Reported => transmit(peer, lane, frame),
-            None => Err(SendError::NoSession { peer: peer.clone() }),
+        if self.ending.contains(peer) {
+            Err(SendError::NoSession { peer: peer.clone() })
+        } else if self.is_neighbour(peer) {
+            transmit(peer, lane, frame)
+        } else {
+            self.connections.send(peer, lane, frame)
         }
     }
 
     /// Ends the node's session with `peer`.
     pub fn disconnect(&mut self, now: Time, peer: &NodeId) {
-        match self.tunnels.get(peer).map(Tunnel::opening) {
-            None => self.commands.push_back(RelayCommand::Disconnect(peer.clone())),
-            Some(Opening::Reported) => self.close(now, peer),
-            // The node means an earlier session.
-            Some(Opening::Proposed | Opening::Agreed) => (),
+        if self.connections.session_of(peer).is_some() {
+            self.connections.disconnect(now, peer);
+            self.settle(now);
+        } else if !self.ending.contains(peer) {
+            self.commands.push_back(RelayCommand::Disconnect(peer.clone()));
         }
     }
 
-    /// Passes waiting frames to `transmit`, and keeps those that meet a full queue.
-    pub fn flush(&mut self, transmit: &mut Transmit<'_>) {
-        self.queues.flush(transmit);
-        self.tunnels.values_mut().for_each(|tunnel| tunnel.flush(transmit));
+    /// Passes waiting packets to `transmit`, and keeps those that meet a full queue.
+    pub fn flush(&mut self, now: Time, transmit: &mut Transmit<'_>) {
+        self.connections.flush();
+        self.settle(now);
+        self.backlog.retain(|neighbour, queue| {
+            while let Some(frame) = queue.peek(LANE) {
+                if let Err(SendError::QueueFull { .. }) = transmit(neighbour, LANE, frame.clone()) {
+                    break;
+                }
+                queue.pop(LANE);
+            }
+            0 < queue.bytes()
+        });
     }
 
     /// Returns the next call of the transport.
@@ -260,17 +298,15 @@ impl Relay {
     /// Returns the next event for the node.
     pub fn poll_event(&mut self) -> Option<RelayEvent> {
         let event = self.events.pop_front()?;
-        if let RelayEvent::Transport(TransportEvent::Connected { peer }) = &event
-            && let Some(tunnel) = self.tunnels.get_mut(peer)
-        {
-            tunnel.advance_opening(Opening::Reported);
+        if let RelayEvent::Transport(TransportEvent::Connected { peer }) = &event {
+            self.ending.remove(peer);
         }
         Some(event)
     }
 
     /// Returns the latest time for the next tick; `None` while all members are heard directly.
     pub fn poll_timeout(&self, now: Time) -> Option<Time> {
-        if self.holds_frames() {
+        if !self.backlog.is_empty() {
             return Some(now + FULL_PAUSE);
         }
         (self.is_searching || self.has_tunnels()).then_some(self.next_round)
@@ -279,55 +315,30 @@ impl Relay {
     /// Does the work that is due. Also call it once the node has handled the events of an input.
     /// Twice in a heartbeat interval, it takes O(n log n) time for n members.
     pub fn handle_tick(&mut self, now: Time) {
-        assert!(self.events.is_empty(), "a status confirms only frames that the node has handled");
-        let is_round = self.next_round <= now;
-        for (peer, tunnel) in self.tunnels.iter_mut() {
-            let direct = self.contacts[peer].direct;
-            if direct != Direct::Reported && (is_round || tunnel.owes_status()) {
-                tunnel.send_status(direct == Direct::Spare, &mut self.queues);
-            }
+        assert!(self.events.is_empty(), "the node knows which sessions have ended");
+        self.ending.clear();
+        if now < self.next_round {
+            return;
         }
-        if is_round {
-            self.next_round = now + self.heartbeat_interval / 2;
-            for peer in Vec::from_iter(self.tunnels.keys().cloned()) {
-                self.check_tunnel(now, &peer);
+        self.next_round = now + self.heartbeat_interval / 2;
+        self.connections.handle_tick(now);
+        self.settle(now);
+        self.contacts.retain(|node, contact| {
+            let is_relayed = self.connections.session_of(node).is_some();
+            if is_relayed && !mem::replace(&mut contact.is_dialled, true) {
+                self.commands.extend(contact.address.clone().map(RelayCommand::Dial));
             }
-            self.contacts.retain(|node, contact| {
-                let has_session =
-                    contact.direct != Direct::Absent || self.tunnels.contains_key(node);
-                contact.status.is_some() || has_session
-            });
-            self.search(now);
-        }
+            contact.status.is_some() || contact.is_neighbour || is_relayed
+        });
+        self.search(now);
     }
 
-    fn check_tunnel(&mut self, now: Time, peer: &NodeId) {
-        let tunnel = self.tunnels.get_mut(peer).expect("the peer has a tunnel");
-        let contact = self.contacts.get_mut(peer).expect("a tunnel has a contact");
-        if tunnel.opening() == Opening::Proposed {
-            if tunnel.is_stuck(now, self.failure_timeout / 2) {
-                self.close(now, peer);
-            }
-            return;
-        }
-        if tunnel.has_returned(now, self.failure_timeout) {
-            assert_eq!(contact.direct, Direct::Spare, "the direct session carries the frames");
-            contact.direct = Direct::Reported;
-            self.tunnels.remove(peer);
-            self.events.push_back(RelayEvent::Rerouted { peer: peer.clone(), is_relayed: false });
-            return;
-        }
-        tunnel.send_tails(&mut self.queues);
-        if contact.direct == Direct::Absent && !mem::replace(&mut contact.is_dialled, true) {
-            self.commands.extend(contact.address.clone().map(RelayCommand::Dial));
-        }
-        if contact.direct == Direct::Spare && tunnel.is_stuck(now, self.failure_timeout) {
-            match tunnel.stage() {
-                Stage::Relayed | Stage::Hearing => self.discard_spare(peer),
-                Stage::Draining => self.close(now, peer),
-                Stage::Direct => (),
-            }
-        }
+    /// Returns the members that this node hears directly.
+    fn carriers(&self) -> Vec<NodeId> {
+        let carriers = self.contacts.iter().filter(|(_, contact)| {
+            contact.status.is_some() && contact.search.is_none() && contact.is_neighbour
+        });
+        carriers.map(|(node, _)| node.clone()).collect()
     }
 
     /// Sends probes to the members that this node misses.
@@ -342,18 +353,14 @@ impl Relay {
         if !self.is_searching {
             return;
         }
-        let neighbours = self.contacts.iter().filter(|(node, contact)| {
-            contact.status.is_some() && contact.search.is_none() && self.is_neighbour(node)
-        });
-        let neighbours = Vec::from_iter(neighbours.map(|(node, _)| node.clone()));
+        let neighbours = self.carriers();
         for peer in self.next_searches() {
             let search = self.contact_mut(&peer).search.as_mut().expect("the peer is missed");
             search.last_probe = Some(now);
             let Some(first) = search.turn.checked_rem(neighbours.len()) else { return };
             search.turn = first.saturating_add(PROBES_MAX);
             for via in neighbours[first..].iter().chain(&neighbours[..first]).take(PROBES_MAX) {
-                let route = [self.me.clone(), via.clone(), peer.clone()];
-                self.queues.send(&route, &Packet::Probe(now));
+                self.send_packet(via, &peer, Body::Probe(now));
             }
         }
     }
@@ -368,60 +375,73 @@ impl Relay {
         missed.into_iter().take(SEARCHES_MAX).map(|(_, peer)| peer).collect()
     }
 
-    /// Ends any session with `peer`, and proposes the tunnel `id`.
-    fn propose(&mut self, now: Time, peer: &NodeId, id: u64, route: Route) {
-        self.close(now, peer);
-        if self.direct(peer) == Direct::Reported {
-            self.commands.push_back(RelayCommand::Disconnect(peer.clone()));
+    /// Ends a silent direct session with the peer, and begins the handshake in a new tunnel.
+    fn open(&mut self, now: Time, id: u64, tunnel: Tunnel) {
+        if self.is_neighbour(&tunnel.peer) {
+            self.commands.push_back(RelayCommand::Disconnect(tunnel.peer.clone()));
         }
-        self.contact_mut(peer).last_tunnel = Some(id);
-        self.tunnels.insert(peer.clone(), Tunnel::new(now, id, route));
+        // Each end opens one tunnel at a time.
+        self.remove_tunnels(now, |other| {
+            other.peer == tunnel.peer && other.is_dialer == tunnel.is_dialer
+        });
+        let origin = Origin::Tunnel { peer: tunnel.peer.clone(), is_dialer: tunnel.is_dialer };
+        self.tunnels.insert(id, tunnel);
+        self.connections.handle_connected(now, id, origin);
+        self.settle(now);
     }
 
-    /// Ends any tunnel to `peer`. Also ends a spare session, which the peer may already use.
-    fn close(&mut self, now: Time, peer: &NodeId) {
-        let Some(tunnel) = self.tunnels.remove(peer) else { return };
-        tunnel.send_segment(Segment::Close, &mut self.queues);
-        self.discard_spare(peer);
-        if Stage::Draining <= tunnel.stage() {
-            self.bar_tunnels(now, peer);
-        }
-        let contact = self.contacts.get_mut(peer).expect("a tunnel has a contact");
-        let address = contact.address.clone();
-        if tunnel.opening() == Opening::Proposed {
-            // A spare session may have ended the node's own dial.
-            return self.commands.extend(address.map(RelayCommand::Dial));
-        }
-        // The node then dials without a back-off, and so learns at once if the peer has died.
-        contact.is_dialled = false;
-        self.commands.extend(address.map(RelayCommand::HangUp));
-        contact.search = contact.status.map(|_| Search::new(now, &mut self.random));
-        self.is_searching = true;
-        self.report(TransportEvent::Disconnected { peer: peer.clone() });
-    }
-
-    fn discard_spare(&mut self, peer: &NodeId) {
-        if self.direct(peer) == Direct::Spare {
-            self.contact_mut(peer).direct = Direct::Discarded;
-            self.commands.push_back(RelayCommand::Disconnect(peer.clone()));
+    /// Ends tunnels without telling their peers, which get a `Close` if they keep sending.
+    fn remove_tunnels(&mut self, now: Time, has_ended: impl Fn(&Tunnel) -> bool) {
+        let ended = self.tunnels.iter().filter(|(_, tunnel)| has_ended(tunnel));
+        for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
+            self.remove_tunnel(now, id);
         }
     }
 
-    /// Leaves time for a direct session, so that no other member can keep the two nodes apart.
-    fn bar_tunnels(&mut self, now: Time, peer: &NodeId) {
-        self.contact_mut(peer).barred_until = now + self.heartbeat_interval.saturating_mul(2);
+    fn remove_tunnel(&mut self, now: Time, id: u64) {
+        self.tunnels.remove(&id);
+        self.connections.handle_disconnected(now, id);
+        self.settle(now);
     }
 
-    fn open_tunnel(&self, peer: &NodeId) -> Option<&Tunnel> {
-        self.tunnels.get(peer).filter(|tunnel| Opening::Proposed < tunnel.opening())
+    /// Carries out the outputs of the connections.
+    fn settle(&mut self, now: Time) {
+        while let Some(output) = self.connections.poll_output() {
+            match output {
+                ConnectionOutput::Write(id, bytes) => {
+                    self.send_along(id, Body::Data(id, bytes.into()))
+                }
+                ConnectionOutput::Close(id) => {
+                    self.send_along(id, Body::Close(id));
+                    self.tunnels.remove(&id);
+                }
+                ConnectionOutput::Event(event) => self.handle_tunnel_event(now, event),
+                ConnectionOutput::Dial(_) => unreachable!("only an echo opens a tunnel"),
+                // The tunnel closes, and the search goes on.
+                ConnectionOutput::Damaged { .. } | ConnectionOutput::RepeatedRun { .. } => (),
+            }
+        }
+    }
+
+    fn send_along(&mut self, id: u64, body: Body) {
+        let Tunnel { peer, carrier, .. } = &self.tunnels[&id];
+        self.send_packet(&carrier.clone(), &peer.clone(), body);
+    }
+
+    fn send_packet(&mut self, via: &NodeId, target: &NodeId, body: Body) {
+        let packet = Packet { origin: self.me.clone(), target: target.clone(), body };
+        self.enqueue(via, packet.encode());
+    }
+
+    fn enqueue(&mut self, neighbour: &NodeId, frame: Blob) {
+        let queue =
+            self.backlog.get_or_insert_with(neighbour.clone(), || SendQueue::new(BACKLOG_MAX));
+        // The next record of a tunnel reveals a lost packet, and probes are repeated.
+        let _is_queued = queue.push(LANE, frame);
     }
 
     fn is_neighbour(&self, node: &NodeId) -> bool {
-        self.direct(node) == Direct::Reported && !self.tunnels.contains_key(node)
-    }
-
-    fn direct(&self, node: &NodeId) -> Direct {
-        self.contacts.get(node).map_or(Direct::Absent, |contact| contact.direct)
+        self.contacts.get(node).is_some_and(|contact| contact.is_neighbour)
     }
 
     fn contact_mut(&mut self, node: &NodeId) -> &mut Contact {

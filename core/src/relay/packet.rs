@@ -13,51 +13,30 @@ use crate::wire::message::Lane;
 /// relay ignores it.
 const FRAME_TYPE: u8 = 49;
 
-/// The most nodes of a route, with both of its ends.
-pub(super) const ROUTE_MAX: usize = 5;
-
-/// Distinct nodes, from the origin of a packet to its target.
-pub(super) type Route = Vec<NodeId>;
+/// Tunnels must not delay the heartbeats of their carrier. Probes take the same lane, so the least
+/// congested carrier answers first, and a congested tunnel does not look broken.
+pub(super) const LANE: Lane = Lane::Bulk;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(super) enum Packet {
+pub(super) struct Packet {
+    pub(super) origin: NodeId,
+    pub(super) target: NodeId,
+    pub(super) body: Body,
+}
+
+/// A number is the id of a tunnel, which the end that opens it draws at random.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(super) enum Body {
     /// Asks whether the route works. Has a reading of the origin's clock.
     Probe(Time),
     /// Answers a probe, and repeats its time.
     Echo(Time),
-    /// Belongs to the tunnel with this id.
-    Tunnel(u64, Segment),
-}
-
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(super) enum Segment {
-    Open,
-    /// A part of a frame. `offset` is the cost of all earlier parts in the lane.
-    Part {
-        lane: Lane,
-        offset: u64,
-        is_last: bool,
-        bytes: Blob,
-    },
-    /// `handled` has the offset in each lane up to which the node has handled the frames.
-    Status {
-        handled: [u64; 2],
-        stage: Stage,
-    },
-    Close,
-}
-
-/// How far one end of a tunnel has returned to the direct link.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub(super) enum Stage {
-    Relayed,
-    /// A status of the peer has arrived on the direct link.
-    Hearing,
-    /// The link works in both directions. This end accepts frames from it, and holds its own
-    /// frames until the peer has handled those in the tunnel.
-    Draining,
-    /// This end sends both lanes on the direct link.
-    Direct,
+    Open(u64),
+    /// The next bytes of the connection.
+    Data(u64, Blob),
+    Close(u64),
+    /// The carrier has no session with the origin, and sends this in its name.
+    Unreachable,
 }
 
 impl Packet {
@@ -65,34 +44,13 @@ impl Packet {
         frame.first() == Some(&FRAME_TYPE)
     }
 
-    pub(super) fn encode(&self, route: &[NodeId]) -> Blob {
+    pub(super) fn encode(&self) -> Blob {
         let mut frame = Vec::from(frame_header(FRAME_TYPE));
-        encode_onto(&(route, self), &mut frame);
+        encode_onto(self, &mut frame);
         Blob::from(frame)
     }
 
-    pub(super) fn decode(frame: &[u8]) -> Option<(Route, Self)> {
-        let (route, packet): (Route, Self) = decode(frame.get(2..)?).ok()?;
-        is_route(&route).then_some((route, packet))
+    pub(super) fn decode(frame: &[u8]) -> Option<Self> {
+        decode::<Self>(frame.get(2..)?).ok().filter(|packet| packet.origin != packet.target)
     }
-
-    pub(super) fn lane(&self) -> Lane {
-        match self {
-            Self::Tunnel(_, Segment::Part { lane, .. }) => *lane,
-            // The last frames of a node that stops must arrive before the end of its session.
-            Self::Tunnel(_, Segment::Close) => Lane::Bulk,
-            Self::Tunnel(_, Segment::Open | Segment::Status { .. })
-            | Self::Probe(_)
-            | Self::Echo(_) => Lane::Control,
-        }
-    }
-}
-
-pub(super) fn is_route(nodes: &[NodeId]) -> bool {
-    (2..=ROUTE_MAX).contains(&nodes.len())
-        && nodes.iter().enumerate().all(|(index, node)| !nodes[..index].contains(node))
-}
-
-pub(super) fn reversed(route: &[NodeId]) -> Route {
-    route.iter().rev().cloned().collect()
 }

@@ -5,9 +5,7 @@ use ordu_fixtures::golden::Samples;
 
 use super::*;
 use crate::codec::{decode_prefix, encode};
-use crate::relay::packet::ROUTE_MAX;
-use crate::relay::queues::{BACKLOG_MAX, FRAME_COST};
-use crate::relay::tunnel::window;
+use crate::connection::queue::FRAME_COST_BYTES;
 use crate::testing::network::{Action, Machine, Network, Signal, address, id, member};
 use crate::types::limits::FRAME_BYTES_MAX;
 
@@ -74,7 +72,7 @@ impl Host {
             }
             match self.relay.poll_event() {
                 Some(RelayEvent::Transport(event)) => self.handle_event(event),
-                Some(RelayEvent::Rerouted { .. }) => (),
+                Some(RelayEvent::Relayed { .. }) => (),
                 None => return,
             }
         }
@@ -129,7 +127,7 @@ impl Machine for Host {
             }
         }
         self.handle_events();
-        self.relay.flush(&mut transmitter(&mut self.actions, self.is_full));
+        self.relay.flush(now, &mut transmitter(&mut self.actions, self.is_full));
         actions.append(&mut self.actions);
     }
 
@@ -176,8 +174,8 @@ fn relayed(seed: u64, period: Duration) -> Network<Host> {
     let mut net = cluster(seed, 3, period);
     net.cut_link(0, 1);
     net.run_for(2_500 * MS);
-    assert_eq!(net[0].relay.broken_links(net.now), [(id(1), vec![id(2)])]);
-    assert_eq!(net[1].relay.broken_links(net.now), [(id(0), vec![id(2)])]);
+    assert_eq!(net[0].relay.broken_links(net.now), [(id(1), Some(id(2)))]);
+    assert_eq!(net[1].relay.broken_links(net.now), [(id(0), Some(id(2)))]);
     net.log.clear();
     net
 }
@@ -200,13 +198,14 @@ fn assert_idle(net: &mut Network<Host>) {
     }
 }
 
-fn forge(net: &mut Network<Host>, from: usize, to: usize, route: &[usize], packet: &Packet) {
-    let frame = packet.encode(&Vec::from_iter(route.iter().copied().map(id)));
-    net.signal(to, Signal::Frame(id(from), (packet.lane(), frame)));
+/// Lets the host 2 send any packet to the host 0.
+fn forge(net: &mut Network<Host>, origin: usize, target: usize, body: Body) {
+    let packet = Packet { origin: id(origin), target: id(target), body };
+    net.signal(0, Signal::Frame(id(2), (LANE, packet.encode())));
 }
 
 #[test]
-fn session_returns_to_a_repaired_link_without_a_gap() {
+fn direct_session_replaces_the_tunnel_once_after_a_repair() {
     for seed in 0..8 {
         let mut net = relayed(seed, 5 * MS);
         net.heal();
@@ -214,7 +213,7 @@ fn session_returns_to_a_repaired_link_without_a_gap() {
         assert_all_arrives(&mut net, 0, 1);
         assert_all_arrives(&mut net, 1, 0);
         assert_idle(&mut net);
-        assert_eq!(net.log, []);
+        assert_eq!(net.log.len(), 2, "each end reports the end of the tunnel");
     }
 }
 
@@ -242,7 +241,9 @@ fn many_missed_members_take_turns_and_all_get_a_tunnel() {
     }
     let is_own_probe = |frame: &Blob| {
         Packet::is_in(frame)
-            && matches!(Packet::decode(frame), Some((route, Packet::Probe(_))) if route[0] == id(1))
+            && Packet::decode(frame).is_some_and(|packet| {
+                packet.origin == id(1) && matches!(packet.body, Body::Probe(_))
+            })
     };
     let end = net.now + 2 * SECOND;
     let mut most_probes = 0;
@@ -268,10 +269,10 @@ fn death_of_the_peer_or_of_the_carrier_ends_a_tunnel_at_once() {
 }
 
 #[test]
-fn loss_of_the_last_frame_ends_the_session() {
+fn lost_packet_ends_the_session_with_the_next_heartbeat() {
     let mut net = relayed(0, SECOND / 2);
     net.deliver_all();
-    net[0].next_frames = net.now + 2 * SECOND;
+    net[0].next_frames = net.now + 200 * MS;
     net.with(0, |host, _| host.send(&id(1), Lane::Bulk, 20)).unwrap();
     net.in_flight.clear();
     net.run_for(400 * MS);
@@ -286,13 +287,14 @@ fn full_session_of_the_carrier_slows_the_sender_and_loses_nothing() {
     };
     assert!(matches!(send(&mut net, FRAME_BYTES_MAX + 1), Err(SendError::TooLong { .. })));
     net[2].is_full = true;
-    for _ in 0..window(Lane::Bulk) / (FRAME_BYTES_MAX as u64 + FRAME_COST) {
+    for _ in 0..=SendQueue::BULK_BYTES / (FRAME_BYTES_MAX + FRAME_COST_BYTES) {
         send(&mut net, FRAME_BYTES_MAX).unwrap();
     }
-    net.run_for(4 * SECOND);
+    net.run_for(SECOND);
     assert_eq!(send(&mut net, FRAME_BYTES_MAX), Err(SendError::QueueFull { peer: id(1) }));
 
     net[2].is_full = false;
+    net.run_for(3 * SECOND);
     assert_all_arrives(&mut net, 0, 1);
     assert_eq!(send(&mut net, FRAME_BYTES_MAX), Ok(()));
     assert_eq!(net.log, []);
@@ -300,36 +302,44 @@ fn full_session_of_the_carrier_slows_the_sender_and_loses_nothing() {
 
 #[test]
 fn backlog_has_a_bound() {
-    let frame = Blob::from(vec![0; (BACKLOG_MAX / 32 - FRAME_COST) as usize]);
-    let mut queues = PacketQueues::default();
-    (0..33).for_each(|_| queues.push(&id(0), Lane::Bulk, frame.clone()));
+    let frame = Blob::from(vec![0; BACKLOG_MAX / 32 - FRAME_COST_BYTES]);
+    let mut relay = Relay::new(&Config::new(id(1), address(1)), 0);
+    (0..33).for_each(|_| relay.enqueue(&id(0), frame.clone()));
     let mut actions = Vec::new();
-    queues.flush(&mut transmitter(&mut actions, false));
+    relay.flush(Time::ZERO, &mut transmitter(&mut actions, false));
     assert_eq!(actions.len(), 32);
 }
 
 #[test]
-fn route_grows_up_to_its_limit() {
-    let mut net = cluster(0, ROUTE_MAX + 1, SECOND / 2);
-    for (low, high) in pairs(ROUTE_MAX + 1).filter(|(low, high)| low + 1 < *high) {
+fn session_passes_through_one_member_only() {
+    let mut net = cluster(0, 4, SECOND / 2);
+    for (low, high) in pairs(4).filter(|(low, high)| low + 1 < *high) {
         net.cut_link(low, high);
     }
     net.run_for(5 * SECOND);
-    let via = |peer| Vec::from_iter((1..peer).filter(|_| peer < ROUTE_MAX).map(id));
-    let expected = Vec::from_iter((2..=ROUTE_MAX).map(|peer| (id(peer), via(peer))));
-    assert_eq!(net[0].relay.broken_links(net.now), expected);
-    assert_all_arrives(&mut net, 0, ROUTE_MAX - 1);
+    assert_eq!(net[0].relay.broken_links(net.now), [(id(2), Some(id(1))), (id(3), None)]);
+    assert_all_arrives(&mut net, 0, 2);
 }
 
 #[test]
 fn forger_displaces_no_working_session_and_admits_no_stranger() {
     let mut net = cluster(0, 3, SECOND / 2);
-    for packet in [Packet::Tunnel(1, Segment::Open), Packet::Echo(net.now)] {
-        forge(&mut net, 2, 0, &[1, 2, 0], &packet);
-        forge(&mut net, 2, 0, &[9, 2, 0], &packet);
+    for body in [Body::Open(1), Body::Echo(net.now)] {
+        forge(&mut net, 1, 0, body.clone());
+        forge(&mut net, 9, 0, body);
     }
     assert_idle(&mut net);
     assert_eq!(net.log, []);
+}
+
+/// The packets of the host 1 bear its own name, but its handshake claims that of the carrier.
+#[test]
+fn tunnel_cannot_lead_to_another_name() {
+    let mut net = cluster(0, 3, SECOND / 2);
+    net[1].relay.connections = Relay::new(&Config::new(id(2), address(2)), 0).connections;
+    net.cut_link(0, 1);
+    net.run_for(5 * SECOND);
+    assert_eq!(Vec::from_iter(net[0].sessions.keys()), [&id(2)]);
 }
 
 #[test]
@@ -338,7 +348,7 @@ fn forged_tunnel_ends_when_the_link_works() {
     net.freeze(2);
     net.disconnect(0, 1);
     for tunnel in 0..1_500 {
-        forge(&mut net, 2, 0, &[1, 2, 0], &Packet::Tunnel(tunnel, Segment::Open));
+        forge(&mut net, 1, 0, Body::Open(tunnel));
         assert!(0 < tunnel || net[0].relay.has_tunnels());
         net.run_for(MS);
     }
@@ -347,21 +357,11 @@ fn forged_tunnel_ends_when_the_link_works() {
 
 #[test]
 fn invalid_route_ends_the_session_of_its_sender() {
-    for route in [&[][..], &[0], &[1, 0], &[2, 1, 0], &[2, 0, 2], &[2, 0, 1, 3, 4, 5]] {
+    for (origin, target) in [(0, 0), (2, 2), (0, 1), (3, 1)] {
         let mut net = cluster(0, 3, SECOND / 2);
-        forge(&mut net, 2, 0, route, &Packet::Probe(Time::ZERO));
-        assert!(!net.has_session(0, 2) && net.has_session(0, 1), "{route:?}");
+        forge(&mut net, origin, target, Body::Probe(Time::ZERO));
+        assert!(!net.has_session(0, 2) && net.has_session(0, 1), "{origin} to {target}");
     }
-}
-
-#[test]
-fn parts_make_no_frame_beyond_the_limit() {
-    let mut tunnel = Tunnel::new(Time::ZERO, 1, vec![id(0), id(1), id(2)]);
-    let mut handle = |offset: usize, bytes| {
-        tunnel.handle_part(Time::ZERO, Lane::Bulk, offset as u64, false, vec![0; bytes].into())
-    };
-    assert!(handle(0, FRAME_BYTES_MAX).is_ok());
-    assert!(handle(FRAME_BYTES_MAX, 1).is_err());
 }
 
 /// Lets a frame overtake those of other lanes and sessions, or loses it if it is a packet.
@@ -414,15 +414,12 @@ fn sessions_keep_their_contract_under_random_faults() {
 
 #[test]
 fn golden_packets_keep_their_bytes() {
-    let route = ["a", "b", "c"].map(|name| NodeId::new(name).unwrap());
     let mut samples = Samples::default();
-    samples.add_variants("packet", |packet: &Packet| {
-        let frame = packet.encode(&route);
-        assert_eq!(Packet::decode(&frame), Some((route.to_vec(), packet.clone())));
+    samples.add_variants("packet", |body: &Body| {
+        let packet = Packet { origin: id(0), target: id(1), body: body.clone() };
+        let frame = packet.encode();
+        assert_eq!(Packet::decode(&frame), Some(packet));
         frame.to_vec()
     });
-    // Both ends must agree on these numbers.
-    samples.add("cost of a frame", &encode(&FRAME_COST));
-    samples.add("windows", &encode(&LANES.map(window)));
     samples.assert_golden("protocol-1/relay.txt");
 }

@@ -7,11 +7,12 @@
 //! ```
 //!
 //! The arguments are the name of the node, its address, and the addresses of other members.
+//! All nodes need the same `ORDU_SECRET`, for example from `openssl rand -hex 32`.
 
-mod greeter;
+mod common;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (shell, listener) = greeter::from_arguments()?;
+    let (shell, listener) = common::from_arguments()?;
     let node = embedding::on_smol::Node::spawn(shell, listener.try_into()?);
-    greeter::call_all(|request, caller| node.request(request, caller))
+    common::call_all(|request, caller| node.request(request, caller))
 }

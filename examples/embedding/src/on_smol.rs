@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use ordu_core::Address;
-use ordu_core::driver::{Input, Request};
+use ordu_core::driver::{Input, Origin, Request};
 use smol::channel::{self, Receiver, Sender};
 use smol::future::FutureExt as _;
 use smol::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,7 +18,7 @@ use super::{App, Caller, Network};
 /// What wakes the task of a node.
 enum Mail {
     Input(Box<Input<Caller>>),
-    Connection(TcpStream, Option<Address>),
+    Connection(TcpStream, Origin),
 }
 
 fn post(inbox: &Sender<Mail>, input: Input<Caller>) {
@@ -51,8 +51,8 @@ async fn run(mut shell: Shell<impl App>, mut sockets: Sockets, mail: Receiver<Ma
     while let Ok(timeout) = shell.run(&mut sockets).inspect_err(log_exit) {
         let input = match within(timeout, mail.recv()).await.and_then(Result::ok) {
             Some(Mail::Input(input)) => *input,
-            Some(Mail::Connection(stream, dialled)) => {
-                Input::Connected { connection: sockets.add(stream), dialled }
+            Some(Mail::Connection(stream, origin)) => {
+                Input::Connected { connection: sockets.add(stream), origin }
             }
             None => Input::Tick,
         };
@@ -70,8 +70,8 @@ async fn run(mut shell: Shell<impl App>, mut sockets: Sockets, mail: Receiver<Ma
 
 async fn accept(listener: TcpListener, inbox: Sender<Mail>) {
     loop {
-        if let Ok((stream, _)) = listener.accept().await {
-            drop(inbox.try_send(Mail::Connection(stream, None)));
+        if let Ok((stream, from)) = listener.accept().await {
+            drop(inbox.try_send(Mail::Connection(stream, Origin::Accepted(Some(from.ip())))));
         } else {
             // The process may have too many open files.
             Timer::after(Duration::from_millis(100)).await;
@@ -132,7 +132,9 @@ impl Network for Sockets {
         let dial = async move {
             let connected = within(timeout, TcpStream::connect(address.as_str())).await;
             match connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(stream) => drop(inbox.try_send(Mail::Connection(stream, Some(address)))),
+                Ok(stream) => {
+                    drop(inbox.try_send(Mail::Connection(stream, Origin::Dialled(address))))
+                }
                 Err(error) => {
                     let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
                     post(&inbox, Input::DialFailed { address, is_refused });

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use ordu_core::Address;
-use ordu_core::driver::{Input, Request};
+use ordu_core::driver::{Input, Origin, Request};
 
 use super::shell::Shell;
 use super::{App, Caller, Network};
@@ -17,7 +17,7 @@ use super::{App, Caller, Network};
 /// What wakes the thread of a node.
 enum Mail {
     Input(Box<Input<Caller>>),
-    Connection(TcpStream, Option<Address>),
+    Connection(TcpStream, Origin),
     Kill,
 }
 
@@ -61,8 +61,8 @@ fn run(mut shell: Shell<impl App>, mut sockets: Sockets, mail: Receiver<Mail>) {
     while let Ok(timeout) = shell.run(&mut sockets).inspect_err(log_exit) {
         let input = match mail.recv_timeout(timeout) {
             Ok(Mail::Input(input)) => *input,
-            Ok(Mail::Connection(stream, dialled)) => {
-                Input::Connected { connection: sockets.add(stream), dialled }
+            Ok(Mail::Connection(stream, origin)) => {
+                Input::Connected { connection: sockets.add(stream), origin }
             }
             Ok(Mail::Kill) => return,
             Err(_) => Input::Tick,
@@ -76,13 +76,13 @@ fn run(mut shell: Shell<impl App>, mut sockets: Sockets, mail: Receiver<Mail>) {
 
 /// Accepts connections, until the first one that finds the node stopped.
 fn accept(listener: &TcpListener, inbox: &Sender<Mail>) {
-    for stream in listener.incoming() {
-        let Ok(stream) = stream else {
+    loop {
+        let Ok((stream, from)) = listener.accept() else {
             // The process may have too many open files.
             thread::sleep(Duration::from_millis(100));
             continue;
         };
-        if inbox.send(Mail::Connection(stream, None)).is_err() {
+        if inbox.send(Mail::Connection(stream, Origin::Accepted(Some(from.ip())))).is_err() {
             return;
         }
     }
@@ -134,7 +134,7 @@ impl Network for Sockets {
     fn dial(&mut self, address: Address, timeout: Duration) {
         let inbox = self.inbox.clone();
         thread::spawn(move || match connect(&address, timeout) {
-            Ok(stream) => drop(inbox.send(Mail::Connection(stream, Some(address)))),
+            Ok(stream) => drop(inbox.send(Mail::Connection(stream, Origin::Dialled(address)))),
             Err(error) => {
                 let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
                 post(&inbox, Input::DialFailed { address, is_refused });

@@ -1,11 +1,10 @@
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use ordu_core::driver::{Driver, Input, Now, Output};
-use ordu_core::{CallId, Config, ConfigError, ExitReason, ProcessEvent, Start, Time};
+use ordu_core::driver::{Access, Driver, Input, Now, Output};
+use ordu_core::{Blob, CallId, Config, ConfigError, Event, ExitReason, ProcessEvent, Start, Time};
 
-use super::{App, Caller, Network};
+use super::{Answer, App, Caller, Message, Network};
 
 /// A node with its processes.
 pub struct Shell<A: App> {
@@ -21,10 +20,15 @@ fn now(origin: Instant) -> Now {
 }
 
 impl<A: App> Shell<A> {
-    /// Creates a node, unless `config` is invalid.
-    pub fn new(config: Config, app: A) -> Result<Self, ConfigError> {
+    /// Creates a node, unless a setting is invalid.
+    pub fn new(
+        config: Config,
+        access: Access,
+        seed: [u8; 32],
+        app: A,
+    ) -> Result<Self, ConfigError> {
         let origin = Instant::now();
-        let driver = Driver::new(config, RandomState::new().hash_one(()), now(origin))?;
+        let driver = Driver::new(config, access, seed, now(origin))?;
         Ok(Self { driver, origin, app, processes: BTreeMap::new() })
     }
 
@@ -41,11 +45,16 @@ impl<A: App> Shell<A> {
                 Output::Send { connection, bytes } => network.send(connection, bytes),
                 Output::Disconnect { connection } => network.disconnect(connection),
                 Output::Start(start) => self.start(&start),
-                Output::Deliver { number, payload, call } => self.deliver(number, &payload, call),
+                Output::Deliver { number, payload, call, is_published } => {
+                    self.deliver(number, Message { bytes: &payload, is_published }, call);
+                }
+                Output::AwaitRoom { call, .. } => {
+                    self.handle(Input::Answer { call, result: Ok(Blob::default()) });
+                }
                 Output::Merge { number, state } => {
                     let Some((process, _)) = self.runnable(number) else { continue };
-                    A::merge(process, &state);
-                    self.handle(Input::Merged { number, is_merged: true });
+                    let is_merged = A::merge(process, &state);
+                    self.handle(Input::Merged { number, is_merged });
                 }
                 Output::Renew { number, until } => {
                     self.processes.entry(number).and_modify(|(_, lease)| *lease = Some(until));
@@ -82,12 +91,17 @@ impl<A: App> Shell<A> {
         }
     }
 
-    fn deliver(&mut self, number: u64, message: &[u8], call: Option<CallId>) {
+    fn deliver(&mut self, number: u64, message: Message<'_>, call: Option<CallId>) {
         let Some((process, lease_left)) = self.runnable(number) else { return };
-        match (A::handle(process, message, lease_left), call) {
-            (Ok(reply), Some(call)) => self.handle(Input::Answer { call, result: Ok(reply) }),
-            (Ok(_), None) => (),
-            (Err(reason), _) => self.fail(number, reason),
+        let result = match A::handle(process, message, lease_left) {
+            Answer::Reply(reply) => Ok(reply),
+            Answer::Refuse(failure) => Err(failure),
+            Answer::Fail(reason) => return self.fail(number, reason),
+        };
+        if let Some(call) = call {
+            self.handle(Input::Answer { call, result });
+        } else if let Err(failure) = result {
+            self.app.report(Event::MessageDropped { number, failure });
         }
     }
 

@@ -10,13 +10,14 @@ use embedding::shell::Shell;
 use ordu_sim::embedding::{Machine, ShellSimulation};
 
 use crate::planted::mistakes::Mistake;
-use crate::planted::suite_app::SuiteApp;
+use crate::planted::suite_app::{SuiteApp, access};
 use crate::simulated::{Simulated, with};
 
 #[test]
 fn shell_is_right() -> Result<(), Box<dyn std::error::Error>> {
     let simulation = ShellSimulation::new(async |config, app, machine: Machine| {
-        let mut shell = Shell::new(config, SuiteApp(app)).expect("the configuration is valid");
+        let mut shell = Shell::new(config, access(), machine.seed(), SuiteApp(app))
+            .expect("the configuration is valid");
         machine.listen();
         let mut network = Simulated(machine);
         while let Ok(timeout) = shell.run(&mut network) {

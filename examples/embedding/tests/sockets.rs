@@ -5,16 +5,17 @@ mod planted;
 use std::thread;
 
 use embedding::shell::Shell;
-use embedding::{on_smol, on_threads};
+use embedding::{on_smol, on_threads, random_seed};
 use ordu_conformance::{MissedDuty, check_tcp};
 
 use crate::planted::mistakes::{MISTAKES, Mistake};
-use crate::planted::suite_app::SuiteApp;
+use crate::planted::suite_app::{SuiteApp, access};
 
 #[test]
 fn shell_on_threads_does_its_duties() -> Result<(), MissedDuty> {
     check_tcp(|config, listener, app| {
-        let shell = Shell::new(config, SuiteApp(app)).expect("the configuration is valid");
+        let shell = Shell::new(config, access(), random_seed(), SuiteApp(app))
+            .expect("the configuration is valid");
         let node = on_threads::Node::spawn(shell, listener);
         move |request, caller| node.request(request, caller)
     })
@@ -23,7 +24,8 @@ fn shell_on_threads_does_its_duties() -> Result<(), MissedDuty> {
 #[test]
 fn shell_on_smol_does_its_duties() -> Result<(), MissedDuty> {
     check_tcp(|config, listener, app| {
-        let shell = Shell::new(config, SuiteApp(app)).expect("the configuration is valid");
+        let shell = Shell::new(config, access(), random_seed(), SuiteApp(app))
+            .expect("the configuration is valid");
         let node = on_smol::Node::spawn(shell, listener.try_into().unwrap());
         move |request, caller| node.request(request, caller)
     })
@@ -33,7 +35,13 @@ fn shell_on_smol_does_its_duties() -> Result<(), MissedDuty> {
 fn each_mistake_on_threads_fails_with_its_duty() {
     let check = |mistake: Mistake| {
         check_tcp(|config, listener, app| {
-            let shell = planted::shell::Shell::new(mistake.plant(config), SuiteApp(app)).unwrap();
+            let shell = planted::shell::Shell::new(
+                mistake.plant(config),
+                access(),
+                random_seed(),
+                SuiteApp(app),
+            )
+            .unwrap();
             let node = planted::on_threads::Node::spawn(shell, listener);
             move |request, caller| node.request(request, caller)
         })

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu::Node;
-use ordu_core::NodeId;
 use ordu_core::transport::{RejectionKind, Runtime, Transport, TransportEvent};
+use ordu_core::{Credentials, NodeId};
 use ordu_fixtures::authority::Authority;
 use ordu_transport_mem::conformance::{self, Factory};
-use ordu_transport_tcp::{Credentials, TokioNet};
+use ordu_transport_tcp::TokioNet;
 use quinn::Endpoint;
 use quinn::rustls::pki_types::pem::PemObject;
 use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer};

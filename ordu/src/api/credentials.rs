@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ordu_transport_tcp::{Credentials, CredentialsError, Secret};
+use ordu_core::{Credentials, CredentialsError, Secret};
 use zeroize::Zeroizing;
 
 use crate::node::Node;

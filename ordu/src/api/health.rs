@@ -59,7 +59,7 @@ pub struct Finding {
 impl Finding {
     fn new(problem: &Problem, is_stranger: bool) -> Self {
         let is_early = matches!(problem, Problem::CertificateExpires { hours_left: 1.. });
-        let is_relayed = matches!(problem, Problem::BrokenLink { via, .. } if !via.is_empty());
+        let is_relayed = matches!(problem, Problem::BrokenLink { via: Some(_), .. });
         let code = problem.code();
         let is_warning = is_stranger || is_early || is_relayed || TOLERATED.contains(&code);
         Self { code: code.to_owned(), text: problem.to_string(), is_warning }

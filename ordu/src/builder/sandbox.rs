@@ -8,6 +8,7 @@ use std::task::{Poll, Waker};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::Either;
+use ordu_core::internal::publications::Author;
 use ordu_core::transport::{BoxFuture, Lane, Runtime, SendError, Transport, TransportEvent};
 use ordu_core::{Address, Blob, Name, NodeId, ProcessEvent, ProcessId, Time, WallTime};
 
@@ -20,7 +21,6 @@ use crate::engine::lifecycle::Phase;
 use crate::instance::current::{Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
 use crate::instance::kind::Kind;
-use crate::links::publications::Author;
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::local::LocalProcess;

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use ordu_core::transport::{Runtime, Transport};
-use ordu_transport_tcp::{Credentials, Secret, Tcp, TokioNet};
+use ordu_core::{Credentials, Secret};
+use ordu_transport_tcp::{Tcp, TokioNet};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 

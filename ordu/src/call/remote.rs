@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select};
+use ordu_core::internal::services::{ASK_ROOM, ROOM_TIMEOUT};
 use ordu_core::messages::{AnswerWhen, CallInfo, Payload};
 use ordu_core::{CallError, CallFailure, ProcessId};
 use tokio::sync::SemaphorePermit;
@@ -12,16 +13,12 @@ use tokio::sync::SemaphorePermit;
 use crate::call::options::CallOptions;
 use crate::encoding::message::Value;
 use crate::instance::current::path_to;
-use crate::instance::inspection::ASK_ROOM;
 use crate::links::Link;
 use crate::links::credit::Credit;
 use crate::node::Node;
 
 /// How long a batch of one-way messages stays open.
 const BATCH_PERIOD: Duration = Duration::from_secs(1);
-
-/// When a question for room is repeated, because it or its answer may be lost.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause before a failed question for room is repeated.
 const ROOM_PAUSE: Duration = Duration::from_millis(50);

@@ -28,9 +28,10 @@ pub(crate) async fn forward_events(node: Node) {
     while let Either::Right((event, _)) = select(&mut stopped, pin!(events.next())).await {
         let event = match event {
             Some(RelayEvent::Transport(event)) => event,
-            Some(RelayEvent::Rerouted { peer, is_relayed }) => {
-                log_route(&node, &peer, is_relayed);
-                inbox.post(&node, Input::Rerouted { peer, is_relayed }, 0).await;
+            Some(RelayEvent::Relayed { peer }) => {
+                let repeats = node.reporter().repeats();
+                counted!(repeats, warn, "a link is broken; another member carries its session", %peer);
+                inbox.post(&node, Input::Relayed { peer }, 0).await;
                 continue;
             }
             None => return tracing::debug!("the transport is closed"),
@@ -39,15 +40,6 @@ pub(crate) async fn forward_events(node: Node) {
         if let Some(input) = input_of(&node, &mut distrusted, event) {
             inbox.post(&node, input, bytes).await;
         }
-    }
-}
-
-fn log_route(node: &Node, peer: &NodeId, is_relayed: bool) {
-    let repeats = node.reporter().repeats();
-    if is_relayed {
-        counted!(repeats, warn, "a link is broken; other members carry its session", %peer);
-    } else {
-        counted!(repeats, info, "a session has returned to its link", %peer);
     }
 }
 
@@ -85,7 +77,7 @@ impl Inbox {
             Input::Message { from, envelope } => {
                 (envelope.message.lane() == Lane::Control && is_free(from), None)
             }
-            Input::Connected { peer } | Input::Rerouted { peer, .. } => {
+            Input::Connected { peer } | Input::Relayed { peer } => {
                 (is_free(peer), Some(peer.clone()))
             }
             Input::Disconnected { peer } => (false, Some(peer.clone())),
@@ -108,14 +100,10 @@ impl Inbox {
 /// Handles a frame of a connection that carries only messages. Returns whether a mailbox that got a
 /// message is more than half full.
 pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool {
-    let sessions = node.links().sessions();
-    if !sessions.admits(peer) {
-        return false;
-    }
     dispatch::handle_frame(node, peer, frame).unwrap_or_else(|error| {
         let repeats = node.reporter().repeats();
         counted!(repeats, warn, "received an invalid frame; closing the session", %peer, %error);
-        sessions.disconnect(peer);
+        node.links().sessions().disconnect(peer);
         false
     })
 }

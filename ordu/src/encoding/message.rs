@@ -2,19 +2,18 @@
 //!
 //! An encoded message has three parts: the kind that the sender expects, the name of the method,
 //! and the arguments. A publication has two empty names, and a stamp before its value.
+//! [`MethodCall`](ordu_core::messages::MethodCall) describes this format for embedded nodes.
 
 use std::any::Any;
 use std::fmt;
 
 use ordu_core::internal::decode_first_text;
+use ordu_core::internal::publications::PUBLICATION_HEADER_BYTES;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::messages::Payload;
 use ordu_core::{Blob, CallFailure, RequestError, wire};
 
 use crate::encoding::{Data, EncodingError, encode_onto};
-
-/// The bytes of a publication before its value: two empty names, and six numbers.
-pub(crate) const PUBLICATION_HEADER_BYTES: usize = 2 + 6 * 8;
 
 /// The name of the method that `#[ordu(gap)]` declares. No Rust function can have this name.
 pub(crate) const GAP_METHOD: &str = "#gap";

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 
+use ordu_core::internal::services::{CLOCK_NUMBER, STORE_NUMBER};
 use ordu_core::{CallFailure, wire};
 use ordu_shards::ClockReading;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,6 @@ use tokio::time::sleep;
 
 use crate::entity::node_state::EntityStore;
 use crate::entity::store::MemoryStore;
-use crate::links::{CLOCK_NUMBER, STORE_NUMBER};
 use crate::node::Node;
 use crate::node::testing::SECOND;
 use crate::test::Network;

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
+use ordu_core::internal::publications::Author;
 use ordu_core::transport::BoxFuture;
 
-use crate::links::publications::Author;
 use crate::util::locks::lock;
 
 /// Identifies the target of an effect. Effects with the same receiver keep their order.

@@ -2,6 +2,9 @@
 //!
 //! A question travels like a call. It begins with the byte 255, with which no encoded kind begins.
 //! Therefore, no message of a user looks like a question.
+//!
+//! `ASK_MAILBOX` gets a [`MailboxLoad`], and `ASK_STATE` a `Result<String, NoState>`. `ASK_ROOM`
+//! gets `()` once the earlier messages fill at most an eighth of the mailbox.
 
 use std::time::Duration;
 
@@ -13,16 +16,6 @@ use crate::util::panics::catch;
 
 /// How many messages wait, and for how long the oldest has waited.
 pub(crate) type MailboxLoad = (usize, Duration);
-
-/// The answer is a [`MailboxLoad`].
-pub(crate) const ASK_MAILBOX: &[u8] = &[255, 0];
-
-/// The answer is a `Result<String, NoState>`.
-pub(crate) const ASK_STATE: &[u8] = &[255, 1];
-
-/// The answer is `()`, once the earlier messages fill at most an eighth of the mailbox. A process
-/// that stops refuses the question.
-pub(crate) const ASK_ROOM: &[u8] = &[255, 2];
 
 const SHOWN_BYTES_MAX: usize = 64 << 10;
 

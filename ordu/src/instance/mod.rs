@@ -20,6 +20,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ordu_core::internal::RemoteCall;
+use ordu_core::internal::services::{ASK_MAILBOX, ASK_ROOM};
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::messages::EndReason;
 use ordu_core::transport::Runtime;
@@ -33,7 +34,7 @@ use tokio::sync::Notify;
 use crate::encoding::message::Message;
 use crate::instance::delivery::{Delivery, Rejected};
 use crate::instance::handover_payload::HandoverPayload;
-use crate::instance::inspection::{ASK_MAILBOX, ASK_ROOM, MailboxLoad, NoState, WaitingSenders};
+use crate::instance::inspection::{MailboxLoad, NoState, WaitingSenders};
 use crate::instance::kind::Kind;
 use crate::instance::lease_guard::Expiry;
 use crate::instance::shedding::Load;

@@ -8,14 +8,10 @@ use std::sync::{Arc, Mutex, Weak};
 
 use ordu_core::ProcessId;
 use ordu_core::internal::Map;
+use ordu_core::internal::services::{CREDIT_BATCH, CREDITS};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use crate::util::locks::lock;
-
-/// A mailbox accepts this many messages of each peer beyond its capacity.
-pub(crate) const CREDITS: usize = 768;
-
-const BATCH: usize = CREDITS / 3;
 
 /// The credits that are in use.
 #[derive(Clone, Default)]
@@ -62,14 +58,14 @@ impl Credit {
     }
 
     pub(crate) fn is_scarce(&self) -> bool {
-        self.left.available_permits() < BATCH
+        self.left.available_permits() < CREDIT_BATCH
     }
 
     /// Records a sent message. Returns whether it begins a batch, which the caller must end.
     pub(crate) fn spend(&self, credit: SemaphorePermit<'_>) -> bool {
         credit.forget();
         let before = self.batch.fetch_add(1, Ordering::AcqRel);
-        if before + 1 == BATCH {
+        if before + 1 == CREDIT_BATCH {
             self.is_full.notify_one();
         }
         before == 0

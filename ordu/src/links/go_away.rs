@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu_core::internal::services::GO_AWAY_NUMBER;
 use ordu_core::messages::{AnswerWhen, CallInfo};
 use ordu_core::{MemberId, ProcessId};
 use tokio::sync::oneshot;
@@ -14,9 +15,6 @@ use tokio::sync::oneshot;
 use crate::encoding::message::Answer;
 use crate::links::{Link, LinkState, Open, Sent, Waiter};
 use crate::util::locks::lock;
-
-/// A `GoAway` calls this process, which never exists. A peer that knows no `GoAway` refuses it.
-pub(super) const NUMBER: u64 = u64::MAX;
 
 impl Link {
     /// Sends a `GoAway`. Fails unless the peer is up.
@@ -27,7 +25,7 @@ impl Link {
         let incarnation = state.member.up().ok_or_else(|| self.unreachable())?;
         let Some(()) = flushed else { return Ok(None) };
         let member_id = MemberId::new(self.node.clone(), incarnation);
-        let to = ProcessId { member_id, number: NUMBER };
+        let to = ProcessId { member_id, number: GO_AWAY_NUMBER };
         let info = CallInfo { remaining, ..CallInfo::default() };
         let (caller, result) = oneshot::channel();
         let tag = Waiter::GoAway(caller);

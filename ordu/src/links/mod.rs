@@ -3,14 +3,13 @@
 //! Each pair of nodes has one session, on every transport. The default transport carries its
 //! messages on a second connection, which runs on the threads of the processes.
 //!
-//! While the link between two members is broken, their session is a tunnel through other members.
+//! While the link between two members is broken, their session is a tunnel through a third one.
 //! `Sessions` puts the core's `Relay` between the transport and the rest of the node. So both
 //! planes use a tunnel like any session.
 
 pub(crate) mod credit;
 mod go_away;
 pub(crate) mod open_calls;
-pub(crate) mod publications;
 pub(crate) mod sessions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 use ordu_core::internal::routing::PeerStanding;
+use ordu_core::internal::services::GO_AWAY_NUMBER;
 use ordu_core::internal::{Arrival, Bundle, CallKey, Map, Peer, RemoteCall};
 use ordu_core::messages::{AnswerWhen, CallInfo, EndReason};
 use ordu_core::transport::{Lane, Runtime, SendError};
@@ -40,15 +40,6 @@ use crate::util::locks::{lock, read, write};
 const HELD_BYTES_MAX: usize = 1 << 20;
 
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
-
-/// Calls to this process, which never exists, go to the [embedded](crate::store::Embedded) store.
-pub(crate) const STORE_NUMBER: u64 = go_away::NUMBER - 1;
-
-/// A call to this one asks the node for its time.
-pub(crate) const CLOCK_NUMBER: u64 = STORE_NUMBER - 1;
-
-/// A call to this one asks the node for its health and its numbers.
-pub(crate) const REPORT_NUMBER: u64 = CLOCK_NUMBER - 1;
 
 /// The links to all members, and to all nodes with a session.
 pub(crate) struct Links {
@@ -562,7 +553,7 @@ impl Link {
             self.send_all(&mut state, [frame]);
             return Ok(Arrival::Nothing);
         }
-        if let Arrival::Message { number: go_away::NUMBER, call: Some((call, ..)), .. } = arrival {
+        if let Arrival::Message { number: GO_AWAY_NUMBER, call: Some((call, ..)), .. } = arrival {
             state.is_closing = true;
             state.go_away = Some(call);
             self.answer_go_away(&mut state);

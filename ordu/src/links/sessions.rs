@@ -74,12 +74,7 @@ impl Sessions {
         sent
     }
 
-    /// Returns whether a frame that has bypassed the events belongs to the session with `peer`.
-    pub(crate) fn admits(&self, peer: &NodeId) -> bool {
-        !self.has_tunnels.load(Ordering::Acquire) || lock(&self.relay).admits(peer)
-    }
-
-    pub(crate) fn broken_links(&self) -> Vec<(NodeId, Vec<NodeId>)> {
+    pub(crate) fn broken_links(&self) -> Vec<(NodeId, Option<NodeId>)> {
         lock(&self.relay).broken_links(self.runtime.now())
     }
 
@@ -108,7 +103,8 @@ impl Sessions {
                 RelayCommand::Disconnect(peer) => self.transport.disconnect(&peer),
             }
         }
-        relay.flush(&mut |to, lane, frame| self.transport.send(to, lane, frame));
+        relay
+            .flush(self.runtime.now(), &mut |to, lane, frame| self.transport.send(to, lane, frame));
         self.has_tunnels.store(relay.has_tunnels(), Ordering::Release);
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ordu_core::internal::routing::{self, Carriage, Mailboxes};
+use ordu_core::internal::services::{CLOCK_NUMBER, CREDITS, REPORT_NUMBER, STORE_NUMBER};
 use ordu_core::internal::{Arrival, RemoteCall};
 use ordu_core::messages::{CallInfo, EndReason, Payload};
 use ordu_core::wire::WireError;
@@ -13,8 +14,7 @@ use crate::instance::Instance;
 use crate::instance::current::Waiting;
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::instance::watchers::Watcher;
-use crate::links::credit::CREDITS;
-use crate::links::{CLOCK_NUMBER, Link, REPORT_NUMBER, STORE_NUMBER, Waiter};
+use crate::links::{Link, Waiter};
 use crate::node::Node;
 use crate::node::layer::StoreRequest;
 

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, Once, Weak};
 use std::time::Duration;
 
 use futures_util::future::select;
+use ordu_core::internal::publications::Publications;
 use ordu_core::transport::Runtime;
 use ordu_core::{Address, Config, MemberView, NodeId, Time};
 use ordu_transport_tcp::{Tcp, TokioNet};
@@ -33,7 +34,6 @@ use crate::engine::view::View;
 use crate::instance::processes::Processes;
 use crate::links::Links;
 use crate::links::open_calls::OpenCalls;
-use crate::links::publications::Publications;
 use crate::node::identity::Identity;
 use crate::node::layer::{Layer, LayerSlot};
 use crate::node::surveys::Surveys;

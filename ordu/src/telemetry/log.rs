@@ -91,6 +91,7 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
         // The reporter logs it by `dropped`, with kind and key.
         Event::MessageDropped { .. } => (),
         Event::DutyMissed { duty, detail } => warn!(%duty, detail, "the shell has missed a duty"),
+        Event::HandshakeFailed { peer, reason, .. } => warn!(peer, reason, "a handshake failed"),
         // `Event` is non-exhaustive: later variants are logged in their debug format.
         other => counted!(repeats, info, "event", event = ?other),
     }

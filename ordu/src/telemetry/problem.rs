@@ -126,14 +126,13 @@ pub enum Problem {
     #[error(
         "the link to node {peer} is broken, and {}; check the network and the firewall between \
          the two nodes",
-        detour(.via)
+        detour(.via.as_ref())
     )]
     BrokenLink {
         /// The node at the other end.
         peer: NodeId,
-        /// The members that carry the session meanwhile, the nearest first. If there are none,
-        /// calls to `peer` fail.
-        via: Vec<NodeId>,
+        /// The member that carries the session meanwhile. Without one, calls to `peer` fail.
+        via: Option<NodeId>,
     },
     /// The connection for messages to a peer does not open. Messages still arrive, but share the
     /// connection and the thread of the heartbeats. The nodes keep trying.
@@ -444,12 +443,11 @@ pub enum Problem {
     },
 }
 
-fn detour(via: &[NodeId]) -> String {
-    if via.is_empty() {
-        return "no other member carries its messages".into();
+fn detour(via: Option<&NodeId>) -> String {
+    match via {
+        Some(carrier) => format!("its messages pass through node {carrier}"),
+        None => "no other member carries its messages".into(),
     }
-    let names = Vec::from_iter(via.iter().map(ToString::to_string));
-    format!("its messages pass through node {}", names.join(" and node "))
 }
 
 impl Problem {

@@ -11,7 +11,7 @@ use madsim::net::{TcpListener, TcpStream};
 use madsim::task::spawn;
 use madsim::time::timeout;
 use ordu_core::Address;
-use ordu_core::driver::{Input, Response};
+use ordu_core::driver::{Input, Origin, Response};
 use ordu_core::transport::Runtime as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -21,7 +21,7 @@ use crate::shell::MadsimRuntime;
 /// What wakes the shell of a machine.
 pub(super) enum Arrival {
     Input(Box<Input<Sender<Response>>>),
-    Connection(TcpStream, Option<Address>),
+    Connection(TcpStream, Origin),
 }
 
 /// Passes `input` to a shell, unless that has ended.
@@ -63,16 +63,23 @@ impl Machine {
         match arrival {
             None => Input::Tick,
             Some(Arrival::Input(input)) => *input,
-            Some(Arrival::Connection(stream, dialled)) => {
+            Some(Arrival::Connection(stream, origin)) => {
                 self.last_connection += 1;
                 let connection = self.last_connection;
                 let (queue, writes) = unbounded_channel();
                 self.connections.retain(|_, queue| !queue.is_closed());
                 self.connections.insert(connection, queue);
                 spawn(run_connection(connection, stream, writes, self.inbox()));
-                Input::Connected { connection, dialled }
+                Input::Connected { connection, origin }
             }
         }
+    }
+
+    /// Returns a fresh seed for a driver, which follows from the seed of the simulation.
+    pub fn seed(&self) -> [u8; 32] {
+        let mut seed = [0; 32];
+        MadsimRuntime::current().fill_random(&mut seed);
+        seed
     }
 
     /// Accepts connections at the address of the node. A shell with its own sockets binds
@@ -86,8 +93,8 @@ impl Machine {
         let inbox = self.inbox();
         spawn(async move {
             let listener = TcpListener::bind(address).await.expect("the address is free");
-            while let Ok((stream, _)) = listener.accept().await {
-                drop(inbox.send(Arrival::Connection(stream, None)));
+            while let Ok((stream, from)) = listener.accept().await {
+                drop(inbox.send(Arrival::Connection(stream, Origin::Accepted(Some(from.ip())))));
             }
         });
     }
@@ -97,7 +104,7 @@ impl Machine {
         let inbox = self.inbox();
         spawn(async move {
             if let Ok(Ok(stream)) = timeout(within, TcpStream::connect(address.to_string())).await {
-                drop(inbox.send(Arrival::Connection(stream, Some(address))));
+                drop(inbox.send(Arrival::Connection(stream, Origin::Dialled(address))));
             } else {
                 // Madsim reports a cut link as a refusal too.
                 post(&inbox, Input::DialFailed { address, is_refused: false });

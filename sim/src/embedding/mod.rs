@@ -4,10 +4,13 @@
 //! [`Machine`]. `Instant`, `SystemTime` and `RandomState` follow the simulation there. Threads and
 //! real sockets do not work: use the connections of the machine, or the tasks and sockets of
 //! madsim. The page "Embedding" of the guide has an example.
+//!
+//! An [`EmbeddedNode`] runs your shell in a cluster of ordinary nodes instead.
 
 mod checker;
 mod machine;
 mod machines;
+mod mixed;
 mod run;
 
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use crate::plan::shrink::{FailedRun, shrink_with};
 use crate::shell::simulation::{Log, first_difference, simulate, simulate_quietly};
 
 pub use crate::embedding::machine::Machine;
+pub use crate::embedding::mixed::EmbeddedNode;
 
 const SHRINK_RUNS: usize = 30;
 

@@ -55,6 +55,8 @@ pub struct Cluster {
     site: Arc<Site>,
     up: BTreeSet<Host>,
     frozen: BTreeSet<Host>,
+    /// The machines that run a user's shell. They are never in `up`.
+    embedded: BTreeSet<Host>,
     /// Only its cuts and its lags count.
     links: Links,
     /// For each direction, when the last frame arrives that an earlier lag has held back.
@@ -111,8 +113,7 @@ type Main = dyn Fn(Machine) -> LocalBoxFuture<'static, ()> + Send + Sync;
 type Describe = dyn Fn(Host, NodeBuilder) -> NodeBuilder + Send + Sync;
 
 impl Cluster {
-    const NAME: &'static str = "simulated";
-    const SECRET: [u8; 32] = *b"known to everyone who reads this";
+    pub(crate) const NAME: &'static str = "simulated";
     /// How often a condition is checked while waiting for it.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -189,6 +190,7 @@ impl Cluster {
             site: Arc::new(site),
             up: (1..=hosts).map(Host::new).collect(),
             frozen: BTreeSet::new(),
+            embedded: BTreeSet::new(),
             links: Links::new(Network::lan()),
             drained_at: BTreeMap::new(),
             delay: Duration::ZERO,
@@ -197,6 +199,21 @@ impl Cluster {
         };
         cluster.up().into_iter().for_each(|host| cluster.add_machine(host, host));
         cluster
+    }
+
+    pub(crate) fn secret() -> Secret {
+        Secret::from_bytes("known to everyone who reads this").expect("the secret is valid")
+    }
+
+    #[cfg(feature = "embedding")]
+    pub(crate) fn add_embedded<F: Future<Output = ()> + 'static>(
+        &mut self,
+        host: Host,
+        main: impl Fn() -> F + Send + Sync + 'static,
+    ) {
+        assert!(self.site.hub.is_none(), "an embedded node needs `Medium::Tcp`");
+        self.embedded.insert(host);
+        self.lab.boot(host, main);
     }
 
     /// Boots `host` with a node called `name`. All other running machines are its seeds.
@@ -363,7 +380,9 @@ impl Cluster {
         self.end(host);
         locked(&self.site.machines).nodes.remove(&host);
         self.lab.restart(host);
-        self.up.insert(host);
+        if !self.embedded.contains(&host) {
+            self.up.insert(host);
+        }
     }
 
     fn end(&mut self, host: Host) {
@@ -711,7 +730,7 @@ impl Site {
         let runtime = Arc::clone(on);
         let Some(hub) = &self.hub else {
             let mut config = TcpConfig::new(Cluster::NAME, node, listen);
-            config.secret = Some(Secret::from_bytes(Cluster::SECRET).expect("valid secret"));
+            config.secret = Some(Cluster::secret());
             let tcp = Tcp::bind(runtime, config).await;
             return Arc::new(tcp.expect("the previous incarnation's socket is closed"));
         };

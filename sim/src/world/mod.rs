@@ -485,7 +485,7 @@ impl World {
             RouterOutput::Disconnect { peer } => {
                 self.violate("S7", format!("{host} got an invalid frame of {peer}"));
             }
-            RouterOutput::Deliver { number, payload, call } => {
+            RouterOutput::Deliver { number, payload, call, .. } => {
                 let WorldState { processes, timeline, .. } = &mut self.state;
                 processes.deliver((host, number), Blob::from(&*payload), call, timeline);
             }

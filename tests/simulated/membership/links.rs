@@ -1,4 +1,4 @@
-//! Other members carry the session of a broken link.
+//! Another member carries the session of a broken link.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,7 +50,7 @@ impl Tape {
     }
 }
 
-/// Returns each peer with a broken link, followed by the nodes that carry its session.
+/// Returns each peer with a broken link, followed by the node that carries its session.
 async fn detours(node: Node) -> Vec<Vec<Host>> {
     let route = |problem: &Problem| {
         let Problem::BrokenLink { peer, via } = problem else { return None };
@@ -150,34 +150,49 @@ fn leader_with_one_link_fails_no_call() {
 }
 
 #[test]
-fn repair_or_leave_fails_no_relayed_call() {
-    for is_repaired in [true, false] {
-        on_transports(8, move |log, medium| async move {
-            let mut cluster = boot_three_nodes(&log, medium).await;
-            let children = start_children(&cluster, N1).await;
-            break_link(&mut cluster).await;
-            let is_done = Arc::new(AtomicBool::new(false));
-            let far = (0..CHILD_COUNT).filter(|number| running(children[*number]) == [N2]).take(3);
-            let call = |number| keep_calling(cluster.node(N1), number, Arc::clone(&is_done));
-            let callers = Vec::from_iter(far.map(call).map(spawn));
-            assert!(!callers.is_empty());
+fn leave_fails_no_relayed_call() {
+    on_transports(8, async |log, medium| {
+        let mut cluster = boot_three_nodes(&log, medium).await;
+        let children = start_children(&cluster, N1).await;
+        break_link(&mut cluster).await;
+        let is_done = Arc::new(AtomicBool::new(false));
+        let far = (0..CHILD_COUNT).filter(|number| running(children[*number]) == [N2]).take(3);
+        let call = |number| keep_calling(cluster.node(N1), number, Arc::clone(&is_done));
+        let callers = Vec::from_iter(far.map(call).map(spawn));
+        assert!(!callers.is_empty());
 
-            if is_repaired {
-                cluster.heal();
-                let works = async || {
-                    let links = cluster.node(N3).admin().links().await.unwrap();
-                    links.iter().all(|link| !link.broken)
-                };
-                cluster.until("the direct link", 10 * SECOND, works).await;
-            } else {
-                cluster.leave(N2).await;
+        cluster.leave(N2).await;
+        cluster.pass(SECOND / 4).await;
+        is_done.store(true, Ordering::Relaxed);
+        assert!(join_all(callers).await.iter().all(Result::is_ok));
+        assert_eq!(cluster.node(N1).health().await.problems, []);
+    });
+}
+
+#[test]
+fn repair_restarts_no_child_and_interrupts_its_caller_only_briefly() {
+    on_transports(8, async |log, medium| {
+        let mut cluster = boot_three_nodes(&log, medium).await;
+        let children = start_children(&cluster, N1).await;
+        break_link(&mut cluster).await;
+        let far = children.iter().position(|child| running(*child) == [N2]).unwrap();
+        add(&cluster, N1, far, 7).await.unwrap();
+
+        cluster.heal();
+        let end = cluster.now() + 10 * SECOND;
+        let mut failures = 0;
+        while cluster.now() < end {
+            match add(&cluster, N1, far, 0).await {
+                Ok(total) => assert_eq!(total, 7),
+                Err(_) => failures += 1,
             }
-            cluster.pass(SECOND / 4).await;
-            is_done.store(true, Ordering::Relaxed);
-            assert!(join_all(callers).await.iter().all(Result::is_ok));
-            assert_eq!(cluster.node(N1).health().await.problems, []);
-        });
-    }
+            cluster.pass(SECOND / 200).await;
+        }
+        assert!(failures <= 1, "{failures} calls have failed");
+        let links = cluster.node(N3).admin().links().await.unwrap();
+        assert!(links.iter().all(|link| !link.broken), "{links:?}");
+        assert_eq!(cluster.node(N1).health().await.problems, []);
+    });
 }
 
 #[test]
@@ -236,7 +251,7 @@ fn messages_publications_and_monitors_cross_a_broken_link() {
         let process = tape.as_handle().process_id().unwrap();
         assert_eq!(*process.node(), N2.id());
         let ended = spawn(async move { node.monitor(&process).await });
-        // The messages fill the window of the tunnel three times.
+        // The messages fill the queue of the tunnel three times.
         for number in 0..48 {
             let padding = "x".repeat(if number % 2 == 0 { 1_000_000 } else { 0 });
             tape.push(number, padding).send_at_most_once().await.unwrap();

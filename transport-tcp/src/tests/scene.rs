@@ -2,20 +2,19 @@
 
 use std::sync::{Arc, Mutex};
 
+use ordu_core::internal::connection::{
+    Certificates, Channel, Entropy, FIRST_RECORD_NONCE, Handshake, Identity, Keyring, Statement,
+    Step,
+};
 use ordu_core::transport::{Lane, RejectionKind, Runtime, Transport, TransportEvent};
 use ordu_core::wire::Greeting;
-use ordu_core::{Blob, NodeId};
+use ordu_core::{Blob, Credentials, NodeId, Secret};
 use ordu_fixtures::authority::Authority;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-use crate::channel::Channel;
+use super::targets::{Embedded, Target};
 use crate::config::Config;
-use crate::credentials::certificates::Certificates;
-use crate::credentials::{Credentials, Keyring};
-use crate::handshake::{Entropy, Handshake, Identity, Statement, Step};
 use crate::net::Net;
-use crate::records::FIRST_RECORD_NONCE;
-use crate::secret::Secret;
 use crate::tcp::Tcp;
 use crate::testing::{VirtualNet, pass, soon};
 
@@ -50,7 +49,8 @@ pub(super) struct Scene {
     pub(super) net: VirtualNet,
     /// The authorities of two generations of credentials. The honest nodes start with generation 0.
     pub(super) authorities: [Authority; 2],
-    pub(super) target: Arc<Tcp<VirtualNet>>,
+    pub(super) target: Arc<dyn Target>,
+    pub(super) is_embedded: bool,
     /// The events of the target.
     events: Arc<Mutex<Vec<TransportEvent>>>,
     /// The connections that the attacker keeps open.
@@ -76,8 +76,12 @@ impl Intruder {
     }
 }
 
-pub(super) const FIRST: &Statement =
-    &Statement { sequence: 1, known_sessions: Vec::new(), second_of: None };
+pub(super) const FIRST: &Statement = &Statement {
+    sequence: 1,
+    known_sessions: Vec::new(),
+    second_of: None,
+    knows_incarnation: false,
+};
 
 pub(super) fn node(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -110,13 +114,30 @@ pub(super) async fn bind(net: VirtualNet, name: &str, credentials: Credentials) 
 }
 
 impl Scene {
+    /// Runs `attack` against the TCP transport, and then against an embedded node.
+    pub(super) async fn run(mode: Mode, expected: Outcome, attack: impl AsyncFn(&mut Self)) {
+        for is_embedded in [false, true] {
+            eprintln!("{mode:?}, embedded: {is_embedded}");
+            Self::run_on(is_embedded, mode, expected, &attack).await;
+        }
+    }
+
     /// Runs `attack`, and checks its outcome. Then checks that the session with an honest peer has
     /// continued, and that a new peer can connect.
-    pub(super) async fn run(mode: Mode, expected: Outcome, attack: impl AsyncFnOnce(&mut Self)) {
+    async fn run_on(
+        is_embedded: bool,
+        mode: Mode,
+        expected: Outcome,
+        attack: impl AsyncFnOnce(&mut Self),
+    ) {
         let net = VirtualNet::new();
         let authorities = ["old", "new"].map(Authority::new);
         let own = credentials(mode, &authorities, TARGET, &[0]);
-        let target = Arc::new(bind(net.host(1), TARGET, own.clone()).await);
+        let target: Arc<dyn Target> = if is_embedded {
+            Arc::new(Embedded::bind(net.host(1), Greeting::new("shop", node(TARGET)), &own).await)
+        } else {
+            Arc::new(bind(net.host(1), TARGET, own.clone()).await)
+        };
         let events = Arc::new(Mutex::new(Vec::new()));
         let source = Arc::clone(&target);
         let log = Arc::clone(&events);
@@ -125,7 +146,8 @@ impl Scene {
                 log.lock().unwrap().push(event);
             }
         }));
-        let mut scene = Self { mode, net, authorities, target, events, kept: Vec::new() };
+        let mut scene =
+            Self { mode, net, authorities, target, is_embedded, events, kept: Vec::new() };
         let honest = scene.connect_honest("honest", 2).await;
 
         attack(&mut scene).await;
@@ -180,6 +202,13 @@ impl Scene {
             Some(reason.clone())
         });
         reasons.collect()
+    }
+
+    /// An embedded node cannot tell when its alert has left, so it closes the connection later.
+    pub(super) async fn wait_for_linger(&self) {
+        if self.is_embedded {
+            pass(260).await;
+        }
     }
 
     /// Returns how many of the kept connections the target has not closed.
@@ -253,7 +282,7 @@ impl Scene {
     /// Like [`Scene::send`], but within TLS if the target uses it. `bytes` follow a preamble with
     /// `version`, and with `flags` in addition to the valid ones.
     pub(super) async fn send_within(&mut self, version: u8, flags: u8, bytes: &[u8]) {
-        let channel = self.attacker(&[0]).keyring().channel(true, &[], [1; 32]);
+        let channel = self.attacker(&[0]).keyring.channel(true, &[], [1; 32]);
         let flags = flags | u8::from(self.mode == Mode::Noise);
         let mut out = [b"ordu".as_slice(), &[version, flags], bytes].concat();
         let mut stream = self.connect(HOST).await;

@@ -4,13 +4,11 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 
 use ordu_core::transport::{Lane, Transport, TransportEvent};
-use ordu_core::{Address, Blob};
+use ordu_core::{Address, Blob, Credentials, Secret};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::scene::{bind, node};
-use crate::credentials::Credentials;
 use crate::net::Net;
-use crate::secret::Secret;
 use crate::tcp::Tcp;
 use crate::testing::{VirtualNet, pass};
 

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use ordu_core::Address;
 use ordu_core::transport::{RejectionKind, Transport, TransportEvent};
+use ordu_core::{Address, Secret};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -13,7 +13,6 @@ use super::scene::Mode::{self, Noise, Tls};
 use super::scene::Outcome::Rejected;
 use super::scene::{HOST, Scene, TARGET, bind, node};
 use crate::net::Net;
-use crate::secret::Secret;
 use crate::testing::{VirtualNet, pass, soon};
 
 /// The default failure timeout, after which a new node would start its own cluster.

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::transport::{Transport, TransportEvent};
-use ordu_core::{Address, NodeId};
+use ordu_core::{Address, Credentials, NodeId};
 use ordu_fixtures::authority::Authority;
-use ordu_transport_tcp::{Config, Credentials, Tcp, TokioNet};
+use ordu_transport_tcp::{Config, Tcp, TokioNet};
 
 /// The timeout for events that must happen.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,26 +6,30 @@ use core::time::Duration;
 use std::vec;
 use std::vec::Vec;
 
+use ordu_fixtures::authority::Authority;
 use proptest::collection::vec as list;
 use proptest::prelude::*;
 use proptest::sample::select;
 
+use crate::api::transport::RejectionKind;
 use crate::api::{
-    CallError, CallId, Command, Config, Duty, Event, ExitReason, ProcessEvent, Reply, RequestError,
-    StartChildError, StateLoss, Target,
+    CallError, CallId, Command, Config, Duty, Event, ExitReason, ProcessEvent, Replicas, Reply,
+    RequestError, StartChildError, StateLoss, Target,
 };
-use crate::driver::{Driver, Input, Now, Output, Request, Response};
+use crate::driver::{Access, Driver, Input, Now, Origin, Output, Request, Response};
 use crate::messages::EndReason;
+use crate::messages::services::{ASK_ROOM, CREDITS};
 use crate::resolution::Rule;
 use crate::spec::ChildSpec;
 use crate::testing::network::{address, id};
 use crate::types::limits::PAYLOAD_BYTES_MAX;
 use crate::types::{Address, Blob, ChildId, Name, Scope};
 use crate::wire::message::{CallFailure, Lane};
+use crate::{Credentials, Secret};
 
 const TICK: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
-const SEED: u64 = 7;
+const SEED: [u8; 32] = *b"the same for each start in tests";
 
 /// Two drivers with the same seed. Node 1 dials node 0, and only node 0 runs children.
 struct Pair {
@@ -53,6 +57,14 @@ fn config(node: usize) -> Config {
     config
 }
 
+fn plain() -> Access {
+    Access::unauthenticated("shop")
+}
+
+fn secret(first_byte: u8) -> Secret {
+    Secret::from_bytes(Vec::from_iter((first_byte..).take(32))).unwrap()
+}
+
 fn cart() -> Target {
     Target::Child(Scope::named("default"), ChildId::of_name(&Name::new("cart").unwrap()))
 }
@@ -73,7 +85,8 @@ fn call() -> Request {
 impl Pair {
     fn new(configs: [Config; 2]) -> Self {
         Self {
-            drivers: configs.map(|config| Driver::new(config, SEED, now(Duration::ZERO)).unwrap()),
+            drivers: configs
+                .map(|config| Driver::new(config, plain(), SEED, now(Duration::ZERO)).unwrap()),
             elapsed: Duration::ZERO,
             connections: BTreeSet::new(),
             last_connection: 0,
@@ -85,7 +98,18 @@ impl Pair {
 
     /// Returns a cluster that runs the child `cart`, as its process 1.
     fn with_cart() -> Self {
-        let mut pair = Self::new([0, 1].map(config));
+        Self::with_cart_and([plain(), plain()])
+    }
+
+    fn with_access(access: [Access; 2]) -> Self {
+        let driver = |node: usize| {
+            Driver::new(config(node), access[node].clone(), SEED, now(Duration::ZERO)).unwrap()
+        };
+        Self { drivers: [0, 1].map(driver), ..Self::new([0, 1].map(config)) }
+    }
+
+    fn with_cart_and(access: [Access; 2]) -> Self {
+        let mut pair = Self::with_access(access);
         pair.run(2);
         pair.request(0, start("cart"));
         pair.run(1);
@@ -113,6 +137,8 @@ impl Pair {
             self.inputs.push_back((1 - node, Input::Received { connection, bytes }));
         } else if let Output::Disconnect { connection } = output {
             self.close(connection);
+        } else if let Output::AwaitRoom { call, .. } = output {
+            self.inputs.push_back((node, Input::Answer { call, result: Ok(Blob::default()) }));
         } else if let Output::Start(start) = output {
             let event = ProcessEvent::Started;
             self.inputs.push_back((node, Input::Process { number: start.number, event }));
@@ -127,8 +153,10 @@ impl Pair {
         self.last_connection += 1;
         let connection = self.last_connection;
         self.connections.insert(connection);
-        self.inputs.push_back((node, Input::Connected { connection, dialled: Some(address) }));
-        self.inputs.push_back((1 - node, Input::Connected { connection, dialled: None }));
+        self.inputs
+            .push_back((node, Input::Connected { connection, origin: Origin::Dialled(address) }));
+        self.inputs
+            .push_back((1 - node, Input::Connected { connection, origin: Origin::Accepted(None) }));
     }
 
     fn close(&mut self, connection: u64) {
@@ -198,6 +226,14 @@ impl Pair {
         missed.collect()
     }
 
+    fn rejections(&self) -> Vec<RejectionKind> {
+        let kinds = self.log.iter().filter_map(|output| {
+            let Output::Event(Event::HandshakeFailed { kind, .. }) = output else { return None };
+            Some(*kind)
+        });
+        kinds.collect()
+    }
+
     fn assert_converges(&mut self) {
         self.run(10);
         self.log.clear();
@@ -250,7 +286,7 @@ fn call_that_is_repeated_in_the_next_session_is_not_delivered_again() {
 fn restart_with_wall_time_of(elapsed: Duration) -> Pair {
     let mut pair = Pair::with_cart();
     pair.close_all();
-    pair.drivers[0] = Driver::new(config(0), SEED, now(elapsed)).unwrap();
+    pair.drivers[0] = Driver::new(config(0), plain(), SEED, now(elapsed)).unwrap();
     pair.request(0, start("second"));
     pair.run(10);
     pair
@@ -282,15 +318,21 @@ fn repeated_seed_is_refused_if_the_wall_time_repeats_too() {
 fn node_that_dials_itself_stops_dialling() {
     let alias = Address::new("localhost").unwrap();
     let config = Config { seeds: vec![alias.clone()], ..config(0) };
-    let mut driver = Driver::<()>::new(config, SEED, now(Duration::ZERO)).unwrap();
+    let mut driver = Driver::<()>::new(config, plain(), SEED, now(Duration::ZERO)).unwrap();
     let mut dials = 0;
     for now in (0..1_000).map(|tick| now(TICK * tick)) {
         driver.handle(now, Input::Tick);
         while let Some(output) = driver.poll_output() {
             if let Output::Dial { address, .. } = output {
                 dials += 1;
-                driver.handle(now, Input::Connected { connection: 0, dialled: Some(address) });
-                driver.handle(now, Input::Connected { connection: 1, dialled: None });
+                driver.handle(
+                    now,
+                    Input::Connected { connection: 0, origin: Origin::Dialled(address) },
+                );
+                driver.handle(
+                    now,
+                    Input::Connected { connection: 1, origin: Origin::Accepted(None) },
+                );
             } else if let Output::Send { connection, bytes } = output {
                 driver.handle(now, Input::Received { connection: 1 - connection, bytes });
             }
@@ -304,7 +346,7 @@ fn node_that_dials_itself_stops_dialling() {
 fn node_with_the_name_of_its_seed_is_refused() {
     let mut pair = Pair::new([0, 1].map(config));
     let twin = Config { id: id(0), ..config(1) };
-    pair.drivers[1] = Driver::new(twin, SEED + 1, now(Duration::ZERO)).unwrap();
+    pair.drivers[1] = Driver::new(twin, plain(), [8; 32], now(Duration::ZERO)).unwrap();
     pair.run(5);
     assert_eq!(pair.count(|output| matches!(output, Output::Exit(ExitReason::Refused { .. }))), 1);
     assert!(pair.drivers[0].poll_timeout().is_some());
@@ -358,12 +400,12 @@ fn replies_beyond_the_limit_of_the_queue_fail_only_their_calls() {
 fn other_frames_beyond_the_limit_of_the_queue_end_the_session() {
     let mut pair = Pair::with_cart();
     let frame = Blob::from(vec![0; 1 << 20]);
-    for (frames, refusals) in [(64, 0), (1, 1)] {
+    for (frames, refusals) in [(63, 0), (1, 1)] {
         (0..frames).for_each(|_| pair.drivers[0].send(id(1), Lane::Bulk, frame.clone()));
         let is_refusal = |output: &&_| matches!(output, Output::Event(Event::Refused { .. }));
         assert_eq!(pair.drivers[0].outputs.iter().filter(is_refusal).count(), refusals);
     }
-    assert_eq!(pair.drivers[0].sessions.queued_bytes(&id(1)), 0);
+    assert_eq!(pair.drivers[0].connections.queued_bytes(&id(1)), 0);
 }
 
 #[test]
@@ -374,6 +416,34 @@ fn leave_waits_for_open_calls_and_refuses_new_ones() {
     pair.run(2);
     pair.request(1, Request::Send { to: cart(), payload: "late".into() });
     assert_eq!(pair.responses(), [Response::Sent(Err(RequestError::NotReady.into()))]);
+
+    pair.answer_all(&"!".into());
+    pair.run(1);
+    let reply = Response::Call(Ok(Blob::from("!").into()));
+    assert_eq!(pair.responses(), [reply, Response::Command(Reply::Leave(Ok(())))]);
+}
+
+#[test]
+fn leave_waits_for_the_calls_of_a_peer_which_begins_no_new_ones() {
+    let mut pair = Pair::with_cart();
+    pair.request(0, command(Command::Spawn { precedence: Default::default() }));
+    let Some(Response::Command(Reply::Spawn(Ok(process)))) = pair.responses().pop() else {
+        panic!()
+    };
+    let to = Target::Process(process);
+    pair.log.clear();
+
+    pair.request(1, Request::Call { to: to.clone(), payload: "?".into(), timeout: TIMEOUT });
+    let Target::Child(scope, child) = cart() else { unreachable!() };
+    pair.request(0, command(Command::Terminate { scope, child }));
+    pair.run(1);
+    pair.request(0, command(Command::Leave));
+    pair.run(2);
+    pair.request(1, Request::Send { to, payload: "late".into() });
+    assert_eq!(
+        pair.responses()[1..],
+        [Response::Sent(Err(CallError::Unreachable { node: id(0) }))]
+    );
 
     pair.answer_all(&"!".into());
     pair.run(1);
@@ -520,7 +590,7 @@ fn ticks_that_keep_coming_late_are_reported_once() {
 fn reused_number_of_a_connection_is_reported() {
     let mut pair = Pair::with_cart();
     let connection = *pair.connections.first().unwrap();
-    pair.handle(0, Input::Connected { connection, dialled: None });
+    pair.handle(0, Input::Connected { connection, origin: Origin::Accepted(None) });
     assert_eq!(pair.missed(), [Duty::Disconnect]);
 }
 
@@ -556,7 +626,7 @@ fn any_input() -> impl Strategy<Value = Input<()>> {
     let requests = vec![call(), call(), start("cart"), start("second"), command(Command::Leave)];
     (0..4_u64, select(events), select(requests)).prop_flat_map(|(number, event, request)| {
         select(vec![
-            Input::Connected { connection: number, dialled: Some(address(0)) },
+            Input::Connected { connection: number, origin: Origin::Dialled(address(0)) },
             Input::DialFailed { address: address(0), is_refused: true },
             Input::Received { connection: number, bytes: vec![0; 7] },
             Input::Disconnected { connection: number },
@@ -617,14 +687,204 @@ proptest! {
     }
 }
 
+/// An input that changes nothing, and keeps a shell from passing a tick.
+fn other_work() -> Input<()> {
+    Input::Merged { number: 99, is_merged: true }
+}
+
 #[test]
 fn node_that_is_behind_waits_longer_for_a_silent_member() {
     let mut pair = Pair::with_cart();
-    (0..2).for_each(|node| pair.handle(node, Input::Lag(Duration::from_secs(10))));
-    pair.ignores = |output| matches!(output, Output::Send { .. });
     let is_down = |output: &Output<()>| matches!(output, Output::Event(Event::MemberDown { .. }));
-    pair.run(12);
+    for _ in 0..1_200 {
+        pair.elapsed += TICK;
+        pair.handle(0, other_work());
+    }
     assert!(!pair.log.iter().any(is_down));
-    pair.run(2);
+
+    assert!(pair.drivers[0].poll_timeout() < Some(now(pair.elapsed).time()), "a tick is due");
+    pair.handle(0, Input::Tick);
     assert!(pair.log.iter().any(is_down));
+}
+
+#[test]
+fn node_that_is_never_idle_but_keeps_up_has_a_small_lag() {
+    let mut pair = Pair::with_cart();
+    for _ in 0..1_200 {
+        pair.elapsed += TICK;
+        pair.inputs.extend([(0, other_work()), (1, Input::Tick)]);
+        pair.deliver_all();
+        assert!(pair.drivers[0].lag.current() < Duration::from_secs(1));
+    }
+}
+
+fn certificate(authority: &Authority, node: usize) -> Access {
+    let [chain, key] = authority.issue(id(node).as_str());
+    Access::new("shop", Credentials::tls(chain, key, authority.pem()).unwrap())
+}
+
+#[test]
+fn only_an_unauthenticated_node_sends_plain_text() {
+    let authority = Authority::new("shop");
+    for (access, is_readable) in [
+        ([plain(), plain()], true),
+        ([0, 1].map(|_| Access::new("shop", secret(0))), false),
+        ([0, 1].map(|node| certificate(&authority, node)), false),
+    ] {
+        let mut pair = Pair::with_cart_and(access);
+        pair.request(
+            1,
+            Request::Send { to: cart(), payload: vec![b'x'; PAYLOAD_BYTES_MAX].into() },
+        );
+        let Some((_, Input::Received { bytes, .. })) = pair.inputs.back() else { panic!() };
+        assert_eq!(bytes.windows(8).any(|part| part == b"xxxxxxxx"), is_readable);
+        pair.deliver_all();
+        assert_eq!(pair.deliveries(), 1);
+    }
+}
+
+#[test]
+fn nodes_that_cannot_talk_both_say_why_and_the_joiner_starts_no_cluster() {
+    use RejectionKind::{OtherCluster, WrongCertificate, WrongSecret};
+    let with = |first_byte| Access::new("shop", secret(first_byte));
+    for (access, kinds) in [
+        ([with(0), with(1)], [WrongSecret; 2]),
+        ([with(0), plain()], [WrongSecret; 2]),
+        ([plain(), Access::unauthenticated("shed")], [OtherCluster; 2]),
+        // The seed cannot tell which of the two differs, and names both.
+        ([with(0), Access::new("shed", secret(0))], [WrongSecret, OtherCluster]),
+        ([0, 1].map(|node| certificate(&Authority::new("own"), node)), [WrongCertificate; 2]),
+    ] {
+        let mut pair = Pair::with_access(access);
+        pair.run(10);
+        assert_eq!(pair.rejections()[..2], kinds);
+        assert_eq!(
+            pair.count(|output| matches!(output, Output::Exit(ExitReason::Refused { .. }))),
+            1
+        );
+        assert!(pair.connections.is_empty());
+    }
+}
+
+#[test]
+fn other_version_of_the_handshake_is_reported_by_both_sides() {
+    for origin in [Origin::Accepted(None), Origin::Dialled(address(9))] {
+        let mut pair = Pair::with_cart();
+        pair.handle(0, Input::Connected { connection: 99, origin });
+        pair.handle(0, Input::Received { connection: 99, bytes: b"ordu\x02\x00".into() });
+        pair.run(1);
+        assert_eq!(pair.rejections(), [RejectionKind::Incompatible]);
+    }
+}
+
+#[test]
+fn unusable_access_is_refused() {
+    for (access, seed, words) in [
+        (Access::new("shop", secret(0)), [0; 32], "secure random"),
+        (Access::unauthenticated(""), SEED, "1 to 64"),
+        (certificate(&Authority::new("shop"), 1), SEED, "not for node"),
+    ] {
+        let error = Driver::<()>::new(config(0), access, seed, now(Duration::ZERO)).unwrap_err();
+        assert!(std::format!("{error}").contains(words), "{error}");
+    }
+}
+
+#[test]
+fn rotation_ends_only_outdated_sessions() {
+    let mut pair = Pair::with_cart_and([0, 1].map(|_| Access::new("shop", secret(0))));
+    for driver in &mut pair.drivers {
+        driver.set_credentials(&Credentials::secrets(secret(1), secret(0))).unwrap();
+        assert!(driver.end_outdated_sessions().is_empty());
+    }
+    pair.drivers[0].set_credentials(&secret(1).into()).unwrap();
+    assert_eq!(pair.drivers[0].end_outdated_sessions(), [id(1)].into());
+    pair.assert_converges();
+    assert!(pair.drivers[0].end_outdated_sessions().is_empty());
+}
+
+#[test]
+fn silent_strangers_are_limited_and_keep_no_member_out() {
+    let mut pair = Pair::with_access([0, 1].map(|_| Access::new("shop", secret(0))));
+    for connection in 1_000..2_000 {
+        pair.connections.insert(connection);
+        pair.handle(0, Input::Connected { connection, origin: Origin::Accepted(None) });
+    }
+    assert_eq!((pair.connections.len(), pair.rejections().len()), (64, 8));
+    pair.handle(0, Input::Received { connection: 1_999, bytes: b"ordu\x01\x00".into() });
+    assert_eq!(pair.rejections()[8..], [RejectionKind::WrongSecret], "noise hides no other report");
+    pair.run(1);
+    assert!(pair.drivers[1].view().up(&id(0)).is_some());
+    pair.assert_converges();
+}
+
+#[test]
+fn stranger_gets_few_signatures_even_if_garbage_follows_its_hello() {
+    let authority = Authority::new("shop");
+    let mut pair = Pair::with_access([0, 1].map(|node| certificate(&authority, node)));
+    pair.handle(1, Input::Connected { connection: 9, origin: Origin::Dialled(address(0)) });
+    let hello = pair.inputs.drain(..).find_map(|(_, input)| {
+        let Input::Received { bytes, .. } = input else { return None };
+        Some(bytes)
+    });
+    let bytes = [hello.unwrap(), vec![0x17, 3, 3, 0, 32], vec![0; 32]].concat();
+    for connection in 0..20 {
+        let origin = Origin::Accepted(Some([192, 0, 2, 1].into()));
+        pair.handle(0, Input::Connected { connection, origin });
+        pair.handle(0, Input::Received { connection, bytes: bytes.clone() });
+        pair.handle(0, Input::Disconnected { connection });
+    }
+    assert_eq!(pair.inputs.len(), 8, "so many answers have left");
+}
+
+#[test]
+fn one_way_messages_need_credits_which_return_also_after_a_lost_session() {
+    let mut pair = Pair::with_cart();
+    for is_lost in [false, true, false] {
+        pair.log.clear();
+        for _ in 0..=CREDITS {
+            pair.request(1, Request::Send { to: cart(), payload: "!".into() });
+        }
+        let is_refused = |response: &Response| matches!(response, Response::Sent(Err(_)));
+        assert_eq!(pair.responses().iter().position(is_refused), Some(CREDITS));
+        if is_lost {
+            pair.close_all();
+        }
+        pair.run(2);
+        assert_eq!(pair.deliveries(), if is_lost { 0 } else { CREDITS });
+    }
+}
+
+#[test]
+fn subscriber_learns_once_of_the_publications_that_found_no_room() {
+    let mut pair = Pair::with_cart();
+    let scope = Scope::named("default");
+    let group = Name::new("news").unwrap();
+    let process = pair.drivers[0].view().process(&cart()).unwrap();
+    let join = Command::JoinGroup {
+        scope,
+        group: group.clone(),
+        process,
+        metadata: Blob::default(),
+        replicas: Replicas::One,
+    };
+    pair.request(0, command(join));
+    pair.run(1);
+    let publish = Request::Publish { scope, group, payload: vec![0; 1_000_000].into() };
+    (0..10).for_each(|_| pair.request(1, publish.clone()));
+    pair.run(1);
+    assert_eq!(pair.deliveries(), 5);
+    assert_eq!(
+        pair.count(|output| matches!(output, Output::Event(Event::MessageDropped { .. }))),
+        1
+    );
+}
+
+#[test]
+fn payload_that_equals_a_question_is_delivered_or_refused() {
+    let mut pair = Pair::with_cart();
+    pair.request(1, Request::Send { to: cart(), payload: ASK_ROOM.into() });
+    pair.request(1, Request::Call { to: cart(), payload: ASK_ROOM.into(), timeout: TIMEOUT });
+    pair.run(1);
+    assert_eq!(pair.deliveries(), 1);
+    assert!(matches!(pair.responses()[..], [Response::Sent(Ok(_)), Response::Call(Err(_))]));
 }

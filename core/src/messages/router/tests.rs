@@ -111,7 +111,7 @@ impl Net {
 
 /// Asserts that `outputs` is exactly one call delivery on node `at`. Returns the id of the call.
 fn delivered(outputs: &[(usize, RouterOutput<u32>)], at: usize) -> CallId {
-    let [(to, RouterOutput::Deliver { number: NUMBER, payload, call: Some(call) })] = outputs
+    let [(to, RouterOutput::Deliver { number: NUMBER, payload, call: Some(call), .. })] = outputs
     else {
         panic!("expected a delivered call, not {outputs:?}");
     };
@@ -270,7 +270,7 @@ fn messages_reach_all_members_of_a_group() {
     };
     let deliver = |at| {
         let payload = Payload::from(Blob::from("hi"));
-        (at, RouterOutput::Deliver { number: NUMBER, payload, call: None })
+        (at, RouterOutput::Deliver { number: NUMBER, payload, call: None, is_published: true })
     };
     let sent = |tag, nodes, unreachable| {
         let result = Ok(Published { nodes, members: nodes, unreachable });
@@ -289,7 +289,8 @@ fn undelivered_messages_are_reported() {
     let result = Ok(Published { nodes: 1, members: 1, unreachable: 0 });
     let sent = (0, RouterOutput::Sent { tag: 1, result });
     let payload = Payload::from(Blob::from("hi"));
-    let deliver = (1, RouterOutput::Deliver { number: NUMBER, payload, call: None });
+    let deliver =
+        (1, RouterOutput::Deliver { number: NUMBER, payload, call: None, is_published: false });
     assert_eq!(net.handle(0, send()), [sent.clone(), deliver]);
     assert_eq!(net.handle(1, ended(EndReason::Finished)), []);
     let dropped = RouterOutput::Dropped { number: NUMBER, failure: CallFailure::NoProcess };

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordu_core::driver::{self, Input, Now, Output};
+use ordu_core::driver::{self, Access, Input, Now, Output};
 use ordu_core::{Address, Blob, Config, ConfigError, Duty, ProcessEvent, StopReason, Time};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -18,9 +18,11 @@ pub(crate) enum Mistake {
     DoesNotReportFailedDial,
     CutsLongWrites,
     IgnoresDisconnect,
+    DoesNotReportEndOfStream,
     IgnoresStart,
     IgnoresStateInStart,
     IgnoresDeliver,
+    IgnoresAwaitRoom,
     DeliversTwice,
     DoesNotReportExit,
     IgnoresStop,
@@ -42,7 +44,7 @@ pub(crate) enum Mistake {
 }
 
 /// Each mistake, and the duty that the suite must name for it.
-pub(crate) const MISTAKES: [(Mistake, Duty); 29] = [
+pub(crate) const MISTAKES: [(Mistake, Duty); 31] = [
     (Mistake::NoWallTime, Duty::WallTime),
     (Mistake::ReadsWallTimeOnce, Duty::WallTime),
     (Mistake::NoTicks, Duty::Tick),
@@ -51,9 +53,11 @@ pub(crate) const MISTAKES: [(Mistake, Duty); 29] = [
     (Mistake::DoesNotReportFailedDial, Duty::Dial),
     (Mistake::CutsLongWrites, Duty::Send),
     (Mistake::IgnoresDisconnect, Duty::Disconnect),
+    (Mistake::DoesNotReportEndOfStream, Duty::Disconnect),
     (Mistake::IgnoresStart, Duty::Start),
     (Mistake::IgnoresStateInStart, Duty::StartState),
     (Mistake::IgnoresDeliver, Duty::Deliver),
+    (Mistake::IgnoresAwaitRoom, Duty::Deliver),
     (Mistake::DeliversTwice, Duty::Deliver),
     (Mistake::DoesNotReportExit, Duty::Exited),
     (Mistake::IgnoresStop, Duty::Stop),
@@ -105,23 +109,38 @@ pub struct Driver<T> {
     inner: driver::Driver<T>,
     mistake: Mistake,
     created: Now,
+    last_input: Now,
     dialled: BTreeSet<Address>,
     next: Option<Output<T>>,
 }
 
 impl<T: Clone> Driver<T> {
-    pub fn new(config: Config, seed: u64, now: Now) -> Result<Self, ConfigError> {
+    pub fn new(
+        config: Config,
+        access: Access,
+        seed: [u8; 32],
+        now: Now,
+    ) -> Result<Self, ConfigError> {
         let mistake = Mistake::planted_in(&config);
-        let inner = driver::Driver::new(config, seed, mistake.clocks(now, now))?;
-        Ok(Self { inner, mistake, created: now, dialled: BTreeSet::new(), next: None })
+        let inner = driver::Driver::new(config, access, seed, mistake.clocks(now, now))?;
+        Ok(Self {
+            inner,
+            mistake,
+            created: now,
+            last_input: now,
+            dialled: BTreeSet::new(),
+            next: None,
+        })
     }
 
     pub fn handle(&mut self, now: Now, mut input: Input<T>) {
+        self.last_input = now;
         match (self.mistake, &mut input) {
             (Mistake::IgnoresFailedPersist, Input::Persisted { is_stored, .. }) => {
                 *is_stored = true
             }
             (Mistake::DoesNotReportFailedDial, Input::DialFailed { .. }) => return,
+            (Mistake::DoesNotReportEndOfStream, Input::Disconnected { .. }) => return,
             (mistake, Input::Process { event, .. }) => match (mistake, &mut *event) {
                 (Mistake::ReportsStateAsLost, ProcessEvent::Stopped { is_state_lost, .. }) => {
                     *is_state_lost = true
@@ -147,6 +166,11 @@ impl<T: Clone> Driver<T> {
             output = self.inner.poll_output()?;
         }
         match (self.mistake, &mut output) {
+            // This shell answers each `Disconnect`, so the driver misses nothing that it has asked
+            // for.
+            (Mistake::DoesNotReportEndOfStream, &mut Output::Disconnect { connection }) => {
+                self.inner.handle(self.last_input, Input::Disconnected { connection });
+            }
             (Mistake::CutsLongWrites, Output::Send { bytes, .. }) => bytes.truncate(64 << 10),
             (Mistake::IgnoresStateInStart, Output::Start(start)) => start.state = None,
             (Mistake::IgnoresLease | Mistake::IgnoresFirstLease, Output::Start(start)) => {
@@ -188,6 +212,7 @@ impl<T: Clone> Driver<T> {
             (Mistake::IgnoresDisconnect, Output::Disconnect { .. })
             | (Mistake::IgnoresStart, Output::Start(_))
             | (Mistake::IgnoresDeliver, Output::Deliver { .. })
+            | (Mistake::IgnoresAwaitRoom, Output::AwaitRoom { .. })
             | (Mistake::IgnoresStop, Output::Stop { .. })
             | (Mistake::IgnoresMerge, Output::Merge { .. })
             | (Mistake::IgnoresRenew | Mistake::IgnoresLease, Output::Renew { .. })

@@ -9,14 +9,14 @@ pub(crate) mod mistakes;
 pub(crate) mod on_threads;
 pub(crate) mod suite_app;
 
-use embedding::{App, Caller, Network};
+use embedding::{Answer, App, Caller, Message, Network};
 
 pub(crate) mod shell {
     mod ordu_core {
         pub use ::ordu_core::*;
 
         pub mod driver {
-            pub use ::ordu_core::driver::{Input, Now, Output};
+            pub use ::ordu_core::driver::{Access, Input, Now, Output};
 
             pub use crate::planted::mistakes::Driver;
         }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use embedding::{Answer, App};
+use embedding::{Answer, App, Message};
 use ordu_conformance::{TestApp, TestProcess};
-use ordu_core::{Blob, Event, Start, VoterRecord};
+use ordu_core::driver::Access;
+use ordu_core::{Blob, Event, Secret, Start, VoterRecord};
 
 pub(crate) struct SuiteApp(pub(crate) TestApp);
 
@@ -15,12 +16,13 @@ impl App for SuiteApp {
         self.0.start(&start.args, start.state.as_deref())
     }
 
-    fn handle(process: &mut TestProcess, message: &[u8], lease: Option<Duration>) -> Answer {
-        process.handle(message, lease)
+    fn handle(process: &mut TestProcess, message: Message<'_>, lease: Option<Duration>) -> Answer {
+        process.handle(message.bytes, lease).map_or_else(Answer::Fail, Answer::Reply)
     }
 
-    fn merge(process: &mut TestProcess, state: &[u8]) {
+    fn merge(process: &mut TestProcess, state: &[u8]) -> bool {
         process.merge(state);
+        true
     }
 
     fn stop(process: TestProcess) -> Blob {
@@ -34,4 +36,8 @@ impl App for SuiteApp {
     fn report(&self, event: Event) {
         self.0.report(event);
     }
+}
+
+pub(crate) fn access() -> Access {
+    Access::new("test", Secret::from_bytes(Vec::from_iter(0..32)).expect("the secret is valid"))
 }

@@ -8,7 +8,7 @@ use ordu_sim::embedding::{Machine, ShellSimulation};
 
 use crate::planted::mistakes::Mistake;
 use crate::planted::shell::Shell;
-use crate::planted::suite_app::SuiteApp;
+use crate::planted::suite_app::{SuiteApp, access};
 
 pub(crate) struct Simulated(pub(crate) Machine);
 
@@ -28,7 +28,7 @@ impl Network for Simulated {
 
 pub(crate) fn with(mistake: Mistake) -> ShellSimulation {
     ShellSimulation::new(move |config, app, machine: Machine| async move {
-        let shell = Shell::new(mistake.plant(config), SuiteApp(app));
+        let shell = Shell::new(mistake.plant(config), access(), machine.seed(), SuiteApp(app));
         let mut shell = shell.expect("the configuration is valid");
         machine.listen();
         let mut network = Simulated(machine);

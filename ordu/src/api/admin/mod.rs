@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use ordu_core::placement::{Cordon, CordonView};
 use ordu_core::{
-    Address, CausalToken, ChangeVotersError, Command, EvictError, Input, JoinError, LinkView,
-    MemberStatus, Name, NameError, NodeId, Replicas, RequestError, VoterChange, VoterSet,
+    Address, CausalToken, ChangeVotersError, Command, Credentials, EvictError, Input, JoinError,
+    LinkView, MemberStatus, Name, NameError, NodeId, Replicas, RequestError, VoterChange, VoterSet,
     WriteError,
 };
-use ordu_transport_tcp::Credentials;
 
 use crate::api::admin::drain::DrainError;
 use crate::api::credentials::{SetCredentialsError, replace_credentials};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu_core::{MemberStatus, NodeId};
+use ordu_core::internal::services::REPORT_NUMBER;
+use ordu_core::{CallFailure, MemberStatus, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::api::health::{Finding, Health};
 use crate::encoding::decode_own;
 use crate::encoding::message::encode_reply;
-use crate::links::REPORT_NUMBER;
 use crate::node::Node;
 use crate::telemetry::entity_reports::KindStats;
 
@@ -21,6 +21,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// What a member says about itself, from [`Admin::survey`](super::Admin::survey).
+/// A member that runs only `ordu-core` has no findings, and counts as ready while it is alive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -49,7 +50,18 @@ async fn ask(node: &Node, peer: &NodeId, timeout: Duration) -> Option<MemberRepo
     let deadline = node.runtime().now() + timeout;
     let send = || link.call_node(REPORT_NUMBER, &[], timeout);
     let mut call = node.links().with_room(deadline, timeout, send).await.ok()?;
-    decode_own(&node.scheduler().limit(deadline, &mut call.result).await?.ok()?.ok()?).ok()
+    match node.scheduler().limit(deadline, &mut call.result).await?.ok()? {
+        Ok(report) => decode_own(&report).ok(),
+        // An embedded node has no health checks, but its refusal shows that its loop runs.
+        Err(CallFailure::NoProcess) => {
+            let status = node.view().read().members.get(peer)?.status;
+            Some(MemberReport {
+                is_ready: status == MemberStatus::Alive,
+                ..MemberReport::default()
+            })
+        }
+        Err(_) => None,
+    }
 }
 
 async fn report(node: &Node, timeout: Duration) -> MemberReport {

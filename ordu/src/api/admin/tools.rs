@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::internal::Map;
+use ordu_core::internal::services::{ASK_MAILBOX, ASK_STATE};
 use ordu_core::{Blob, CallError, Conflict, Mode, NodeId, ProcessId};
 use serde::Serialize;
 
@@ -15,7 +16,7 @@ use crate::call::recipient::To;
 use crate::call::route::Route;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, decode_own};
-use crate::instance::inspection::{ASK_MAILBOX, ASK_STATE, NoState};
+use crate::instance::inspection::NoState;
 use crate::node::decoder::take_with;
 use crate::node::operation::{Operation, TIMEOUT};
 #[cfg(feature = "flight")]

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
+use ordu_core::internal::publications::{Author, PUBLICATION_HEADER_BYTES};
 use ordu_core::internal::routing::group_by_node;
 use ordu_core::messages::Payload;
 use ordu_core::transport::BoxFuture;
@@ -18,13 +19,12 @@ use tokio::sync::oneshot;
 
 use crate::api::groups::subscription::{GroupReader, Subscription};
 use crate::call::recipient::Recipient;
-use crate::encoding::message::{Message, PUBLICATION_HEADER_BYTES, check_length};
+use crate::encoding::message::{Message, check_length};
 use crate::encoding::{Data, EncodingError, encode_onto};
 use crate::instance::current::{current_gate, current_process};
 use crate::instance::delivery::Delivery;
 use crate::instance::gate::Effect;
 use crate::instance::kind::Kind;
-use crate::links::publications::Author;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::node::operation::{Operation, TIMEOUT, operation};

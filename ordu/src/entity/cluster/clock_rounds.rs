@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu_core::internal::Map;
+use ordu_core::internal::services::CLOCK_NUMBER;
 use ordu_core::{MemberStatus, NodeId, wire};
 use tokio::select;
 
-use crate::links::CLOCK_NUMBER;
 use crate::node::Node;
 
 /// A later answer would tell little about the clock.

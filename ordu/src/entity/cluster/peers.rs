@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu_core::NodeId;
+use ordu_core::internal::services::STORE_NUMBER;
 use ordu_core::messages::Payload;
 
 use crate::entity::store::Peers;
-use crate::links::STORE_NUMBER;
 use crate::node::Node;
 
 pub(crate) struct NodePeers(pub(crate) Node);

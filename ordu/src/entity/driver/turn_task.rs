@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ordu_core::Time;
 use ordu_core::internal::Map;
+use ordu_core::internal::publications::Author;
 use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
 use ordu_shards::{EventKind, Finished, Input, Outcome, Output, Reply, Rows, Turn, TurnId, Work};
@@ -18,7 +19,6 @@ use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
-use crate::links::publications::Author;
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::Fact;

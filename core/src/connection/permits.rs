@@ -1,0 +1,153 @@
+//! Limits the connections that have not authenticated yet, so that strangers keep no member out.
+//!
+//! An accepted connection first *waits* for its first message, and is then *answered*. Each stage
+//! has its own permits. A member sends that message at once, so it needs the first permit only for
+//! a moment, and connections without a valid first message cannot take the second one from it.
+
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use core::time::Duration;
+
+use crate::connection::endpoint::ConnectError;
+use crate::connection::handshake::Identity;
+use crate::types::{Map, Time};
+
+/// The default number of permits in each stage.
+pub const UNAUTHENTICATED_MAX: usize = 64;
+
+/// The permits of one IP address in each stage. An address with more waiting connections loses
+/// these first. Only loopback can have more answered ones.
+pub const PERMITS_PER_ADDRESS: usize = 8;
+
+/// How long a waiting connection is safe from newer ones. The time is short, because newer ones
+/// cannot begin meanwhile.
+const WAITING_GRACE: Duration = Duration::from_millis(10);
+
+/// How long an answered connection may take before any newer one can displace it.
+const ANSWERED_GRACE: Duration = Duration::from_secs(1);
+
+/// How long a failed TLS handshake keeps its permit, from its answer. TLS signs for any stranger,
+/// so this limits the rate of signatures.
+const FAILED_TLS_HOLD: Duration = Duration::from_millis(250);
+
+/// The connections of each stage, oldest first. `K` identifies a connection.
+pub struct HandshakePermits<K> {
+    /// The number of permits in each stage.
+    max: usize,
+    waiting: Vec<Holder<K>>,
+    answered: Vec<Holder<K>>,
+}
+
+struct Holder<K> {
+    /// `None` after a failed TLS handshake.
+    connection: Option<K>,
+    ip: IpAddr,
+    /// When the connection has entered its stage.
+    since: Time,
+}
+
+impl<K: PartialEq> HandshakePermits<K> {
+    pub fn new(max: usize) -> Self {
+        Self { max, waiting: Vec::new(), answered: Vec::new() }
+    }
+
+    /// Returns the waiting connection that must make room for a new one, and from when on. Returns
+    /// `None` if a permit is free.
+    pub fn next_to_displace(&self) -> Option<(Time, &K)> {
+        if self.waiting.len() < self.max {
+            return None;
+        }
+        let holder =
+            &self.waiting[oldest_of_crowd(&self.waiting, PERMITS_PER_ADDRESS).unwrap_or(0)];
+        Some((holder.since + WAITING_GRACE, holder.connection.as_ref()?))
+    }
+
+    pub fn acquire(&mut self, now: Time, connection: K, ip: IpAddr) {
+        assert!(self.waiting.len() < self.max, "the caller has made room");
+        self.waiting.push(Holder { connection: Some(connection), ip, since: now });
+    }
+
+    /// Returns the connections that have used up their grace period.
+    pub fn overdue(&self, now: Time) -> impl Iterator<Item = &K> {
+        let waiting = self.waiting.iter().filter(move |holder| holder.since + WAITING_GRACE <= now);
+        let answered =
+            self.answered.iter().filter(move |holder| holder.since + ANSWERED_GRACE <= now);
+        waiting.chain(answered).filter_map(|holder| holder.connection.as_ref())
+    }
+
+    /// Moves a waiting connection to the second stage once it `is_answered`. Returns the connection
+    /// that it has displaced, which the caller must close.
+    ///
+    /// # Errors
+    ///
+    /// Fails if that stage has no room, even before the answer, which is expensive.
+    pub fn advance(
+        &mut self,
+        now: Time,
+        connection: &K,
+        is_answered: bool,
+    ) -> Result<Option<K>, ConnectError> {
+        let Some(index) = position(&self.waiting, connection) else { return Ok(None) };
+        self.answered
+            .retain(|holder| holder.connection.is_some() || now < holder.since + FAILED_TLS_HOLD);
+        let rival = self.find_room(now, self.waiting[index].ip)?;
+        if !is_answered {
+            return Ok(None);
+        }
+        let displaced = rival.and_then(|rival| self.answered.remove(rival).connection);
+        self.answered.push(Holder { since: now, ..self.waiting.remove(index) });
+        Ok(displaced)
+    }
+
+    /// Records a failed handshake, before its [release](Self::release).
+    pub fn record_failure(&mut self, connection: &K, identity: &Identity, error: &ConnectError) {
+        // Honest peers that dial each other at the same time supersede a connection.
+        let is_honest = error.ends_dial() || matches!(error, ConnectError::Superseded { .. });
+        if let Some(index) = position(&self.answered, connection)
+            && identity.keyring.has_certificate()
+            && !is_honest
+        {
+            self.answered[index].connection = None;
+        }
+    }
+
+    pub fn release(&mut self, connection: &K) {
+        for stage in [&mut self.waiting, &mut self.answered] {
+            stage.retain(|holder| holder.connection.as_ref() != Some(connection));
+        }
+    }
+
+    /// Returns the index of the answered connection that must make room; `None` if there is room.
+    fn find_room(&self, now: Time, ip: IpAddr) -> Result<Option<usize>, ConnectError> {
+        let answered = &self.answered;
+        let is_overdue = |holder: &Holder<K>| holder.since + ANSWERED_GRACE <= now;
+        let own_permits = answered.iter().filter(|holder| holder.ip == ip).count();
+        let rival = if PERMITS_PER_ADDRESS <= own_permits && !ip.is_loopback() {
+            answered.iter().position(|holder| holder.ip == ip && is_overdue(holder))
+        } else if answered.len() < self.max {
+            return Ok(None);
+        } else if own_permits == 0 {
+            // No address gains a second permit this way, so this at most doubles the answers.
+            answered.iter().position(is_overdue).or_else(|| oldest_of_crowd(answered, 1))
+        } else {
+            answered.iter().position(is_overdue)
+        };
+        rival.map(Some).ok_or(ConnectError::Crowded)
+    }
+}
+
+fn position<K: PartialEq>(stage: &[Holder<K>], connection: &K) -> Option<usize> {
+    stage.iter().position(|holder| holder.connection.as_ref() == Some(connection))
+}
+
+/// Returns the index of the oldest connection of the address with the most permits in `stage`, if
+/// that address has more than `share`.
+fn oldest_of_crowd<K>(stage: &[Holder<K>], share: usize) -> Option<usize> {
+    let mut counts = Map::<IpAddr, usize>::new();
+    for holder in stage {
+        *counts.get_or_default(holder.ip) += 1;
+    }
+    let crowds = counts.iter().filter(|(_, count)| share < **count);
+    let (ip, _) = crowds.max_by_key(|(_, count)| **count)?;
+    stage.iter().position(|holder| holder.ip == *ip)
+}

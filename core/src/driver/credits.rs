@@ -1,0 +1,74 @@
+//! Credit-based flow control for the one-way messages to the processes of peers.
+//!
+//! A mailbox accepts only [`CREDITS`] such messages beyond its capacity, and would drop further
+//! ones. So the driver asks for room after each batch, and refuses new messages while too many are
+//! unconfirmed. A slow process then holds up only its own senders.
+
+use alloc::vec::Vec;
+
+use crate::messages::services::{CREDIT_BATCH, CREDITS};
+use crate::types::{Map, ProcessId};
+
+#[derive(Debug, Default)]
+pub(super) struct Credits {
+    spent: Map<ProcessId, Spent>,
+    /// The receivers of the open sends and questions, by the ids of these requests.
+    requests: Map<u64, ProcessId>,
+}
+
+#[derive(Debug, Default)]
+struct Spent {
+    /// The messages before the open question; zero if there is none.
+    asked: usize,
+    /// The later messages.
+    unasked: usize,
+}
+
+impl Credits {
+    /// Returns whether the request `id` may send a message to `process`.
+    pub(super) fn begin_send(&mut self, id: u64, process: &ProcessId) -> bool {
+        let has_credit =
+            self.spent.get(process).is_none_or(|spent| spent.asked + spent.unasked < CREDITS);
+        if has_credit {
+            self.requests.insert(id, process.clone());
+        }
+        has_credit
+    }
+
+    pub(super) fn begin_question(&mut self, id: u64, process: &ProcessId) {
+        let spent = self.spent.get_or_default(process.clone());
+        assert_eq!(spent.asked, 0, "a process gets one question at a time");
+        *spent = Spent { asked: spent.unasked, unasked: 0 };
+        self.requests.insert(id, process.clone());
+    }
+
+    /// Returns the receiver, if `id` was a send or a question.
+    pub(super) fn end_request(&mut self, id: u64) -> Option<ProcessId> {
+        self.requests.remove(&id)
+    }
+
+    pub(super) fn spend(&mut self, process: &ProcessId) {
+        self.spent.get_or_default(process.clone()).unasked += 1;
+    }
+
+    /// Ends the open question. Unless it `refunds` its messages, a later one covers them again.
+    pub(super) fn handle_answer(&mut self, process: &ProcessId, refunds: bool) {
+        let spent = self.spent.remove(process).expect("a question follows messages");
+        let unasked = spent.unasked + if refunds { 0 } else { spent.asked };
+        if 0 < unasked {
+            self.spent.insert(process.clone(), Spent { asked: 0, unasked });
+        }
+    }
+
+    pub(super) fn has_full_batch(&self, process: &ProcessId) -> bool {
+        self.spent
+            .get(process)
+            .is_some_and(|spent| spent.asked == 0 && CREDIT_BATCH <= spent.unasked)
+    }
+
+    /// Returns the processes that have unconfirmed messages, but no open question.
+    pub(super) fn unasked(&self) -> Vec<ProcessId> {
+        let unasked = self.spent.iter().filter(|(_, spent)| spent.asked == 0);
+        unasked.map(|(process, _)| process.clone()).collect()
+    }
+}

@@ -1,0 +1,327 @@
+//! Two ordinary nodes in one cluster with the shell of `examples/embedding`.
+
+use std::sync::mpsc::TryRecvError;
+use std::time::Duration;
+
+use embedding::Network;
+use embedding::greeter::{self, Greeter, Greeters};
+use embedding::shell::Shell;
+use futures_util::future::join_all;
+use ordu::store::MemoryStore;
+use ordu::{CallError, Name, NodeBuilder, Secret};
+use ordu_core::driver::{Access, Request, Response};
+use ordu_core::messages::MethodCall;
+use ordu_core::{Address, CallFailure, Command, Replicas, Reply, Scope, Target};
+use ordu_sim::embedding::{EmbeddedNode, Machine};
+use ordu_sim::shell::{Cluster, Log, Medium, replay};
+use ordu_sim::{Host, N1, N2, N3, seeds};
+use ordu_tests::mixed::{self, Answer, Ask, EMBEDDED, MixedCluster};
+use serde::{Deserialize, Serialize};
+
+use crate::harness::{CONVERGENCE_TIMEOUT, converged, on_seeds};
+
+const HOSTS: [Host; 3] = [N1, N2, N3];
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Only the ordinary nodes run this process.
+#[derive(Default, Serialize, Deserialize)]
+struct Slow(u64);
+
+#[ordu::process(kind = "slow")]
+impl Slow {
+    async fn count(&mut self) -> u64 {
+        madsim::time::sleep(MS).await;
+        self.0 += 1;
+        self.0
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Tally(u64);
+
+#[ordu::entity(kind = "tally")]
+impl Tally {
+    fn raise(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+struct Sockets(Machine);
+
+impl Network for Sockets {
+    fn dial(&mut self, address: Address, timeout: Duration) {
+        self.0.dial(address, timeout);
+    }
+
+    fn send(&mut self, connection: u64, bytes: Vec<u8>) {
+        self.0.send(connection, bytes);
+    }
+
+    fn disconnect(&mut self, connection: u64) {
+        self.0.disconnect(connection);
+    }
+}
+
+struct Mix {
+    cluster: Cluster,
+    embedded: EmbeddedNode,
+}
+
+impl Mix {
+    /// The embedded node uses `other_access` if there is one.
+    async fn boot(log: &Log, other_access: Option<Access>) -> Self {
+        Self::boot_with(log, other_access, |node| node.kind::<Slow>(())).await
+    }
+
+    async fn with_entities(log: &Log) -> Self {
+        let store = MemoryStore::new();
+        Self::boot_with(log, None, move |node| {
+            node.entity::<Tally>(()).store(store.clone()).shards(4)
+        })
+        .await
+    }
+
+    async fn boot_with(
+        log: &Log,
+        other_access: Option<Access>,
+        describe: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Self {
+        let mut cluster =
+            converged(log, Medium::Tcp, 2, move |node| describe(mixed::describe_ordinary(node)))
+                .await;
+        let log = log.clone();
+        let embedded = EmbeddedNode::boot(&mut cluster, N3, move |mut config, access, machine| {
+            mixed::describe_embedded(&mut config);
+            let log = log.clone();
+            let log = move |event| {
+                assert!(!matches!(event, ordu::Event::DutyMissed { .. }), "{event:?}");
+                log.note(format_args!("n3 {event:?}"));
+            };
+            let app = Greeters { node: N3.to_string(), log };
+            let access = other_access.clone().unwrap_or(access);
+            let mut shell = Shell::new(config, access, machine.seed(), app).unwrap();
+            async move {
+                machine.listen();
+                let mut sockets = Sockets(machine);
+                while let Ok(timeout) = shell.run(&mut sockets) {
+                    shell.handle(sockets.0.next_input(timeout).await);
+                }
+            }
+        });
+        cluster.pass(2 * SECOND).await;
+        Self { cluster, embedded }
+    }
+
+    async fn request(&self, request: Request) -> Response {
+        let response = self.embedded.request(request);
+        loop {
+            match response.try_recv() {
+                Err(TryRecvError::Empty) => self.cluster.pass(MS).await,
+                result => return result.unwrap(),
+            }
+        }
+    }
+
+    async fn command(&self, command: Command) -> Reply {
+        let response = self.request(Request::Command { command, timeout: 10 * SECOND }).await;
+        let Response::Command(reply) = response else { panic!("{response:?}") };
+        reply
+    }
+
+    /// Lets the embedded node start a greeter, which runs on `host`.
+    async fn start_on(&self, host: usize, child: &str) -> ordu::ProcessId {
+        self.ask(0, &Ask::RunOn(vec![host])).await.unwrap();
+        self.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+        let reply =
+            self.command(Command::Start { scope: scope(), spec: greeter::spec(name(child)) }).await;
+        let Reply::Start(Ok(started)) = reply else { panic!("{reply:?}") };
+        assert_eq!(*started.process.node(), HOSTS[host].id());
+        started.process
+    }
+}
+
+impl MixedCluster for Mix {
+    async fn ask(&self, node: usize, ask: &Ask) -> Answer {
+        // A restarted machine needs a moment to have a node.
+        self.cluster.pass(10 * MS).await;
+        let answer = match node {
+            EMBEDDED => ask.on_embedded(async |request| self.request(request).await).await,
+            _ => ask.on_ordinary(&self.cluster.node(HOSTS[node])).await,
+        };
+        self.cluster.note(format_args!("{ask:?} on {}: {answer:?}", HOSTS[node]));
+        answer
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.cluster.pass(duration).await;
+    }
+
+    fn kill(&mut self, node: usize) {
+        self.cluster.kill(HOSTS[node]);
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.cluster.restart(HOSTS[node]);
+    }
+
+    fn cut(&mut self, one: usize, other: usize) {
+        self.cluster.partition(&[HOSTS[one]], &[HOSTS[other]]);
+    }
+
+    fn heal(&mut self) {
+        self.cluster.heal();
+    }
+}
+
+fn scope() -> Scope {
+    Scope::named("default")
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+#[test]
+fn mixed_cluster_survives_faults_and_replays_from_its_seed() {
+    for seed in seeds(16) {
+        replay(seed, async |log| mixed::run(Mix::boot(&log, None).await).await);
+    }
+}
+
+#[test]
+fn names_groups_and_monitors_are_shared() {
+    on_seeds(8, async |log| {
+        let mix = Mix::boot(&log, None).await;
+        let node = mix.cluster.node(N1);
+        let process = mix.start_on(EMBEDDED, "ada").await;
+        node.registry("default").register("host", process.clone()).await.unwrap();
+        let join = Command::JoinGroup {
+            scope: scope(),
+            group: name("guests"),
+            process: process.clone(),
+            metadata: "".into(),
+            replicas: Replicas::Up,
+        };
+        mix.command(join).await;
+        let mut guests = node.groups("default").subscribe::<String>("guests").await.unwrap();
+        mix.cluster.wait_converged(CONVERGENCE_TIMEOUT).await;
+
+        for guest in ["x", "y"] {
+            let payload = greeter::encode(&guest);
+            mix.request(Request::Publish { scope: scope(), group: name("guests"), payload }).await;
+            assert_eq!(guests.next().await, Some(Ok(guest.to_owned())));
+        }
+        node.groups("default").publish_at_most_once("guests", &"z").await.unwrap();
+        let host = node.registry("default").get::<Greeter>("host");
+        assert_eq!(
+            Vec::from_iter(host.greet("a".to_owned()).await.unwrap().guests),
+            ["a", "x", "y", "z"]
+        );
+
+        let error = node.registry("default").get::<Slow>("host").count().await.unwrap_err();
+        let failure = CallFailure::OtherKind { kind: "greeter".into(), expected: "slow".into() };
+        assert_eq!(error, CallError::Failed { process: process.clone(), failure });
+
+        let leave = async {
+            mix.ask(0, &Ask::RunOn(vec![0])).await.unwrap();
+            mix.command(Command::Leave).await
+        };
+        let (ended, left) = tokio::join!(node.monitor(&process), leave);
+        assert_eq!((ended.reason, left), (ordu::EndReason::Stopped, Reply::Leave(Ok(()))));
+        assert_eq!(host.greet("a".to_owned()).await.unwrap().guests.len(), 4);
+    });
+}
+
+#[test]
+fn embedded_process_gets_more_than_the_credits_and_the_window() {
+    on_seeds(8, async |log| {
+        let mix = Mix::boot(&log, None).await;
+        mix.start_on(EMBEDDED, "ada").await;
+        let ada = mix.cluster.node(N1).supervisor("default").get::<Greeter>("ada");
+        for number in 0..2_000 {
+            ada.greet(format!("{}", number / 200)).send_at_most_once().await.unwrap();
+        }
+        assert_eq!(ada.greet("x".repeat(900_000)).await.unwrap().guests.len(), 11);
+        assert!(!log.written().iter().any(|line| line.contains("MessageDropped")));
+    });
+}
+
+#[test]
+fn slow_ordinary_process_gets_each_message_that_the_embedded_node_has_accepted() {
+    on_seeds(8, async |log| {
+        let mix = Mix::boot(&log, None).await;
+        let slow =
+            mix.cluster.node(N1).supervisor("default").ensure::<Slow>("slow", ()).await.unwrap();
+        let to = Target::Process(slow.as_handle().process_id().unwrap());
+        let payload = MethodCall { kind: "slow", method: "count", arguments: b"\x80" }.encode();
+        let send = Request::Send { to, payload };
+        let mut accepted = 0;
+        for _ in 0..10 {
+            let responses = join_all((0..700).map(|_| mix.request(send.clone()))).await;
+            accepted +=
+                responses.iter().filter(|sent| matches!(sent, Response::Sent(Ok(_)))).count();
+            mix.cluster.pass(100 * MS).await;
+        }
+        mix.cluster.pass(10 * SECOND).await;
+        assert!(1_000 < accepted, "the credits return: {accepted}");
+        assert_eq!(slow.count().await, Ok(accepted as u64 + 1));
+    });
+}
+
+#[test]
+fn no_call_to_an_entity_fails_while_the_embedded_node_carries_their_link() {
+    on_seeds(8, async |log| {
+        let mut mix = Mix::with_entities(&log).await;
+        for round in 1..=400 {
+            match round {
+                10 => mix.cut(0, 1),
+                100 => mix.heal(),
+                _ => mix.cluster.pass(20 * MS).await,
+            }
+            for (key, host) in [N1, N2].repeat(4).into_iter().enumerate() {
+                let tally = mix.cluster.node(host).entity::<Tally>(key.to_string());
+                assert_eq!(tally.raise().await, Ok(round));
+            }
+        }
+        mix.ask(0, &Ask::BrokenLinks(0)).await.unwrap();
+    });
+}
+
+#[test]
+fn embedded_node_counts_in_surveys_and_in_the_comparison_of_clocks() {
+    on_seeds(8, async |log| {
+        let mix = Mix::with_entities(&log).await;
+        let node = mix.cluster.node(N1);
+        let reports = node.admin().survey().await;
+        assert!(reports[&N3.id()].as_ref().is_some_and(|report| report.is_ready), "{reports:?}");
+
+        // The two other clocks now outvote that of the embedded node.
+        mix.cluster.set_wall_offset_ms(N1, 60_000);
+        mix.cluster.set_wall_offset_ms(N2, 60_000);
+        mix.cluster.pass(5 * SECOND).await;
+        let findings = node.health().await.findings();
+        let names_n3 = |text: &str| text.contains("n3") && text.contains("clock");
+        assert!(findings.iter().any(|finding| names_n3(&finding.text)), "{findings:?}");
+    });
+}
+
+#[test]
+fn both_sorts_of_nodes_say_why_they_cannot_talk() {
+    for (cluster, words) in [("simulated", "another secret"), ("other", "another cluster")] {
+        on_seeds(8, move |log| async move {
+            let secret = Secret::from_bytes(Vec::from_iter(0..32)).unwrap();
+            let mix = Mix::boot(&log, Some(Access::new(cluster, secret))).await;
+            let lines = log.written();
+            assert!(
+                lines
+                    .iter()
+                    .any(|line| line.contains("n3 HandshakeFailed") && line.contains(words))
+            );
+            assert!(!lines.iter().any(|line| line.contains("n3 Ready")));
+            let findings = mix.cluster.node(N1).health().await.findings();
+            assert!(findings.iter().any(|finding| finding.text.contains("secret")), "{findings:?}");
+        });
+    }
+}

@@ -1,9 +1,0 @@
-//! Entry points for fuzzers: functions that take bytes and panic on a bug.
-//!
-//! This module exists only in tests and fuzzers.
-
-pub use crate::handshake::fuzz::{HandshakeRun, handshake};
-pub use crate::records::fuzz::{FrameRun, frame};
-
-#[cfg(test)]
-mod tests;
