@@ -109,7 +109,10 @@ async fn messages_arrive_and_a_child_fails_over(mut cluster: Cluster<'_, impl Ha
 
     cluster.call("b", CART, &Message::Echo("first".into())).await?;
     let otherwise = "a short message arrives, but one that needs many reads and writes does not";
-    ensure(cluster.call("b", CART, &long_message()).await.is_ok(), Duty::Send, otherwise)?;
+    let answered = cluster.call("b", CART, &long_message()).await;
+    // A duty that a driver has reported meanwhile is the better explanation.
+    cluster.sleep(Duration::ZERO).await?;
+    ensure(answered.is_ok(), Duty::Send, otherwise)?;
     (0..100).for_each(|number| cluster.send("b", CART, &Message::Add(number)));
     cluster.call("b", CART, &Message::Echo("last".into())).await?;
     let added = Vec::from_iter(history.facts().iter().filter_map(|fact| {
