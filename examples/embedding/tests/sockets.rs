@@ -7,6 +7,7 @@ use std::thread;
 use embedding::shell::Shell;
 use embedding::{on_smol, on_threads, random_seed};
 use ordu_conformance::{MissedDuty, check_tcp};
+use ordu_core::driver::Access;
 
 use crate::planted::mistakes::{MISTAKES, Mistake};
 use crate::planted::suite_app::{SuiteApp, access};
@@ -35,9 +36,12 @@ fn shell_on_smol_does_its_duties() -> Result<(), MissedDuty> {
 fn each_mistake_on_threads_fails_with_its_duty() {
     let check = |mistake: Mistake| {
         check_tcp(|config, listener, app| {
+            // If all these clusters encrypted their long messages at once, their ticks would be
+            // late.
+            let access = Access::unauthenticated("test");
             let shell = planted::shell::Shell::new(
                 mistake.plant(config),
-                access(),
+                access,
                 random_seed(),
                 SuiteApp(app),
             )
