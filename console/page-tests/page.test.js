@@ -210,7 +210,27 @@ describe("entities", () => {
     await sees("#sheet table", /charge[^]*but not "EURO"/);
     await focuses("#sheet-title", "order 7");
     await page.unrouteAll({ behavior: "wait" });
-    await button("Retry job", sheet).waitFor();
+    await button("Restart job", sheet).waitFor();
+  });
+
+  test("stored calls are paused, corrected, restarted and resumed", async () => {
+    const question = page.locator("#confirm");
+    await button("Pause stored calls", sheet).click();
+    await button("Pause", question).click();
+    await sees("#sheet table", /job charge[^]*paused/);
+    await button("Correct job", sheet).click();
+    const json = await field.inputValue();
+    await submit("Correct job", "7");
+    await sees("#editor .error", "invalid arguments");
+    await submit("Correct job", json);
+    await sees("#timeline", "corrected the stored call");
+    await button("Restart job", sheet).click();
+    await button("Restart job", question).click();
+    await sees("#notice", "restarted the stored call");
+    await button("Resume stored calls", sheet).click();
+    await button("Resume", question).click();
+    await sees("#sheet table", /job charge[^]*backing off/);
+    assert.match(program.output, /the change is made operation="pause stored calls".*key="7"/);
   });
 
   test("a bad or stale edit says why, and keeps its text", async () => {
@@ -241,9 +261,9 @@ describe("entities", () => {
     await submit("Call", "{}");
     await sees("#editor pre", /3150,\s+"EUR"/);
     await button("Close", editor).click();
-    await button("Cancel timer", sheet).click();
-    await button("Cancel timer", page.locator("#confirm")).click();
-    await sheet.getByRole("table", { name: "Timers" }).waitFor({ state: "detached" });
+    await button("Discard timer", sheet).click();
+    await button("Discard timer", page.locator("#confirm")).click();
+    await sheet.getByRole("table", { name: "Stored calls" }).waitFor({ state: "detached" });
   });
 
   test("the search finds a key, and markup in keys and states stays text", async () => {

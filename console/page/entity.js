@@ -1,22 +1,24 @@
 // The sheet of one entity, and the repairs that an operator can make there.
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { getState, postText } from "./api.js";
-import { confirm, edit, notify } from "./dialogs.js";
-import { badge, count, duration, mark, moment, number, sentence } from "./format.js";
+import { getState } from "./api.js";
+import { edit } from "./dialogs.js";
+import { badge, count, duration, mark, moment, number, sentence, words } from "./format.js";
 import { entityLink, findKind, sheetTitle, signature } from "./kinds.js";
 import { jsonBlock, link, table } from "./parts.js";
-import { loadSheet, turnPage } from "./sheet.js";
+import { change, pauseButton, repair, report } from "./repairs.js";
+import { turnPage } from "./sheet.js";
 import { state } from "./state.js";
 
 const INLINE_CHARACTERS_MAX = 500;
 const COLLECTIONS_MAX = 100;
 
+/** What becomes of a discarded call, by its role. */
 const CONSEQUENCES = {
-  retry: "Its pause ends, and it runs again now.",
   timer: "It does not fire any more.",
   job: "No further attempt begins. The entity learns whether the job may have had an effect.",
-  message: "It never takes effect, and its sender gets no reply.",
+  message: "It never takes effect. If its sender waits for a reply, that ask is paused.",
+  ask: "The entity no longer shows that it waits for this reply.",
 };
 
 export function entitySheet() {
@@ -30,9 +32,9 @@ export function entitySheet() {
     text && html`<p class="problem error">${mark("error")}<span>${sentence(text)}</span></p>`;
   return html`${title}
     <p class="badges">${place(entity)}</p>
-    ${problem(entity.problem)} ${problem(entity.place?.timer_failure)}
+    ${problem(entity.problem)}
     <div class="buttons">${entity.may_change ? actions({ kind, key }, entity) : nothing}</div>
-    ${work({ kind, key }, entity)}
+    ${storedCalls({ kind, key }, entity)}
     <div class="columns wide">
       <div>
         <h3>State</h3>
@@ -44,9 +46,10 @@ export function entitySheet() {
 
 function place({ place, bytes }) {
   if (!place) return badge("warning", "no owner has answered");
-  const { awake, node, shard, turn, waiting } = place;
+  const { awake, node, shard, turn, waiting, paused } = place;
   const running = turn && `runs ${turn.runs} for ${duration(turn.for_ms)}, ${number(waiting)} wait`;
   return html`${badge(awake ? "awake" : "asleep")}
+    ${paused ? badge("paused", "stored calls paused") : nothing}
     ${turn ? badge(turn.for_ms < 1_000 ? "info" : "warning", running) : nothing}
     <span class="quiet">on ${node}, shard ${shard}, ${count(bytes, "byte")}</span>`;
 }
@@ -57,51 +60,56 @@ function inline(value) {
   return html`<code>${json.slice(0, INLINE_CHARACTERS_MAX)}${rest}</code>`;
 }
 
-/** Returns the tables of the jobs, the messages and the timers. */
-function work(target, { time_ms: now, may_change, jobs, inbox, has_more_messages, timers }) {
-  const runs = (call) => html`<code>${call.method}</code> ${inline(call.arguments)}`;
-  const failure = (text) => (text ? badge("error", text) : "");
-  const buttons = (sort, name, canRetry) => {
-    const button = (action, verb, text) => {
-      const title = `${verb} the ${sort} ${sort === "message" ? "to" : `${name} of`}`;
-      const question = { title, text, verb: `${verb} ${sort}` };
-      const click = () => repair(target, { [`${action}_${sort}`]: name }, question);
-      return html`<button aria-label=${question.verb} @click=${click}>${verb}</button>`;
-    };
-    if (!may_change) return nothing;
-    return html`<div class="buttons">
-      ${canRetry ? button("retry", "Retry", CONSEQUENCES.retry) : nothing}
-      ${button("cancel", "Cancel", CONSEQUENCES[sort])}
-    </div>`;
+function storedCalls(target, { time_ms: now, may_change, calls, has_more_calls }) {
+  const note = (text) => (text ? html`<div class="quiet">${text}</div>` : nothing);
+  const row = (call) => [
+    html`${call.role} <b title=${call.job_id ?? nothing}>${subject(call)}</b>
+      <code class="quiet id" title=${call.id}>${call.id}</code>`,
+    html`<code>${call.method}</code> ${inline(call.arguments)}
+      ${note(call.period_ms ? `every ${duration(call.period_ms)}` : call.schedule)}`,
+    html`${badge(call.state, words(call.state))}
+      ${note(call.ending ? "ending" : call.next_ms && `due ${moment(call.next_ms, now)}`)}`,
+    call.created_ms && duration(Math.max(now - call.created_ms, 0)),
+    number(call.attempts),
+    call.last_error ? badge("error", call.last_error) : "",
+    may_change ? repairButtons(target, call) : nothing,
+  ];
+  const columns = ["Call", "Runs", "State", "Age", "Attempts", "Last error", ""];
+  return html`<div class="calls">${table("Stored calls", columns, calls.map(row))}</div>
+    ${note(has_more_calls && "Further stored calls can follow.")}`;
+}
+
+function subject({ role, name, peer }) {
+  return name ?? `${role === "ask" ? "to" : "from"} ${peer ?? "outside"}`;
+}
+
+function repairButtons(target, call) {
+  const { id, role } = call;
+  const button = (verb, text, click) => {
+    const title = `${verb} the ${role} ${subject(call)} of`;
+    const question = { title, text, verb: `${verb} ${role}` };
+    const ask = () => click(question);
+    return html`<button aria-label=${question.verb} @click=${ask}>${verb}</button>`;
   };
-  const job = (job) => [
-    html`<span title=${job.id}>${job.name}</span>`,
-    runs(job),
-    number(job.attempts),
-    job.retry_ms ? moment(job.retry_ms, now) : job.ending ? "ending" : "running",
-    failure(job.failure),
-    buttons("job", job.name, job.failure),
-  ];
-  const message = (message) => [
-    message.sender ?? "outside",
-    runs(message),
-    message.sent_ms && moment(message.sent_ms, now),
-    failure(message.failure),
-    buttons("message", message.id, message.failure),
-  ];
-  const timer = (timer) => [
-    timer.name,
-    runs(timer),
-    moment(timer.due_ms, now),
-    timer.period_ms ? `every ${duration(timer.period_ms)}` : (timer.schedule ?? "no"),
-    failure(timer.retry_ms && `failed, again ${moment(timer.retry_ms, now)}`),
-    buttons("timer", timer.name, timer.retry_ms),
-  ];
-  return html`
-    ${table("Jobs", ["Name", "Runs", "Attempts", "Next", "Last failure", ""], jobs.map(job))}
-    ${table("Inbox", ["From", "Runs", "Sent", "Last failure", ""], inbox.map(message))}
-    ${has_more_messages ? html`<p class="quiet">Further messages can follow.</p>` : nothing}
-    ${table("Timers", ["Name", "Runs", "Due", "Repeats", "", ""], timers.map(timer))}`;
+  const restart = (question) => repair(target, { restart_call: id }, question);
+  const discard = (question) => repair(target, { discard_call: id }, question);
+  const correct = (question) =>
+    edit({
+      ...question,
+      title: `${question.title} ${target.kind} ${target.key}`,
+      json: JSON.stringify(call.arguments, null, 2),
+      async submit(json) {
+        await change("correct-call", { ...target, id }, json);
+      },
+    });
+  const canRestart = role !== "ask" && call.state !== "waiting";
+  // An ask has nothing to correct until its message is discarded.
+  const canCorrect = role !== "ask" || call.state === "paused";
+  return html`<div class="buttons">
+    ${canRestart ? button("Restart", "It starts again from its first attempt.", restart) : nothing}
+    ${canCorrect ? button("Correct", "It starts again with these arguments.", correct) : nothing}
+    ${button("Discard", CONSEQUENCES[role], discard)}
+  </div>`;
 }
 
 function rowPage(collections, { collection, follows, error, entries = [], next }) {
@@ -130,32 +138,18 @@ function rowPage(collections, { collection, follows, error, entries = [], next }
     </div>`;
 }
 
-function actions(target, { tag }) {
-  const text = "Its state, its entries and its timers go for good. Its jobs and messages stay.";
+function actions(target, { tag, place }) {
+  const text =
+    "Its state, its entries, its timers and its messages to itself go for good, " +
+    "after the messages in its inbox have run. Its jobs stay.";
   const remove = () => repair(target, "delete", { title: "Delete", text, verb: "Delete" });
   const methods = findKind(target.kind)?.methods ?? [];
   const caller = (method) =>
     html`<button @click=${() => call(target, method)}>Call ${method.name}</button>`;
   return html`${tag ? html`<button @click=${() => editState(target)}>Edit state</button>` : nothing}
     ${methods.map(caller)}
+    ${pauseButton(target, !place?.paused)}
     <button @click=${remove}>Delete</button>`;
-}
-
-/** Sends a change, and shows its effect. Returns the outcome. */
-async function change(path, query, json) {
-  const outcome = await postText(path, query, json);
-  notify(outcome.text);
-  loadSheet();
-  return outcome;
-}
-
-const report = (error) => notify(error.message, true);
-
-async function repair(target, body, question) {
-  const title = `${question.title} ${target.kind} ${target.key}?`;
-  if (await confirm({ ...question, title })) {
-    await change("repair", target, JSON.stringify(body)).catch(report);
-  }
 }
 
 function editState(target) {

@@ -47,6 +47,7 @@ export function childName(child) {
 const TONES = new Map([
   ...["alive", "awake", "running", "open"].map((word) => [word, "good"]),
   ...["suspect", "stranded", "warning", "stale"].map((word) => [word, "warning"]),
+  ...["backing_off", "paused"].map((word) => [word, "warning"]),
   ...["down", "quarantined", "error", "broken", "refused"].map((word) => [word, "error"]),
 ]);
 

@@ -3,6 +3,7 @@
 import { html, nothing } from "./vendor/lit-html.js";
 import { badge, count, duration, number, sentence } from "./format.js";
 import { figure, link, table } from "./parts.js";
+import { pauseButton } from "./repairs.js";
 import { openSheet, turnPage } from "./sheet.js";
 import { state } from "./state.js";
 
@@ -61,6 +62,7 @@ export function kindSheet() {
   };
   const failing = kind.failing.map(([key, reason]) => [entityLink(name, key), reason]);
   const unlisted = kind.failing_count - failing.length;
+  const pauses = (target) => [pauseButton(target, true), pauseButton(target, false)];
   return html`${sheetTitle(name)}
     <div class="figures">
       ${figure(number(kind.calls_per_second), "calls a second")}
@@ -71,6 +73,7 @@ export function kindSheet() {
       ${figure(stored(backlog.messages), "messages wait")}
       ${figure(stored(backlog.jobs), "with a job")}
     </div>
+    <div class="buttons">${backlog.may_change ? [{ kind: name }, {}].map(pauses) : nothing}</div>
     ${table("Failing", ["Key", "Why"], failing)}
     ${keys && unlisted > 0
       ? html`<p class="quiet">Failing, but not listed: ${number(unlisted)}.</p>`

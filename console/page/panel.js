@@ -6,7 +6,7 @@ import { act, search, select } from "./commands.js";
 import { badge, childName, count, number, seconds, sentence, time, words } from "./format.js";
 import { entityLink, kindsTable } from "./kinds.js";
 import { facts, figure, jsonBlock, table } from "./parts.js";
-import { SHARDS, can, compare, isBroken, nodes, state } from "./state.js";
+import { can, compare, isBroken, nodes, state } from "./state.js";
 
 const RESULTS_MAX = 50;
 
@@ -37,8 +37,7 @@ function action(body, verb, subject, text) {
 
 function overview() {
   const { members, links, supervisors } = state.cluster;
-  const own = supervisors.filter(({ name }) => name !== SHARDS);
-  const children = own.reduce((sum, { children }) => sum + children, 0);
+  const children = supervisors.reduce((sum, { children, shards }) => sum + children - shards, 0);
   const up = members.filter(({ status }) => status !== "down").length;
   const broken = links.filter(isBroken);
   return html`${title("Cluster")}
@@ -65,11 +64,11 @@ function noDetail() {
   return html`<p class="quiet">${error ? sentence(error) : "Loading…"}</p>`;
 }
 
-function supervisor({ name, mode, has_quorum, up, of, moves_paused, children }) {
+function supervisor({ name, mode, has_quorum, up, of, moves_paused, children, shards }) {
   const [verb, kind, text] = moves_paused
     ? ["Resume moves", "resume_moves", "Children move to the members where they belong."]
     : ["Pause moves", "pause_moves", "Rebalancing stops. Children still fail over."];
-  const amount = name === SHARDS ? count(children, "shard") : count(children, "child", "children");
+  const amount = shards > 0 ? count(shards, "shard") : count(children, "child", "children");
   return html`<div class="supervisor">
     <p>
       Supervisor <b>${name}</b><br>
@@ -92,7 +91,7 @@ function find(query) {
   const matches = field
     ? (child) => child[field] === value
     : ({ name, id }) => name?.toLowerCase().includes(text) || (text[3] && id.startsWith(text));
-  const isWanted = (child) => child.supervisor !== SHARDS || field || text.includes("shard");
+  const isWanted = (child) => !child.is_shard || field || text.includes("shard");
   const all = [...state.cluster.children.values()].filter(isWanted).filter(matches);
   // The shortest names are the closest matches.
   const length = (child) => child.name?.length ?? Number.MAX_SAFE_INTEGER;

@@ -1,8 +1,5 @@
 // All that the page shows. After a change, `changed` draws it once in the next frame.
 
-/** The supervisor of the children that run entities. */
-export const SHARDS = "shards";
-
 export const state = {
   /** The snapshot, with `children` and `events` as maps by id; `null` before the first one. */
   cluster: null,
@@ -66,7 +63,7 @@ export function apply(name, { children, events, ...fields }) {
     const shards = new Map();
     for (const child of state.cluster.children.values()) {
       counts[child.state] = (counts[child.state] ?? 0) + 1;
-      if (child.supervisor === SHARDS) shards.set(child.node, (shards.get(child.node) ?? 0) + 1);
+      if (child.is_shard) shards.set(child.node, (shards.get(child.node) ?? 0) + 1);
     }
     changed({ counts, shards, childrenVersion: state.childrenVersion + 1 });
   }

@@ -146,8 +146,9 @@ impl Console {
         self
     }
 
-    /// Lets clients call the public methods of entities, replace states, retry and cancel their
-    /// work, delete them, and import them. The reply of a call also needs
+    /// Lets clients call the public methods of entities, replace states, pause and repair their
+    /// stored calls, delete them, and import them. A repair can change the arguments of any stored
+    /// call, even of a private method. The reply of a call also needs
     /// [the right to read](Self::allow_entity_reads).
     ///
     /// Each change is a warning with the target `ordu::audit` in the log, without its values.

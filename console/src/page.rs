@@ -18,6 +18,7 @@ pub(crate) const FILES: &[(&str, &str, &str)] = &[
     ("/page/entity.js", SCRIPT, include_str!("../page/entity.js")),
     ("/page/kinds.js", SCRIPT, include_str!("../page/kinds.js")),
     ("/page/parts.js", SCRIPT, include_str!("../page/parts.js")),
+    ("/page/repairs.js", SCRIPT, include_str!("../page/repairs.js")),
     ("/page/sheet.js", SCRIPT, include_str!("../page/sheet.js")),
     ("/page/format.js", SCRIPT, include_str!("../page/format.js")),
     ("/page/main.js", SCRIPT, include_str!("../page/main.js")),

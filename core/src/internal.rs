@@ -7,7 +7,7 @@ pub use crate::messages::bundle::Bundle;
 pub use crate::messages::deadlines::Deadlines;
 pub use crate::messages::frame::CallKey;
 pub use crate::messages::peer::{Arrival, Peer, RemoteCall};
-pub use crate::node::Tables;
+pub use crate::node::{NodeInternals, Tables};
 #[cfg(feature = "network")]
 pub use crate::testing::{follower, hosts, network};
 pub use crate::types::time::millis;

@@ -91,12 +91,11 @@ pub mod wire;
 #[cfg(feature = "node")]
 pub use crate::api::{
     BootstrapProgress, CallError, CallId, CandidateView, ChangeVotersError, ChildError, ChildMove,
-    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, DiscardCause, Duty, Event,
-    EvictError, ExitReason, Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure,
-    Lease, LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent,
-    Published, Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartReason,
-    StartedChild, StateLoss, StopReason, Target, UnknownRegistry, ViewChange, WaitError,
-    WriteError, transport,
+    ChildView, ClaimView, Command, Config, ConfigError, Conflict, Delay, Duty, Event, EvictError,
+    ExitReason, Explanation, Failing, GivenUp, Holder, Input, JoinError, JoinFailure, Lease,
+    LeaveError, LinkView, MemberStatus, MemberView, NameConflict, Output, ProcessEvent, Published,
+    Quarantined, Replicas, Reply, RequestError, Start, StartChildError, StartReason, StartedChild,
+    StateLoss, StopReason, Target, UnknownRegistry, ViewChange, WaitError, WriteError, transport,
 };
 #[cfg(feature = "flight")]
 pub use crate::codec::file_header::DecodeError;

@@ -16,17 +16,21 @@ pub use crate::encoding::parts::digest;
 pub use crate::encoding::versions::value::{Unversioned, VersionOf};
 #[cfg(feature = "entities")]
 pub use crate::entity::{
-    setup::with_shard_bounds, store::memory::has_committed, testing::rows::stored_entities,
+    api::reply_method::{ReplyOutput, check_reply_output},
+    setup::with_shard_bounds,
+    store::memory::has_committed,
+    testing::rows::stored_entities,
     testing::sandbox::entity_sandbox,
 };
 use crate::node::Node;
 use crate::node::operation::{Operation, QueryError};
 pub use crate::node::shard_kind::ShardKind;
+pub use crate::process::reply_error::{DebugError, DisplayError, NoError, OpaqueError, Returned};
 pub use crate::process::state::fields_of;
 pub use crate::process::{IntoStart, NoArguments, WithoutNew};
 use crate::telemetry::entity_reports::EntityStats;
 pub use crate::telemetry::observer::{
-    Activity, Cause, Fact, Observer, Reading, StagedCommit, Work,
+    Activity, Blame, Cause, Fact, FailedCall, Observer, Reading, StagedCommit, TurnSeed, Work,
 };
 
 /// Passes a command to the state machine, for the conformance suite of shells.

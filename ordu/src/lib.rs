@@ -104,7 +104,7 @@ pub mod admin {
     pub use ordu_core::transport::RejectionKind;
     pub use ordu_core::{ChangeVotersError, EvictError, JoinError, JoinFailure, VoterSet};
     #[cfg(feature = "entities")]
-    pub use ordu_shards::Pending;
+    pub use ordu_shards::{CallRole, CallState};
 
     pub use crate::api::admin::drain::DrainError;
     pub use crate::api::admin::{Admin, Evict};
@@ -114,7 +114,7 @@ pub mod admin {
     #[cfg(feature = "entities")]
     pub use crate::entity::admin::{
         Backlog, EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, KindDeletion,
-        MethodCall, PublicMethod, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState,
+        MethodCall, Pending, PublicMethod, StoredCall, StoredEntity, StoredEntry, StoredState,
         StoredTimer, VersionReport,
     };
     #[cfg(feature = "entities")]
@@ -222,8 +222,8 @@ pub mod inspect {
     pub use crate::instance::inspection::NoState;
     pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
     pub use crate::telemetry::entity_reports::EntityStats;
-    pub use crate::telemetry::entity_reports::FailedMessage;
     pub use crate::telemetry::entity_reports::KindStats;
+    pub use crate::telemetry::entity_reports::StuckCall;
     pub use crate::telemetry::events::{Events, Missed};
     pub use crate::telemetry::problem::{Problem, Seed, SeedFailure};
     pub use crate::telemetry::queues::QueueView;
@@ -299,10 +299,9 @@ pub mod manual {
 pub use ordu_core::Secret;
 pub use ordu_core::messages::{EndReason, TraceContext};
 pub use ordu_core::{
-    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config,
-    DiscardCause, Event, ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId,
-    Replicas, RequestError, Restart, StartChildError, StartReason, StopReason, Time, WaitError,
-    WallTime, WriteError,
+    Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config, Event,
+    ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId, Replicas, RequestError,
+    Restart, StartChildError, StartReason, StopReason, Time, WaitError, WallTime, WriteError,
 };
 /// Implements `Serialize` and `Deserialize` for a type that has versions or removed fields. It is
 /// for each value that is no whole state: in a map, in a log, within a state, or in a message.
@@ -382,6 +381,10 @@ pub use ordu_macros::Versioned;
 /// Methods follow the rules of [`macro@process`], with a [`Turn`] in place of the context. A method
 /// with `&self` and without `&mut Turn` only reads. For a method with `&self` that returns
 /// `&Log<T>` or `Option<&Log<T>>`, the handle returns a [`Follower`].
+///
+/// Each run of a method is a transaction. If the method returns `Err`, also through a type alias,
+/// its changes are rolled back, and the caller gets that error as the reply. Any other reply
+/// commits. [`Turn::commit_on_error`] keeps the changes despite an error.
 ///
 /// | option | meaning |
 /// |---|---|
@@ -494,7 +497,7 @@ pub use ordu_macros::entity_without_feature as entity;
 /// not count the common part twice: a union of sets is right, and a sum of counters is not.
 pub use ordu_macros::process;
 #[cfg(feature = "entities")]
-pub use ordu_shards::{JobEnd, JobId};
+pub use ordu_shards::{EntityError, JobEnd, JobId, NotRunCause, RollbackCause, UnknownCause};
 
 pub use crate::api::groups::Groups;
 pub use crate::api::groups::subscription::{Gap, Subscription};
@@ -514,7 +517,7 @@ pub use crate::entity::api::handle::EntityHandle;
 #[cfg(feature = "entities")]
 pub use crate::entity::api::job::Job;
 #[cfg(feature = "entities")]
-pub use crate::entity::api::job_call::{JobCall, JobError, JobOutcome, JobResult};
+pub use crate::entity::api::job_call::{JobCall, JobError, JobOutcome, JobResult, OrFail};
 #[cfg(feature = "entities")]
 pub use crate::entity::api::reply::ReplyTo;
 #[cfg(feature = "cron")]

@@ -8,11 +8,11 @@ use ordu_core::internal::services::{
     ASK_MAILBOX, ASK_ROOM, ASK_STATE, CLOCK_NUMBER, REPORT_NUMBER, STORE_NUMBER,
 };
 use ordu_core::placement::Placement;
-use ordu_core::{Blob, CallFailure, ChildSpec, DiscardCause, Name, Restart, WallTime};
+use ordu_core::{Blob, CallFailure, ChildSpec, Name, Restart, WallTime};
 use ordu_fixtures::golden::{Samples, assert_golden, read_golden};
 use ordu_shards::{
-    Action, AttemptId, CallId, ClockReading, EntityRecord, JobReport, Request, Response,
-    StoredCall, Timers,
+    Action, AttemptId, CallId, ClockReading, Control, EntityRecord, JobAttempt, JobReport, Queue,
+    Repair, Repeat, Request, Response, RollbackCause, StoredCall, Timer,
 };
 use serde::{Deserialize, Serialize};
 
@@ -125,27 +125,32 @@ fn requests_to_shards_match_their_golden_file() {
     let key = Name::new("7").unwrap();
     let id = CallId { origin: 1, number: 3, oldest: 2 };
     let call = Action::Call { message: "add".into(), idempotency_key: Some(key.clone()) };
-    let attempt = AttemptId { runner: 5, number: 6 };
+    let attempt = JobAttempt { id: AttemptId { runner: 5, number: 6 }, job: "row".into() };
     let request = |action| {
         ShardRequest::Entity(Request {
             store_id: Some(4),
             key: key.clone(),
             id,
             action,
-            attempt: Some(attempt),
+            attempt: Some(attempt.clone()),
             seen: SEEN,
         })
     };
-    let stored = StoredCall { method: "add".into(), message: "add".into(), trace: None };
+    let stored = StoredCall {
+        method: "add".into(),
+        message: "add".into(),
+        trace: None,
+        ignores_error: false,
+    };
     let actions = [
         call,
         Action::Exists,
         Action::Delete,
         Action::Edit("edit".into()),
-        Action::RetryJob("pay".into()),
+        Action::Repair("row".into(), Repair::Restart),
         Action::Send { call: stored, idempotency_key: None },
-        Action::CancelJob("pay".into()),
-        Action::Repair { message: "row".into(), discards: true },
+        Action::SetPaused(true),
+        Action::Repair("row".into(), Repair::Discard),
     ];
     let reports = [
         JobReport::Running,
@@ -155,9 +160,8 @@ fn requests_to_shards_match_their_golden_file() {
         JobReport::Refused("why".into()),
         JobReport::Withdrawn,
         JobReport::Broken("why".into()),
-        JobReport::Lasted(SECOND),
     ];
-    let reports = reports.map(|report| Action::Report(attempt, report));
+    let reports = reports.map(|report| Action::Report(attempt.clone(), report));
     let others = [
         ShardRequest::Keys {
             store_id: None,
@@ -166,7 +170,7 @@ fn requests_to_shards_match_their_golden_file() {
         ShardRequest::Hint(vec![Key::new("7")]),
         ShardRequest::AwaitedReads(key.clone()),
         ShardRequest::Seen { store_id: 4, commit: SEEN },
-        ShardRequest::AcceptLoss,
+        ShardRequest::Control(Control::AcceptLoss),
         ShardRequest::Locate(key.clone()),
     ];
     let requests = actions.into_iter().chain(reports).map(request).chain(others);
@@ -176,19 +180,21 @@ fn requests_to_shards_match_their_golden_file() {
 
 #[test]
 fn edits_and_reports_match_their_golden_file() {
-    let mut timers = Timers::default();
-    timers.set_periodic("tick", WallTime::from_millis(9), SECOND, "add".into());
+    let call = StoredCall { message: "add".into(), ..StoredCall::default() };
+    let timer = Timer {
+        name: "tick".into(),
+        call,
+        due: WallTime::from_millis(9),
+        repeat: Repeat::Every(SECOND),
+    };
     let import = ImportStep {
         entries: vec![ImportedEntry { collection: 1, key: "key".into(), value: "value".into() }],
-        end: Some((1, timers.views())),
+        timers: vec![timer],
+        end: Some(1),
         ..ImportStep::default()
     };
-    let edits = [
-        Edit::Replace { tag: 7, splice: Splice::between(b"old", b"odd") },
-        Edit::RetryTimer("tick".into()),
-        Edit::CancelTimer("tick".into()),
-        Edit::Import(import),
-    ];
+    let edits =
+        [Edit::Replace { tag: 7, splice: Splice::between(b"old", b"odd") }, Edit::Import(import)];
     let invalid = Verdict::Invalid("why".into());
     let verdicts = [Verdict::Done, Verdict::Needless, Verdict::Cleared, Verdict::Stale, invalid];
     let place = EntityPlace { node: node().id().clone(), shard: 1, presence: <_>::default() };
@@ -206,20 +212,20 @@ fn edits_and_reports_match_their_golden_file() {
 fn responses_of_shards_match_their_golden_file() {
     let text = || "why".to_owned();
     let causes = [
-        DiscardCause::Panicked { message: text() },
-        DiscardCause::Failed { reason: text() },
-        DiscardCause::StartFailed { reason: text() },
-        DiscardCause::TimedOut { limit: SECOND },
-        DiscardCause::StateTooLarge { bytes: 2, limit: 1 },
-        DiscardCause::EntryTooLarge { bytes: 2, limit: 1 },
-        DiscardCause::KeyTooLong { bytes: 2, limit: 1 },
-        DiscardCause::WritesTooLarge { bytes: 2, limit: 1 },
-        DiscardCause::CleanupBehind { ranges: 1 },
-        DiscardCause::ReplyTooLarge { bytes: 2, limit: 1 },
-        DiscardCause::Backlog { unsent: 1 },
-        DiscardCause::Unencodable { reason: text() },
-        DiscardCause::Undecodable { reason: text() },
-        DiscardCause::JobExists { name: text() },
+        RollbackCause::Panicked { message: text() },
+        RollbackCause::Failed { reason: text() },
+        RollbackCause::StartFailed { reason: text() },
+        RollbackCause::TimedOut { limit: SECOND },
+        RollbackCause::StateTooLarge { bytes: 2, limit: 1 },
+        RollbackCause::EntryTooLarge { bytes: 2, limit: 1 },
+        RollbackCause::KeyTooLong { bytes: 2, limit: 1 },
+        RollbackCause::WritesTooLarge { bytes: 2, limit: 1 },
+        RollbackCause::CleanupBehind { ranges: 1 },
+        RollbackCause::ReplyTooLarge { bytes: 2, limit: 1 },
+        RollbackCause::Backlog { unsent: 1 },
+        RollbackCause::Unencodable { reason: text() },
+        RollbackCause::Undecodable { reason: text() },
+        RollbackCause::JobExists { name: text() },
     ];
     let others = [
         Response::Reply("sum".into()),
@@ -239,7 +245,7 @@ fn responses_of_shards_match_their_golden_file() {
         Response::Superseded,
         Response::WritesLost("jar/shard/2".into()),
     ];
-    let responses = others.into_iter().chain(causes.map(Response::Discarded));
+    let responses = others.into_iter().chain(causes.map(Response::RolledBack));
     let samples = responses.map(|response| encode(&ShardReply { response, seen: SEEN }).unwrap());
     assert_golden("protocol-1/shard-responses.txt", &Vec::from_iter(samples));
 }
@@ -249,12 +255,15 @@ fn golden_records_are_decoded_and_encoded_again() {
     for (bytes, sort) in read_golden("record-1.txt") {
         let record = EntityRecord::decode(&bytes).unwrap();
         let (state, due) = match &*sort {
-            "entity" => (Some(Blob::from("state")), Some(6)),
-            "failed" => (Some(Blob::from("state")), Some(9)),
+            "entity" => (Some(Blob::from("state")), None),
+            "cleaning" => (Some(Blob::from("state")), Some(9)),
             _ => (None, None),
         };
         assert_eq!(record.state(), state.as_ref());
-        assert_eq!(record.encode().due, due.map(WallTime::from_millis));
+        assert_eq!(
+            record.encode().due,
+            due.map(|due| Queue::Maintenance.at(WallTime::from_millis(due)))
+        );
         assert_eq!(*record.encode().bytes, *bytes);
         assert!(EntityRecord::decode(&[&[2], &bytes[1..]].concat()).is_err());
     }

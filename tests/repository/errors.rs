@@ -80,7 +80,8 @@ fn public_errors() -> BTreeSet<String> {
 /// Returns the public types that implement `Error` or are named like an error, with their
 /// variants. It relies on the layout of rustfmt.
 fn errors_in(code: &str) -> BTreeSet<String> {
-    let by_hand = BTreeSet::from_iter(code.split("Error for ").skip(1).map(first_word));
+    let impls = [" Error for ", "::Error for "].map(|start| code.split(start).skip(1));
+let by_hand = BTreeSet::from_iter(impls.into_iter().flatten().map(first_word));
     let mut errors = BTreeSet::new();
     let mut derives_error = false;
     let mut lines = code.lines();

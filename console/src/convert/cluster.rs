@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ordu::internal::ShardKind;
 use ordu_core::placement::{Cordon, CordonView};
 use ordu_core::{
     ChildId, ChildView, LinkView, MemberStatus, MemberView, Node, NodeId, QuorumView, Scope,
@@ -106,6 +107,7 @@ impl Facts {
             of: quorum.of,
             moves_paused: *paused,
             children: table.per_supervisor.get(scope).copied().unwrap_or(0),
+            shards: table.shards_per_supervisor.get(scope).copied().unwrap_or(0),
         };
         let mut supervisors: Vec<Supervisor> = self.supervisors.iter().map(supervisor).collect();
         supervisors.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -163,6 +165,7 @@ pub(crate) struct ChildTable {
     rows: Arc<Vec<Child>>,
     per_node: BTreeMap<NodeId, usize>,
     per_supervisor: BTreeMap<Scope, usize>,
+    shards_per_supervisor: BTreeMap<Scope, usize>,
     /// The other inputs from which the rows were made.
     stuck: BTreeMap<ChildId, ChildState>,
     scopes: ScopeNames,
@@ -172,18 +175,28 @@ impl ChildTable {
     pub(crate) fn new(children: &SeenChildren, facts: &Facts, scopes: &ScopeNames) -> Self {
         let mut per_node = BTreeMap::new();
         let mut per_supervisor = BTreeMap::new();
+        let mut shards_per_supervisor = BTreeMap::new();
         let mut rows = Vec::with_capacity(children.len());
         for (scope, view) in children {
             *per_supervisor.entry(*scope).or_default() += 1;
             if let Some(process) = &view.process {
                 *per_node.entry(process.node().clone()).or_default() += 1;
             }
-            rows.push(row(view, scopes.name(*scope), facts.stuck.get(&view.id).copied()));
+            let child = row(view, scopes.name(*scope), facts.stuck.get(&view.id).copied());
+            *shards_per_supervisor.entry(*scope).or_default() += usize::from(child.is_shard);
+            rows.push(child);
         }
         rows.sort_by(|a, b| a.id.cmp(&b.id));
         let stuck = facts.stuck.clone();
         let scopes = scopes.clone();
-        Self { rows: Arc::new(rows), per_node, per_supervisor, stuck, scopes }
+        Self {
+            rows: Arc::new(rows),
+            per_node,
+            per_supervisor,
+            shards_per_supervisor,
+            stuck,
+            scopes,
+        }
     }
 
     /// Returns whether the same children would result in the same table.
@@ -199,6 +212,7 @@ pub(super) fn row(view: &ChildView, supervisor: String, stuck: Option<ChildState
         id: view.id.to_string(),
         name: view.name.as_ref().map(name_text),
         kind: view.kind.clone(),
+        is_shard: ShardKind::decode(&view.kind).is_some(),
         supervisor,
         state: if node.is_some() { ChildState::Running } else { stuck.unwrap_or_default() },
         node,

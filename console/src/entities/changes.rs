@@ -1,12 +1,13 @@
-//! The routes that change one entity, and the one that deletes a kind.
+//! The routes that change one entity, and those that pause or delete whole kinds.
 
 use axum::extract::{Request, State};
 use ordu::Name;
-use ordu::admin::{EntityAdmin, EntityAdminError, MethodCall};
+use ordu::admin::{Admin, EntityAdmin, EntityAdminError, MethodCall};
 use serde::Deserialize;
 
+use crate::convert::text::parse_key;
 use crate::entities::VALUE_BYTES_MAX;
-use crate::entities::desk::{SharedDesk, key_of, not_found, required};
+use crate::entities::desk::{Desk, SharedDesk, key_of, not_found, required};
 use crate::entities::lines::{LineWriter, respond};
 use crate::http::{Answer, bad_request, body, body_within, json, parameters};
 use crate::model::{ApiError, Json, Line, Outcome, Repair, Reply};
@@ -54,16 +55,12 @@ pub(super) async fn repair(State(desk): SharedDesk, request: Request) -> Answer 
     let key = &key_of(key)?;
     let repair: &Repair = &body(request).await?;
     // A message can wait for a kind that no member has.
-    if !matches!(repair, Repair::CancelMessage(_)) {
+    if !matches!(repair, Repair::DiscardCall(_)) {
         change.check_in_use()?;
     }
     let (verb, done, subject) = match repair {
-        Repair::RetryTimer(name) => ("retry", "retried", format!("failed timer {name}")),
-        Repair::CancelTimer(name) => ("cancel", "cancelled", format!("timer {name}")),
-        Repair::RetryJob(name) => ("retry", "retried", format!("waiting job {name}")),
-        Repair::CancelJob(name) => ("cancel", "cancelled", format!("job {name}")),
-        Repair::RetryMessage(id) => ("retry", "retried", format!("message {id}")),
-        Repair::CancelMessage(id) => ("cancel", "cancelled", format!("message {id}")),
+        Repair::RestartCall(id) => ("restart", "restarted", format!("stored call {id}")),
+        Repair::DiscardCall(id) => ("discard", "discarded", format!("stored call {id}")),
         Repair::Delete => ("delete", "deleted", "state".to_owned()),
     };
     let run = async |admin| match carry_out(&admin, key.clone(), repair).await? {
@@ -81,14 +78,76 @@ async fn carry_out(
     repair: &Repair,
 ) -> Result<bool, EntityAdminError> {
     match repair {
-        Repair::RetryTimer(name) => admin.retry_timer(key, name).await,
-        Repair::CancelTimer(name) => admin.cancel_timer(key, name).await,
-        Repair::RetryJob(name) => admin.retry_job(key, name).await,
-        Repair::CancelJob(name) => admin.cancel_job(key, name).await,
-        Repair::RetryMessage(id) => admin.retry_message(key, id).await,
-        Repair::CancelMessage(id) => admin.discard_message(key, id).await,
+        Repair::RestartCall(id) => admin.restart_call(key, id).await,
+        Repair::DiscardCall(id) => admin.discard_call(key, id).await,
         Repair::Delete => admin.delete(key).await,
     }
+}
+
+pub(super) async fn correct_call(State(desk): SharedDesk, request: Request) -> Answer {
+    let [kind, key, id] = parameters(request.uri(), ["kind", "key", "id"])?;
+    let change = desk.change(kind)?;
+    change.check_in_use()?;
+    let key = &key_of(key)?;
+    let id = &required(id, "id")?;
+    let arguments = body_within::<Json>(request, VALUE_BYTES_MAX).await?.to_stored();
+    let run =
+        async |admin: EntityAdmin| match admin.correct_call(key.clone(), id, arguments).await? {
+            true => Ok((format!("corrected the stored call {id} of"), ())),
+            false => Err(not_found(format!("the entity has no stored call {id} now"))),
+        };
+    let (text, ()) = change.run(&format!("correct stored call {id}"), Some(key), run).await?;
+    Ok(json(&Outcome::new(text)))
+}
+
+pub(super) async fn pause_calls(State(desk): SharedDesk, request: Request) -> Answer {
+    set_paused(&desk, request, true).await
+}
+
+pub(super) async fn resume_calls(State(desk): SharedDesk, request: Request) -> Answer {
+    set_paused(&desk, request, false).await
+}
+
+/// The body `{}`. It refuses a misplaced kind, which would widen the request to all kinds.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NoFields {}
+
+/// Pauses or resumes one entity, one kind or all kinds. A repetition succeeds, and says so.
+async fn set_paused(desk: &Desk, request: Request, pauses: bool) -> Answer {
+    let [kind, key] = parameters(request.uri(), ["kind", "key"])?;
+    // An unset variable in a script must not widen the request either.
+    let query = request.uri().query().unwrap_or_default().as_bytes();
+    if form_urlencoded::parse(query).any(|(_, value)| value.is_empty()) {
+        return Err(bad_request("the kind or the key is empty; omit it to include all"));
+    }
+    body::<NoFields>(request).await?;
+    let (operation, done, needless) = match pauses {
+        true => ("pause stored calls", "paused the stored calls of", "kept the existing pause of"),
+        false => ("resume stored calls", "resumed the stored calls of", "found no pause of"),
+    };
+    let outcome = |has_changed| Ok((if has_changed { done } else { needless }.to_owned(), ()));
+    let (text, ()) = if kind.is_none() && key.is_none() {
+        let run = async |admin: Admin| {
+            let shards = if pauses { admin.pause_calls() } else { admin.resume_calls() };
+            outcome(!shards.await.map_err(EntityAdminError::Call)?.is_empty())
+        };
+        desk.change_all_kinds()?.run(operation, None, run).await?
+    } else {
+        let change = desk.change(kind)?;
+        change.check_in_use()?;
+        let key = key.as_deref().map(parse_key).transpose()?;
+        let run = async |admin: EntityAdmin| {
+            outcome(match (key.clone(), pauses) {
+                (Some(key), true) => admin.pause(key).await?,
+                (Some(key), false) => admin.resume(key).await?,
+                (None, true) => admin.pause_kind().await?,
+                (None, false) => admin.resume_kind().await?,
+            })
+        };
+        change.run(operation, key.as_ref(), run).await?
+    };
+    Ok(json(&Outcome::new(text)))
 }
 
 #[derive(Deserialize)]

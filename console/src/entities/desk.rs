@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use ordu::admin::{EntityAdmin, EntityAdminError};
-use ordu::{CallError, Name, RequestError};
+use ordu::admin::{Admin, EntityAdmin, EntityAdminError};
+use ordu::{CallError, EntityError, Name, NotRunCause, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::convert::text::{key_text, parse_key};
@@ -29,10 +29,11 @@ pub(super) struct Desk {
     changes: Arc<Semaphore>,
 }
 
-/// The permit to make one change to a kind.
-pub(super) struct Change {
+/// The permit to make one change to a kind, or with an [`Admin`], to all kinds.
+pub(super) struct Change<A = EntityAdmin> {
     live: Arc<Live>,
-    admin: EntityAdmin,
+    admin: A,
+    kind: Option<String>,
     _place: OwnedSemaphorePermit,
 }
 
@@ -73,12 +74,18 @@ impl Desk {
     }
 
     pub(super) fn change(&self, kind: Option<String>) -> Result<Change, ApiError> {
+        let Change { live, admin, _place, .. } = self.change_all_kinds()?;
+        let kind = required(kind, "kind")?;
+        Ok(Change { live, admin: admin.entities(&kind), kind: Some(kind), _place })
+    }
+
+    pub(super) fn change_all_kinds(&self) -> Result<Change<Admin>, ApiError> {
         let live = Arc::clone(self.live()?);
-        let admin = live.node().admin().entities(&required(kind, "kind")?);
+        let admin = live.node().admin();
         let _place = Arc::clone(&self.changes).try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorCode::Unavailable, format!("{CHANGES_MAX} changes run; try again"))
         })?;
-        Ok(Change { live, admin, _place })
+        Ok(Change { live, admin, kind: None, _place })
     }
 
     pub(super) fn open_stream(&self) -> Result<OwnedSemaphorePermit, ApiError> {
@@ -101,7 +108,9 @@ impl Change {
     pub(super) fn check_in_use(&self) -> Result<(), ApiError> {
         if self.admin.is_in_use() { Ok(()) } else { Err(unknown_kind(&self.admin)) }
     }
+}
 
+impl<A> Change<A> {
     /// Runs `work`, which returns what it has done in words, and its result.
     ///
     /// The log has the `operation` before it begins, because the client or the node can go away. It
@@ -110,10 +119,10 @@ impl Change {
         self,
         operation: &str,
         key: Option<&Name>,
-        work: impl FnOnce(EntityAdmin) -> F,
+        work: impl FnOnce(A) -> F,
     ) -> Result<(String, T), ApiError> {
-        let mut audit = Audit::begin(&self, operation, key);
-        let result = work(self.admin.clone()).await;
+        let mut audit = Audit::begin(&self.live, self.kind.as_deref(), operation, key);
+        let result = work(self.admin).await;
         audit.end(result.as_ref().map(|(done, _)| &**done));
         result.map(|(done, result)| (format!("{done} {}", audit.subject()), result))
     }
@@ -121,16 +130,22 @@ impl Change {
 
 /// The records of one change, in the log and in the timeline.
 struct Audit<'a> {
-    change: &'a Change,
+    live: &'a Arc<Live>,
+    kind: Option<&'a str>,
     operation: &'a str,
     key: Option<String>,
     has_ended: bool,
 }
 
 impl<'a> Audit<'a> {
-    fn begin(change: &'a Change, operation: &'a str, key: Option<&Name>) -> Self {
+    fn begin(
+        live: &'a Arc<Live>,
+        kind: Option<&'a str>,
+        operation: &'a str,
+        key: Option<&Name>,
+    ) -> Self {
         let key = key.map(|key| key_text(key.as_bytes()));
-        let audit = Self { change, operation, key, has_ended: false };
+        let audit = Self { live, kind, operation, key, has_ended: false };
         audit.log("an operator begins a change", None);
         audit
     }
@@ -141,7 +156,7 @@ impl<'a> Audit<'a> {
             Ok(done) => {
                 let action = format!("{done} {}", self.subject());
                 self.log("the change is made", Some(&action));
-                self.change.live.note_action(action);
+                self.live.note_action(action);
             }
             Err(error) if error.code == ErrorCode::TimedOut || self.key.is_none() => return,
             Err(error) => self.log("the change is refused", Some(&format!("{:?}", error.code))),
@@ -150,15 +165,15 @@ impl<'a> Audit<'a> {
     }
 
     fn subject(&self) -> String {
-        match &self.key {
-            Some(key) => format!("{} {key}", self.change.kind()),
-            None => format!("the kind {}", self.change.kind()),
+        match (self.kind, &self.key) {
+            (Some(kind), Some(key)) => format!("{kind} {key}"),
+            (Some(kind), None) => format!("the kind {kind}"),
+            (None, _) => "all kinds".to_owned(),
         }
     }
 
     fn log(&self, message: &str, result: Option<&str>) {
-        let Self { operation, key, .. } = self;
-        let kind = self.change.kind();
+        let Self { operation, kind, key, .. } = self;
         tracing::warn!(target: "ordu::audit", operation, kind, key, result, "{message}");
     }
 }
@@ -169,7 +184,7 @@ impl Drop for Audit<'_> {
             self.log("the change has broken off, and may have had an effect", None);
             let text =
                 format!("may have changed {}: {} has broken off", self.subject(), self.operation);
-            self.change.live.note_action(text);
+            self.live.note_action(text);
         }
     }
 }
@@ -198,11 +213,18 @@ impl From<EntityAdminError> for ApiError {
             UnknownKind(_) | NoPublicMethod(_) => ErrorCode::NotFound,
             Invalid { .. } => ErrorCode::BadRequest,
             Stale => ErrorCode::Stale,
-            KindInUse(_) | Call(CallError::Discarded { .. } | CallError::IdempotencyKeyReused) => {
-                ErrorCode::Refused
+            KindInUse(_) | Call(EntityError::RolledBack { .. }) => ErrorCode::Refused,
+            Call(EntityError::NotRun(
+                NotRunCause::IdempotencyKeyReused
+                | NotRunCause::DeletionBlocked { .. }
+                | NotRunCause::Invalid { .. },
+            )) => ErrorCode::Refused,
+            Call(EntityError::NotRun(NotRunCause::Undelivered(cause)))
+                if matches!(**cause, CallError::Request(RequestError::TooLarge { .. })) =>
+            {
+                ErrorCode::TooLarge
             }
-            Call(CallError::Request(RequestError::TooLarge { .. })) => ErrorCode::TooLarge,
-            Call(error) if !error.is_safe_to_retry() => ErrorCode::TimedOut,
+            Call(EntityError::Unknown(_)) => ErrorCode::TimedOut,
             _ => ErrorCode::Unavailable,
         };
         Self::new(code, error)

@@ -6,7 +6,9 @@ use std::mem;
 use axum::extract::State;
 use axum::http::Uri;
 use ordu::Name;
-use ordu::admin::{EntityAdmin, Entries, StoredCollection, StoredEntity, StoredState};
+use ordu::admin::{
+    CallRole, EntityAdmin, Entries, StoredCall, StoredCollection, StoredEntity, StoredState,
+};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::convert::text::key_text;
@@ -78,7 +80,9 @@ impl Export {
         }
         let reason = match (entity.defect, entity.state) {
             (Some(defect), _) => defect,
-            (None, Some(_)) => "its entries have changed during the export; repeat it".to_owned(),
+            (None, Some(_)) => {
+                "its entries or timers have changed during the export; repeat it".to_owned()
+            }
             // It was deleted after its key was listed.
             (None, None) => return Ok(()),
         };
@@ -88,19 +92,20 @@ impl Export {
             .await
     }
 
-    /// Returns whether the entries fit the state.
+    /// Returns whether the timers and the entries fit the state.
     async fn try_entity(
         &mut self,
         entity: &StoredEntity,
         state: &StoredState,
     ) -> Result<bool, ApiError> {
+        let Some(calls) = self.calls_with_all_timers(entity).await? else { return Ok(false) };
+        let others = calls.iter().filter(|call| call.timer.is_none());
         self.held = encode(&Line::Entity(ExportedEntity {
             key: key_text(entity.key.as_bytes()),
             version: Some(state.version()),
             state: Json::from_stored(state.value()),
-            timers: entity.timers.iter().map(views::timer).collect(),
-            jobs: entity.jobs.iter().map(views::job).collect(),
-            inbox: entity.messages.iter().map(views::message).collect(),
+            timers: calls.iter().filter_map(|call| call.timer.as_ref()).map(views::timer).collect(),
+            calls: others.map(|call| views::stored_call(call, None)).collect(),
         }));
         let mut has_map = false;
         for collection in state.collections().iter().filter(|found| 0 < found.entries()) {
@@ -119,6 +124,26 @@ impl Export {
         };
         let later = self.admin.read(entity.key.clone()).await?.state;
         Ok(later.is_some_and(|later| maps(&later) == maps(state)))
+    }
+
+    /// Returns `None` if the state has changed between the pages. A timer that has fired meanwhile
+    /// would otherwise be missing from the export together with its effect.
+    async fn calls_with_all_timers(
+        &self,
+        entity: &StoredEntity,
+    ) -> Result<Option<Vec<StoredCall>>, ApiError> {
+        let mut calls = entity.calls.clone();
+        if !entity.has_more_calls {
+            return Ok(Some(calls));
+        }
+        calls.retain(|call| call.role != CallRole::Timer);
+        let mut page = self.admin.stored_calls(entity, CallRole::Timer, None).await?;
+        while let Some(last) = page.last() {
+            let next = self.admin.stored_calls(entity, CallRole::Timer, Some(&last.id)).await?;
+            calls.extend(mem::replace(&mut page, next));
+        }
+        let later = self.admin.read(entity.key.clone()).await?;
+        Ok((later.state == entity.state).then_some(calls))
     }
 
     async fn try_entries(

@@ -208,10 +208,10 @@ impl Import {
 }
 
 fn begin(admin: &EntityAdmin, entity: ExportedEntity) -> Result<EntityImport, ApiError> {
-    if !entity.jobs.is_empty() || !entity.inbox.is_empty() {
+    if !entity.calls.is_empty() {
         return Err(bad_request(
-            "an import cannot continue its jobs and messages; export it once they have ended, or \
-             remove its fields `jobs` and `inbox`",
+            "an import cannot continue its jobs, messages and asks; export it once they have \
+             ended, or remove its field `calls`",
         ));
     }
     let timer = |timer: Timer| {
@@ -219,6 +219,7 @@ fn begin(admin: &EntityAdmin, entity: ExportedEntity) -> Result<EntityImport, Ap
         let mut stored = StoredTimer::new(timer.name, call, WallTime::from_millis(timer.due_ms));
         stored.period = timer.period_ms.map(Duration::from_millis);
         stored.schedule = timer.schedule;
+        stored.ignores_error = timer.ignores_error;
         stored
     };
     let timers = entity.timers.into_iter().map(timer).collect();

@@ -37,6 +37,9 @@ pub(crate) fn router<S>(live: Option<Arc<Live>>, rights: Rights) -> Router<S> {
         ("/api/state", Right::EntityChanges, post(changes::replace)),
         ("/api/call", Right::EntityChanges, post(changes::call)),
         ("/api/repair", Right::EntityChanges, post(changes::repair)),
+        ("/api/correct-call", Right::EntityChanges, post(changes::correct_call)),
+        ("/api/pause-calls", Right::EntityChanges, post(changes::pause_calls)),
+        ("/api/resume-calls", Right::EntityChanges, post(changes::resume_calls)),
         ("/api/delete-kind", Right::EntityChanges, post(changes::delete_kind)),
         ("/api/import", Right::EntityChanges, post(import::import)),
     ];

@@ -60,6 +60,7 @@ pub(super) async fn backlog(State(desk): SharedDesk, uri: Uri) -> Answer {
         jobs: jobs.entities.len(),
         with_jobs: jobs.entities.iter().take(limit).map(shown).map(|(key, _)| key).collect(),
         complete: messages.is_complete && jobs.is_complete,
+        may_change: desk.rights().entity_changes,
     }))
 }
 
@@ -80,7 +81,9 @@ pub(super) async fn entity(State(desk): SharedDesk, uri: Uri) -> Answer {
     let locate = OptionFuture::from(admin.is_in_use().then(|| quick.locate(key.clone())));
     let (entity, place) = tokio::join!(admin.read(key.clone()), locate);
     let entity = entity?;
-    let place = place.and_then(Result::ok).map(views::place);
+    let place = place.and_then(Result::ok);
+    let calls = entity.calls.iter().map(|call| views::stored_call(call, place.as_ref())).collect();
+    let place = place.map(views::place);
     // An entity can hang in its first turn.
     if entity.is_absent() && place.as_ref().is_none_or(|place| place.turn.is_none()) {
         return Err(no_state(&admin, &key));
@@ -97,10 +100,8 @@ pub(super) async fn entity(State(desk): SharedDesk, uri: Uri) -> Answer {
         problem: entity.defect.or_else(|| admin.check(state?)),
         bytes: entity.bytes,
         collections: collections.iter().map(views::collection).collect(),
-        timers: entity.timers.iter().map(views::timer).collect(),
-        jobs: entity.jobs.iter().map(views::job).collect(),
-        inbox: entity.messages.iter().map(views::message).collect(),
-        has_more_messages: entity.has_more_messages,
+        calls,
+        has_more_calls: entity.has_more_calls,
     }))
 }
 

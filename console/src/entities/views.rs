@@ -1,12 +1,12 @@
 //! Turns the parts of a stored entity into the model.
 
 use ordu::WallTime;
-use ordu::admin::{StoredCollection, StoredEntry, StoredJob, StoredMessage, StoredTimer};
+use ordu::admin::{self, StoredCollection, StoredEntry, StoredTimer};
 use ordu::inspect::EntityPlace;
 
 use crate::convert::text::millis;
 use crate::hex::to_hex;
-use crate::model::{Collection, Entry, Job, Json, Message, Place, Timer, Turn};
+use crate::model::{CallRole, CallState, Collection, Entry, Json, Place, StoredCall, Timer, Turn};
 
 pub(super) fn place(EntityPlace { node, shard, presence, .. }: EntityPlace) -> Place {
     Place {
@@ -15,7 +15,7 @@ pub(super) fn place(EntityPlace { node, shard, presence, .. }: EntityPlace) -> P
         awake: presence.is_awake,
         turn: presence.turn.map(|(runs, time)| Turn { runs, for_ms: millis(time) }),
         waiting: presence.waiting,
-        timer_failure: presence.timer_failure,
+        paused: presence.is_paused,
     }
 }
 
@@ -44,30 +44,62 @@ pub(super) fn timer(timer: &StoredTimer) -> Timer {
         due_ms: timer.due.as_millis(),
         period_ms: timer.period.map(millis),
         schedule: timer.schedule.clone(),
-        retry_ms: timer.retry_at.map(WallTime::as_millis),
+        ignores_error: timer.ignores_error,
     }
 }
 
-pub(super) fn job(job: &StoredJob) -> Job {
-    Job {
-        name: job.name.clone(),
-        id: job.id.to_string(),
-        method: job.call.method.clone(),
-        arguments: Json::from_stored(&job.call.arguments),
-        attempts: job.attempts,
-        retry_ms: job.waits_until.map(WallTime::as_millis),
-        ending: job.is_ending,
-        failure: job.failure.clone(),
+/// Without the `place`, the state is the one in the row of the call.
+pub(super) fn stored_call(call: &admin::StoredCall, place: Option<&EntityPlace>) -> StoredCall {
+    let (state, next) = state_of(call, place);
+    let timer = call.timer.as_ref();
+    let role = match call.role {
+        admin::CallRole::Message => CallRole::Message,
+        admin::CallRole::Timer => CallRole::Timer,
+        admin::CallRole::Job => CallRole::Job,
+        admin::CallRole::Ask => CallRole::Ask,
+    };
+    StoredCall {
+        id: call.id.clone(),
+        role,
+        name: matches!(role, CallRole::Timer | CallRole::Job).then(|| call.name.clone()),
+        peer: call.peer.clone(),
+        method: call.call.method.clone(),
+        arguments: Json::from_stored(&call.call.arguments),
+        state,
+        created_ms: call.created.map(WallTime::as_millis),
+        next_ms: next.map(WallTime::as_millis),
+        attempts: call.attempts,
+        last_error: call.last_error.clone(),
+        period_ms: timer.and_then(|timer| timer.period).map(millis),
+        schedule: timer.and_then(|timer| timer.schedule.clone()),
+        job_id: call.job_id.map(|id| id.to_string()),
+        ending: call.is_ending,
     }
 }
 
-pub(super) fn message(message: &StoredMessage) -> Message {
-    Message {
-        id: message.id.clone(),
-        sender: message.sender.clone(),
-        method: message.call.method.clone(),
-        arguments: Json::from_stored(&message.call.arguments),
-        sent_ms: message.sent_at.map(WallTime::as_millis),
-        failure: message.failure.clone(),
+/// Returns the state of `call` and the time of its next attempt. Only the owner knows which call a
+/// turn runs, and whether the whole entity is paused.
+fn state_of(
+    call: &admin::StoredCall,
+    place: Option<&EntityPlace>,
+) -> (CallState, Option<WallTime>) {
+    let running = place.and_then(|place| place.presence.running_call.as_deref());
+    if running.is_some_and(|id| to_hex(id) == call.id) {
+        return (CallState::Running, None);
+    }
+    // An open `ask` waits for another entity, which the pause does not stop.
+    let is_paused =
+        place.is_some_and(|place| place.presence.is_paused) && call.role != admin::CallRole::Ask;
+    match call.state {
+        admin::CallState::Running { .. } => (CallState::Running, None),
+        admin::CallState::Waiting if !is_paused => {
+            (CallState::Waiting, call.timer.as_ref().map(|timer| timer.due))
+        }
+        admin::CallState::BackingOff { until } if !is_paused => {
+            (CallState::BackingOff, Some(until))
+        }
+        admin::CallState::Waiting
+        | admin::CallState::BackingOff { .. }
+        | admin::CallState::Paused => (CallState::Paused, None),
     }
 }

@@ -28,6 +28,8 @@ pub struct Backlog {
     pub with_jobs: Vec<String>,
     /// Whether both numbers are exact. Otherwise they are lower bounds.
     pub complete: bool,
+    /// Whether this console may pause and resume the work.
+    pub may_change: bool,
 }
 
 /// An entity as of its last commit.
@@ -48,18 +50,14 @@ pub struct Entity {
     pub version: Option<u32>,
     /// Why the observer could not run the entity.
     pub problem: Option<String>,
-    /// The size of its record, which also contains its timers, jobs and recent replies.
+    /// The size of its record, which also contains its recent replies.
     pub bytes: usize,
     /// The maps and the logs in its state.
     pub collections: Vec<Collection>,
-    /// Its timers, the earliest first.
-    pub timers: Vec<Timer>,
-    /// Its jobs that have no outcome.
-    pub jobs: Vec<Job>,
-    /// The first 100 messages that wait for it.
-    pub inbox: Vec<Message>,
-    /// Whether further messages can follow those.
-    pub has_more_messages: bool,
+    /// Its first messages, timers, jobs and open asks, up to 100 of each.
+    pub calls: Vec<StoredCall>,
+    /// Whether it can have further ones.
+    pub has_more_calls: bool,
 }
 
 /// What the owner of an [`Entity`] says about it.
@@ -76,8 +74,8 @@ pub struct Place {
     pub turn: Option<Turn>,
     /// The calls and the timers that wait for their turns.
     pub waiting: usize,
-    /// Why one of its timers has failed.
-    pub timer_failure: Option<String>,
+    /// Whether an operator has paused its stored calls, or those of its kind.
+    pub paused: bool,
 }
 
 /// A running turn.
@@ -129,68 +127,94 @@ pub struct Entry {
     pub value: Json,
 }
 
-/// A durable timer of an [`Entity`].
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct Timer {
-    /// The name that the entity has given it.
-    pub name: String,
-    /// The method that it runs.
-    pub method: String,
-    /// The arguments, by the names of their parameters.
-    pub arguments: Json,
-    /// When it falls due next.
-    pub due_ms: u64,
-    /// Its period, if it has one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub period_ms: Option<u64>,
-    /// Its cron expression with the zone, if it has one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub schedule: Option<String>,
-    /// When it fires again, if it has failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub retry_ms: Option<u64>,
-}
-
-/// A job of an [`Entity`].
+/// A message, a timer, a job or an open `ask` of an [`Entity`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Job {
-    /// The name that the entity has given it.
-    pub name: String,
-    /// The same in each attempt.
+pub struct StoredCall {
+    /// Identifies it within the entity, for a [`Repair`].
     pub id: String,
-    /// The function that it runs.
-    pub method: String,
-    /// The arguments, by the names of their parameters.
-    pub arguments: Json,
-    /// How many attempts have begun.
-    pub attempts: u32,
-    /// When the next attempt may begin; `None` while one runs.
-    pub retry_ms: Option<u64>,
-    /// Whether it is cancelled or too late, and waits for the end of its attempt.
-    pub ending: bool,
-    /// Why the last attempt has ended.
-    pub failure: Option<String>,
-}
-
-/// A message that waits for an [`Entity`].
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Message {
-    /// Its name in a [`Repair`].
-    pub id: String,
-    /// The kind and the key of the sender; `None` for code outside entities.
-    pub sender: Option<String>,
-    /// The method that it runs.
+    /// What sort of call it is.
+    pub role: CallRole,
+    /// The name that the entity has given a timer or a job.
+    pub name: Option<String>,
+    /// The kind and the key of the sender of a message, or of the receiver of an `ask`.
+    pub peer: Option<String>,
+    /// The method or the job function that it runs. An `ask` has its reply method.
     pub method: String,
     /// The arguments, by the names of their parameters. A reply has its value after them.
     pub arguments: Json,
-    /// When it was sent.
-    pub sent_ms: Option<u64>,
-    /// Why its last turn has failed.
-    pub failure: Option<String>,
+    /// Where it is in its life cycle.
+    pub state: CallState,
+    /// When it was stored; `None` if its row is damaged.
+    pub created_ms: Option<u64>,
+    /// When its backoff ends, or when a waiting timer falls due.
+    pub next_ms: Option<u64>,
+    /// How many attempts have begun.
+    pub attempts: u32,
+    /// Why the last attempt has failed, or why it is paused.
+    pub last_error: Option<String>,
+    /// The period of a timer that has one.
+    pub period_ms: Option<u64>,
+    /// The cron expression and the zone of a timer that has them.
+    pub schedule: Option<String>,
+    /// The id that each attempt of a job sees.
+    pub job_id: Option<String>,
+    /// Whether a job is cancelled or too late, and waits for the end of its attempt.
+    pub ending: bool,
+}
+
+/// The sort of a [`StoredCall`].
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CallRole {
+    /// A message in the inbox, which can also be a reply or the outcome of a job.
+    #[default]
+    Message,
+    /// A timer.
+    Timer,
+    /// A job without an outcome.
+    Job,
+    /// An `ask` of this entity, which waits for its reply.
+    Ask,
+}
+
+impl CallRole {
+    /// Returns the words that show it to people.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Message => "message",
+            Self::Timer => "timer",
+            Self::Job => "job",
+            Self::Ask => "ask",
+        }
+    }
+}
+
+/// The life cycle of a [`StoredCall`].
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CallState {
+    /// It waits for its due time, for a permit, for its entity, or for a reply.
+    #[default]
+    Waiting,
+    /// An attempt runs.
+    Running,
+    /// The last attempt has failed, and another one will follow.
+    BackingOff,
+    /// It does not run until an operator acts.
+    Paused,
+}
+
+impl CallState {
+    /// Returns the words that show it to people.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::BackingOff => "backing off",
+            Self::Paused => "paused",
+        }
+    }
 }
 
 /// The result of a call.
@@ -203,22 +227,14 @@ pub struct Reply {
     pub reply: Json,
 }
 
-/// A change of one entity, as in `{"retry_job": "charge"}` or `"delete"`.
+/// A change of one entity, as in `{"restart_call": "03af"}` or `"delete"`.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Repair {
-    /// Ends the pause of the failed timer with this name.
-    RetryTimer(String),
-    /// Removes the timer with this name.
-    CancelTimer(String),
-    /// Ends the pause of the job with this name.
-    RetryJob(String),
-    /// Cancels the job with this name. The entity gets its outcome.
-    CancelJob(String),
-    /// Ends the pause of the message with this id.
-    RetryMessage(String),
-    /// Removes the message with this id. It never takes effect, and its sender gets no reply.
-    CancelMessage(String),
-    /// Deletes the state, the entries and the timers.
+    /// Runs the stored call with this id again now. A job keeps its job id.
+    RestartCall(String),
+    /// Removes the stored call with this id, so that it never takes effect. A job is cancelled.
+    DiscardCall(String),
+    /// Deletes the state, the entries, the timers and the messages of the entity to itself.
     Delete,
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::entities::{Entry, Job, Message, Timer};
+use crate::model::entities::{Entry, StoredCall};
 use crate::model::json::Json;
 use crate::model::requests::ApiError;
 
@@ -58,15 +58,36 @@ pub struct ExportedEntity {
     pub version: Option<u32>,
     /// Its state.
     pub state: Json,
-    /// Its timers.
+    /// All its timers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub timers: Vec<Timer>,
-    /// Its jobs. An import refuses an entity with any.
+    /// Its first messages, jobs and open asks. An import refuses an entity with any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub jobs: Vec<Job>,
-    /// Its first messages. An import refuses an entity with any.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub inbox: Vec<Message>,
+    pub calls: Vec<StoredCall>,
+}
+
+/// A timer of an [`ExportedEntity`], with all that an import needs to set it again.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Timer {
+    /// The name that the entity has given it.
+    pub name: String,
+    /// The method that it runs.
+    pub method: String,
+    /// The arguments, by the names of their parameters.
+    pub arguments: Json,
+    /// When it falls due next.
+    pub due_ms: u64,
+    /// Its period, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub period_ms: Option<u64>,
+    /// Its cron expression with the zone, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
+    /// Whether an `Err` of its method counts as a success.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_error: bool,
 }
 
 /// The result of an import.

@@ -14,11 +14,12 @@ mod update;
 
 pub use self::detail::{ChildDetail, Mailbox};
 pub use self::entities::{
-    Backlog, Collection, Entity, Entry, Job, Keys, Message, Place, Repair, Reply, Rows, Timer, Turn,
+    Backlog, CallRole, CallState, Collection, Entity, Entry, Keys, Place, Repair, Reply, Rows,
+    StoredCall, Turn,
 };
 pub use self::json::Json;
 pub use self::kinds::{Entities, Kind, Method};
-pub use self::lines::{ExportedEntity, Imported, Line};
+pub use self::lines::{ExportedEntity, Imported, Line, Timer};
 pub use self::requests::{
     Action, ApiError, Control, ErrorCode, NameEntry, NameQuery, Names, Outcome, Plan, PlannedMove,
 };

@@ -158,6 +158,8 @@ pub struct Supervisor {
     pub moves_paused: bool,
     /// The number of children, in any state.
     pub children: usize,
+    /// How many of these are [shards](Child::is_shard).
+    pub shards: usize,
 }
 
 /// A child that has not ended.
@@ -170,6 +172,8 @@ pub struct Child {
     pub name: Option<String>,
     /// The kind of its process.
     pub kind: String,
+    /// Whether it is a shard, which runs entities.
+    pub is_shard: bool,
     /// The name of its supervisor.
     pub supervisor: String,
     /// The node that runs it; `None` unless it is running.

@@ -10,7 +10,7 @@ use crate::cluster::{builder, serve, started};
 use crate::http::{Http, JSON};
 
 const TOKEN: &str = "correct-horse-battery";
-const ROUTES: [(&str, &str, Right); 24] = [
+const ROUTES: [(&str, &str, Right); 27] = [
     ("GET", "metrics", Right::View),
     ("GET", "api/snapshot", Right::View),
     ("GET", "api/overview", Right::View),
@@ -33,6 +33,9 @@ const ROUTES: [(&str, &str, Right); 24] = [
     ("POST", "api/state", Right::EntityChanges),
     ("POST", "api/call", Right::EntityChanges),
     ("POST", "api/repair", Right::EntityChanges),
+    ("POST", "api/correct-call", Right::EntityChanges),
+    ("POST", "api/pause-calls", Right::EntityChanges),
+    ("POST", "api/resume-calls", Right::EntityChanges),
     ("POST", "api/delete-kind", Right::EntityChanges),
     ("POST", "api/import", Right::EntityChanges),
 ];

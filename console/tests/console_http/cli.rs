@@ -180,14 +180,31 @@ async fn commands_show_and_repair_an_entity() {
     wait_until("the failure", async || cli.text("entity room 1&2").await.contains("no broom"))
         .await;
     let text = cli.text("entity room 1&2").await;
-    assert!(text.contains(r"Ada\u001b\u009b") && text.contains("leave {}  in 23 h"), "{text}");
+    assert!(text.contains(r"Ada\u001b\u009b") && text.contains("waiting, due in 23 h"), "{text}");
+    assert!(text.contains("leave {}") && text.contains("backing off"), "{text}");
     let kind = cli.text("kinds room").await;
     assert!(kind.contains("book(guest: String)") && kind.ends_with("WITH A JOB\n1&2\n"), "{kind}");
     assert!(!kind.contains("leave") && cli.text("top").await.contains("FAILING\nroom"));
     assert_eq!(cli.text("children").await.lines().count(), 1);
     assert_eq!(cli.text("keys room").await, "1&2\n");
 
-    cli.text("retry room 1&2 job clean").await;
+    let calls = async || cli.json("entity room 1&2").await["calls"].take();
+    let before = calls().await;
+    let [timer, job] = [0, 1].map(|index| before[index]["id"].as_str().unwrap());
+    assert!(text.contains(timer) && text.contains(job), "{text}");
+    cli.text(&format!("restart-call room 1&2 {job}")).await;
+    wait_until("another failure", async || {
+        let job = &calls().await[1];
+        job["state"] == "backing_off" && job["next_ms"] != before[1]["next_ms"]
+    })
+    .await;
+    assert_eq!(cli.text("pause-calls").await, "paused the stored calls of all kinds\n");
+    assert_eq!(cli.run(&format!(r#"correct-call room 1&2 {job} {{"tool":7}}"#)).await.0, 2);
+    cli.text(&format!(r#"correct-call room 1&2 {job} {{"tool":"mop"}}"#)).await;
+    let corrected = &calls().await[1];
+    assert_eq!(corrected["state"], "paused");
+    assert_eq!(corrected["job_id"].as_str().unwrap(), before[1]["job_id"]);
+    cli.text("resume-calls room").await;
     wait_until("the job", async || cli.text("rows room 1&2 diary").await == "1  \"clean\"\n").await;
     let (_, state, tag) = cli.run("state room 1&2").await;
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -198,8 +215,8 @@ async fn commands_show_and_repair_an_entity() {
     assert!(cli.run("edit room 1&2").await.2.contains("saved no change"));
     assert_eq!(cli.json("call room 1&2 guest").await["reply"], "Eve\u{1b}\u{9b}");
 
-    cli.text("cancel room 1&2 timer leave").await;
-    assert!(!cli.text("entity room 1&2").await.contains("TIMER"));
+    cli.text(&format!("discard-call room 1&2 {timer}")).await;
+    assert!(!cli.text("entity room 1&2").await.contains("STORED CALL"));
     assert_eq!(cli.run("delete room 1&2").await.0, 2);
     cli.text("delete room 1&2 --yes").await;
     assert_eq!(cli.run("entity room 1&2").await.0, 4);

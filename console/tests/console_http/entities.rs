@@ -2,7 +2,7 @@
 
 use ordu::store::MemoryStore;
 use ordu_console::Console;
-use ordu_console::model::{Entity, Health, Imported, Kind, Line, Severity, Snapshot};
+use ordu_console::model::{CallState, Entity, Health, Imported, Kind, Line, Severity, Snapshot};
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt;
 
@@ -129,10 +129,12 @@ async fn bad_changes_say_what_is_wrong_and_change_nothing() {
         ("call?method=book&", "{}", 400, "missing field `guest`"),
         ("call?method=guest&", r#"{"of":1}"#, 400, "no parameter `of`"),
         ("call?method=flood&", "{}", 409, "under water"),
-        ("repair?", r#"{"retry_timer":"leave"}"#, 404, "no failed timer leave"),
-        ("repair?", r#"{"cancel_job":"clean"}"#, 404, "no job clean"),
-        ("repair?", r#"{"cancel_message":"zz"}"#, 404, "no message zz"),
-        ("repair?", r#""burn""#, 400, "retry_timer"),
+        ("repair?", r#"{"restart_call":"03"}"#, 404, "no stored call 03"),
+        ("repair?", r#"{"discard_call":"zz"}"#, 404, "no stored call zz"),
+        ("repair?", r#""burn""#, 400, "restart_call"),
+        ("correct-call?id=zz&", "{}", 404, "no stored call zz"),
+        ("correct-call?", "{}", 400, "`id`"),
+        ("pause-calls?", r#"{"kind":"room"}"#, 400, "unknown field"),
     ] {
         let response = post(&http, &format!("{route}{ROOM}"), body).await;
         assert!(response.status == status && response.body.contains(text), "{body}: {response:?}");
@@ -221,6 +223,65 @@ async fn node_without_entities_shows_the_errors_and_the_numbers_of_the_others() 
     let kinds: Vec<Kind> = http.get("api/kinds").await.json();
     assert_eq!(
         kinds[0].failing,
-        [("1".into(), r#"message "flood": the room is under water"#.into())]
+        [("1".into(), "message `flood` from outside: the room is under water".into())]
     );
+}
+
+#[tokio::test]
+async fn export_has_all_timers_of_an_entity() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+    let timer = |number: u32| {
+        json!({
+            "name": format!("{number:04}"), "method": "leave", "arguments": {},
+            "due_ms": 32_000_000_000_000_u64, "ignores_error": true,
+        })
+    };
+    let timers = Value::from_iter((0..1_200).map(timer));
+    let line = json!({"entity": {"key": "1", "state": show(&http).await.state, "timers": timers}});
+    let (_node, target) = hotel(&MemoryStore::new()).await;
+    assert_eq!(import(&target, &line.to_string()).await.json::<Imported>().created, 1);
+    assert!(show(&target).await.has_more_calls);
+    let exported: Value = export(&target).await.lines().nth(1).unwrap().parse().unwrap();
+    assert!(exported["entity"]["timers"] == timers);
+}
+
+#[tokio::test]
+async fn pause_of_an_entity_a_kind_or_all_holds_a_message_back() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    for scope in ["key=1", "kind=room&key=", "kind="] {
+        assert_eq!(
+            post(&http, &format!("pause-calls?{scope}"), "{}").await.error(),
+            "400 bad_request"
+        );
+    }
+    for scope in [ROOM, "kind=room", ""] {
+        post(&http, &format!("pause-calls?{scope}"), "{}").await.json::<Value>();
+        node.entity::<Room>("1").write("hi".into(), 1).timeout(TIMEOUT).send().await.unwrap();
+        wait_until("the pause", async || show(&http).await.calls[0].state == CallState::Paused)
+            .await;
+        if scope != ROOM {
+            assert_eq!(
+                post(&http, &format!("resume-calls?{ROOM}"), "{}").await.error(),
+                "409 refused"
+            );
+        }
+        post(&http, &format!("resume-calls?{scope}"), "{}").await.json::<Value>();
+        wait_until("the message", async || show(&http).await.calls.is_empty()).await;
+    }
+    assert_eq!(show(&http).await.collections[0].entries, 3);
+}
+
+#[tokio::test]
+async fn deletion_names_the_message_that_blocks_it() {
+    let (node, http) = hotel(&MemoryStore::new()).await;
+    node.entity::<Room>("1").book("Ada".into()).timeout(TIMEOUT).await.unwrap();
+    node.entity::<Room>("1").flood().timeout(TIMEOUT).send().await.unwrap();
+    wait_until("the failure", async || show(&http).await.calls[0].last_error.is_some()).await;
+    let id = &show(&http).await.calls[0].id;
+    let repair = format!("repair?{ROOM}");
+    let blocked = post(&http, &repair, r#""delete""#).await;
+    assert!(blocked.status == 409 && blocked.body.contains(id), "{blocked:?}");
+    post(&http, &repair, &json!({"discard_call": id}).to_string()).await.json::<Value>();
+    post(&http, &repair, r#""delete""#).await.json::<Value>();
 }

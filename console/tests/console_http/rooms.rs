@@ -43,7 +43,8 @@ impl Room {
     }
 
     pub(crate) fn order_cleaning(&mut self, cx: &mut Turn<Self>) {
-        cx.start_job("clean", cx.handle().clean().backoff(DAY, DAY), cx.handle().cleaned());
+        let job = cx.handle().clean("broom".into()).backoff(DAY, DAY);
+        cx.start_job("clean", job, cx.handle().cleaned());
     }
 
     pub(crate) fn flood(&mut self, cx: &mut Turn<Self>) {
@@ -51,8 +52,8 @@ impl Room {
     }
 
     #[ordu(job)]
-    async fn clean(job: &Job<Self>) -> JobResult<()> {
-        if job.attempt() == 1 { Err(std::io::Error::other("no broom").into()) } else { Ok(()) }
+    async fn clean(tool: String, _job: &Job<Self>) -> JobResult<()> {
+        if tool == "mop" { Ok(()) } else { Err(std::io::Error::other(format!("no {tool}")).into()) }
     }
 
     #[ordu(reply)]

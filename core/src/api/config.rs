@@ -90,6 +90,9 @@ pub struct Config {
     pub min_backoff: Duration,
     /// The maximum restart delay. Default: 30 s. A child's restart delay is reset to `min_backoff`
     /// once the child has run for `max_backoff` without a failure.
+    ///
+    /// A child also backs off if it seems to kill its nodes: from the third node in a row that has
+    /// died within twice this time after it claimed the child.
     pub max_backoff: Duration,
     /// How many children may be moving off this node at the same time, for rebalancing, a drain, a
     /// rollout or a leave. Default: 64. A child is unavailable while it moves.
@@ -165,6 +168,9 @@ pub struct Tuning {
     /// Whether a node without seeds waits for [`Input::Seeds`](crate::Input::Seeds) before it
     /// starts a cluster. The wait lasts at most the failure timeout.
     pub awaits_seeds: bool,
+    /// The supervisor whose children fail over at once, however many nodes have died under them.
+    /// Shards need that: they pause the work that kills their nodes, and serve all other entities.
+    pub without_crash_backoff: Option<Scope>,
     /// How often a node compares its journals with those of a random peer, to find entries that
     /// were lost in transit.
     pub digest_interval: Duration,
@@ -186,6 +192,7 @@ impl Default for Tuning {
     fn default() -> Self {
         Self {
             awaits_seeds: false,
+            without_crash_backoff: None,
             digest_interval: Duration::from_secs(1),
             conflict_grace: Duration::from_secs(1),
             starts_at_once: 1_000,

@@ -11,7 +11,6 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::discard::DiscardCause;
 use crate::types::{Blob, Name, NameError, NodeId, ProcessId};
 use crate::wire::message::CallFailure;
 
@@ -250,119 +249,20 @@ pub enum CallError {
     /// The child does not run, and its handle could not start it again. Nothing was delivered.
     #[error(transparent)]
     NotStarted(Box<StartChildError>),
-    /// No node has run the shard of the entity before the deadline. Nothing was delivered.
-    #[error(
-        "no node runs this entity of kind {kind:?} yet; try again, and if this lasts, check \
-         `NodeBuilder::entity` and health"
-    )]
-    NoShard {
-        /// The kind of the entity.
-        kind: String,
-    },
-    /// The called entity could never reply, because its turn waits for this call, directly or
-    /// through other calls. Nothing was delivered.
-    #[error("entity {key} of kind {kind:?} waits for this call; use `cx.ask`")]
-    EntityWouldDeadlock {
-        /// The kind of the called entity.
-        kind: String,
-        /// Its key.
-        key: Name,
-    },
-    /// The entity has refused the call before its method began, for example in an overload.
-    #[error("entity {key} of kind {kind:?} {failure}")]
-    Refused {
-        /// The kind of the entity.
-        kind: String,
-        /// Its key.
-        key: Name,
-        /// Why the method has not begun.
-        failure: CallFailure,
-    },
-    /// The entity has discarded the turn of this call, so its state and its timers are as before.
-    /// The turn's own I/O and the calls that it has awaited are not undone.
-    #[error("entity {key} of kind {kind:?} has discarded the turn: {cause}")]
-    Discarded {
-        /// The kind of the entity.
-        kind: String,
-        /// Its key.
-        key: Name,
-        /// Why the turn has not committed.
-        cause: DiscardCause,
-    },
-    /// The deadline has passed while the entity waited for its store. The call may still take
-    /// effect.
-    #[error("the store is unavailable: {reason}")]
-    StoreUnavailable {
-        /// The last error of the store.
-        reason: String,
-    },
-    /// The reply of an entity was lost, and the node could not get it again. The call may have
-    /// taken effect.
-    #[error("the call may have taken effect: {reason}")]
-    InDoubt {
-        /// Why the last attempt has failed.
-        reason: String,
-    },
     /// The request failed with an error that is common to most requests.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The entity has handled another call with the same idempotency key. This one has not run.
-    #[error("another method or other arguments have used this idempotency key; use a new key")]
-    IdempotencyKeyReused,
-    /// A turn has awaited a call that can change another entity. That call would stay if the turn
-    /// is discarded, and happen twice if it runs again. Nothing was delivered, and the turn fails.
-    /// The later reply of an entity gets this error too.
-    #[error(
-        "a turn cannot await `{method}`, which can change a {kind:?}; use `cx.send` or `cx.ask`"
-    )]
-    WriteInTurn {
-        /// The kind of the called entity.
-        kind: String,
-        /// The called method.
-        method: String,
-    },
-    /// A job has called a method that can change another entity, without an idempotency key. Its
-    /// next attempt would do that again. Nothing was delivered.
-    #[error(
-        "a job can run twice, so `{method}` of a {kind:?} needs a key; add \
-         `.idempotency_key(job.id())`, or let the entity of the job send it"
-    )]
-    WriteWithoutKey {
-        /// The kind of the called entity.
-        kind: String,
-        /// The called method.
-        method: String,
-    },
-    /// An attempt of a job has called its entity, which waits for a later attempt or is deleted.
-    /// The call has not run, and the node drops the attempt.
-    #[error("the entity does not wait for this attempt of its job any more")]
-    JobSuperseded,
-    /// The store has lost writes that it had confirmed, for example in a failover to a standby that
-    /// lagged. The call has not run. The shard serves again once an operator accepts the loss.
-    #[error(
-        "the store has lost answered writes of {shard}, so that shard has halted; bring the \
-         writes back, or accept the loss with `ordu accept-lost-writes`"
-    )]
-    WritesLost {
-        /// The name of the shard of the entity.
-        shard: String,
-    },
 }
 
 impl CallError {
-    /// Returns whether a process or an entity has refused the call, because it has too much work.
+    /// Returns whether the process has refused the call, because it has too much work.
     /// The method has not run. An HTTP service would answer with the status 503.
     pub fn is_overloaded(&self) -> bool {
-        matches!(
-            self,
-            Self::Failed { failure: CallFailure::Overloaded, .. }
-                | Self::Refused { failure: CallFailure::Overloaded, .. }
-        )
+        matches!(self, Self::Failed { failure: CallFailure::Overloaded, .. })
     }
 
     /// Returns `true` if no process has handled the message, and none will. A second attempt then
-    /// cannot take effect twice, although it can fail for the same reason. This includes a
-    /// [discarded](Self::Discarded) turn, but a second attempt repeats the I/O of its method.
+    /// cannot take effect twice, although it can fail for the same reason.
     ///
     /// Returns `false` if the outcome is unknown: the message may have taken effect, or may still
     /// do so.
@@ -370,21 +270,9 @@ impl CallError {
         match self {
             Self::NotFound
             | Self::NotStarted(_)
-            | Self::NoShard { .. }
-            | Self::EntityWouldDeadlock { .. }
-            | Self::IdempotencyKeyReused
-            | Self::WriteInTurn { .. }
-            | Self::WriteWithoutKey { .. }
-            | Self::JobSuperseded
-            | Self::WritesLost { .. }
-            | Self::Refused { .. }
-            | Self::Discarded { .. }
             | Self::Unreachable { .. }
             | Self::WouldDeadlock { .. } => true,
-            Self::TimedOut { .. }
-            | Self::MalformedReply { .. }
-            | Self::StoreUnavailable { .. }
-            | Self::InDoubt { .. } => false,
+            Self::TimedOut { .. } | Self::MalformedReply { .. } => false,
             Self::Request(error) => *error != RequestError::Interrupted,
             Self::Failed { failure, .. } => match failure {
                 CallFailure::NoProcess

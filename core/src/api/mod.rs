@@ -1,5 +1,4 @@
 mod config;
-mod discard;
 mod duty;
 mod error;
 mod event;
@@ -13,7 +12,6 @@ mod start;
 pub mod transport;
 
 pub use crate::api::config::*;
-pub use crate::api::discard::*;
 pub use crate::api::duty::*;
 pub use crate::api::error::*;
 pub use crate::api::event::*;

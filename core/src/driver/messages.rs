@@ -85,6 +85,13 @@ impl<T> Driver<T> {
             RouterOutput::Deliver { number, payload, call, .. } => {
                 self.deliver(number, payload, call)
             }
+            RouterOutput::Reply { tag, result } if self.go_aways.contains_key(&tag) => {
+                let is_late =
+                    matches!(result, Err(CallError::TimedOut { .. } | CallError::Request(_)));
+                if !is_late {
+                    self.go_aways.remove(&tag);
+                }
+            }
             RouterOutput::Reply { tag, result } => match self.credits.end_request(tag) {
                 Some(process) => self.handle_room(process, &result),
                 None => self.respond(tag, Response::Call(result)),
@@ -121,6 +128,7 @@ impl<T> Driver<T> {
             .filter_map(|node| Some(MemberId::new(node.clone(), view.standing(node).up()?)));
         for member_id in Vec::from_iter(members) {
             let tag = self.next_request_id();
+            self.go_aways.insert(tag, member_id.node().clone());
             let to = Target::Process(ProcessId { member_id, number: GO_AWAY_NUMBER });
             let info = CallInfo { remaining: until.since(self.now), ..CallInfo::default() };
             self.planes

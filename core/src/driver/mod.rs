@@ -66,8 +66,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{
-    Config, ConfigError, Event, ExitReason, Input as NodeInput, Output as NodeOutput, ProcessEvent,
-    Reply, RequestError, StopReason, ViewChange,
+    Config, ConfigError, Event, ExitReason, Input as NodeInput, LeaveError, Output as NodeOutput,
+    ProcessEvent, Reply, RequestError, StopReason, ViewChange,
 };
 use crate::codec::encode;
 use crate::connection::connections::Connections;
@@ -83,7 +83,7 @@ use crate::messages::services::CLOCK_NUMBER;
 use crate::messages::{EndReason, ReadView, RouterInput};
 use crate::node::Node;
 use crate::relay::Relay;
-use crate::types::{Map, Time, WallTime};
+use crate::types::{Map, NodeId, Time, WallTime};
 
 pub use crate::driver::access::Access;
 pub use crate::driver::interface::{Input, Now, Origin, Output, Request, Response};
@@ -134,6 +134,8 @@ pub struct Driver<T> {
     /// Whether an input has come after the last flush.
     is_unflushed: bool,
     phase: Phase,
+    /// The members that have not answered the `GoAway` of a leave, by the id of that call.
+    go_aways: Map<u64, NodeId>,
     /// The outputs for the network. They overtake the others, so that heartbeats leave while the
     /// shell works through many messages.
     network_outputs: VecDeque<Output<T>>,
@@ -195,6 +197,7 @@ impl<T> Driver<T> {
             failure_timeout: config.failure_timeout,
             is_unflushed: true,
             phase: Phase::Running,
+            go_aways: Map::new(),
             network_outputs: VecDeque::new(),
             outputs: VecDeque::new(),
             planes: Planes::new(config, node_seed, now.time()),
@@ -485,7 +488,13 @@ impl<T> Driver<T> {
                     self.report(self.processes.unmerged_state(number));
                 }
             }
-            NodeOutput::Reply { request_id, reply } => {
+            NodeOutput::Reply { request_id, mut reply } => {
+                if matches!(reply, Reply::Leave(Ok(()))) && !self.go_aways.is_empty() {
+                    // Messages to and from these members may have been lost.
+                    let unaware = self.go_aways.values().cloned().collect();
+                    let loss = LeaveError::TimedOut { remaining: 0, unaware, unshared: Vec::new() };
+                    reply = Reply::Leave(Err(loss));
+                }
                 if let Reply::Spawn(Ok(process)) = &reply {
                     self.processes.spawn(process.number);
                 }

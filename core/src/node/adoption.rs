@@ -318,6 +318,7 @@ mod tests {
     use super::*;
     use crate::api::{Input, Output};
     use crate::crdt::{DeltaLimits, Journal};
+    use crate::node::NodeInternals;
     use crate::node::cluster::cluster;
     use crate::node::tests::peers::{self, Entry, child_entries, value_and_deletion};
     use crate::node::tests::{founder, member, outputs};

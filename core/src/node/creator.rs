@@ -131,6 +131,7 @@ mod tests {
             epoch,
             running,
             has_exited: false,
+            crashes: 0,
             creator,
             failure,
             includes: <_>::default(),

@@ -794,27 +794,6 @@ impl Node {
         let child = self.children.child(&(scope, child));
         child.into_iter().flat_map(|child| child.given_up().map(|by| &by.node))
     }
-
-    /// Iterates over the moving or moved children for which this node still keeps a state to hand
-    /// over.
-    #[doc(hidden)]
-    pub fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
-        self.supervisor.runs().kept().iter().map(|(key, _)| key)
-    }
-
-    /// Iterates over the moving children for which this node keeps names or groups, each with the
-    /// ended process that still holds them.
-    #[doc(hidden)]
-    pub fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)> {
-        let children = self.registry.moving_children();
-        children.filter_map(|key| Some((*key, self.registry.kept_for(key)?.0)))
-    }
-
-    /// Returns whether a member that is up offers a state of `child` that no process has received.
-    #[doc(hidden)]
-    pub fn awaits_state(&self, scope: Scope, child: ChildId) -> bool {
-        self.children.child(&(scope, child)).is_some_and(|child| 0 < child.open_handovers().count())
-    }
 }
 
 /// Names, groups and metadata.
@@ -878,13 +857,6 @@ impl Node {
         })
     }
 
-    /// Returns the number of metadata writes in the journals, including deletes and superseded
-    /// writes. Takes O(n) time for n metadata keys.
-    #[doc(hidden)]
-    pub fn metadata_writes(&self) -> usize {
-        self.shared_entries.writes()
-    }
-
     /// Checks that this node's journal is below its size limit, so that a request may add entries.
     ///
     /// # Errors
@@ -895,26 +867,69 @@ impl Node {
     }
 }
 
-/// For tests and tools.
-impl Node {
+/// What simulations and metrics read of a [`Node`], beyond its public API.
+pub trait NodeInternals {
+    /// Iterates over the moving or moved children for which this node still keeps a state to hand
+    /// over.
+    fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)>;
+
+    /// Iterates over the moving children for which this node keeps names or groups, each with the
+    /// ended process that still holds them.
+    fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)>;
+
+    /// Returns whether a member that is up offers a state of `child` that no process has received.
+    fn awaits_state(&self, scope: Scope, child: ChildId) -> bool;
+
+    /// Returns the number of metadata writes in the journals, including deletes and superseded
+    /// writes. Takes O(n) time for n metadata keys.
+    fn metadata_writes(&self) -> usize;
+
     /// Returns this node's copy of the journal of `member_id`. If an update spans several deltas,
     /// the copy shows it only after the last delta has arrived.
-    #[doc(hidden)]
-    pub fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
+    fn journal(&self, member_id: &MemberId) -> Option<&Journal>;
+
+    /// Iterates over all journals on this node, including its own, each with its writer.
+    fn journals(&self) -> impl Iterator<Item = (&MemberId, &Journal)>;
+
+    /// Iterates over the children that this node has stopped claiming after version `version` of
+    /// its journal. Withdrawing the claim on a child also releases the lease on that child.
+    fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)>;
+
+    /// Returns the highest timestamp that this node has issued or received.
+    fn last_stamp(&self) -> Stamp;
+
+    /// Returns how much work is in progress. Takes O(n) time for n journals.
+    fn tables(&self) -> Tables;
+}
+
+impl NodeInternals for Node {
+    fn kept_states(&self) -> impl Iterator<Item = (Scope, ChildId)> {
+        self.supervisor.runs().kept().iter().map(|(key, _)| key)
+    }
+
+    fn kept_names(&self) -> impl Iterator<Item = ((Scope, ChildId), u64)> {
+        let children = self.registry.moving_children();
+        children.filter_map(|key| Some((*key, self.registry.kept_for(key)?.0)))
+    }
+
+    fn awaits_state(&self, scope: Scope, child: ChildId) -> bool {
+        self.children.child(&(scope, child)).is_some_and(|child| 0 < child.open_handovers().count())
+    }
+
+    fn metadata_writes(&self) -> usize {
+        self.shared_entries.writes()
+    }
+
+    fn journal(&self, member_id: &MemberId) -> Option<&Journal> {
         self.replication.journal(member_id)
     }
 
-    /// Iterates over all journals on this node, including its own, each with its writer.
-    #[doc(hidden)]
-    pub fn journals(&self) -> impl Iterator<Item = (&MemberId, &Journal)> {
+    fn journals(&self) -> impl Iterator<Item = (&MemberId, &Journal)> {
         let replicas = self.replication.writers();
         replicas.filter_map(|member_id| Some((member_id, self.replication.journal(member_id)?)))
     }
 
-    /// Iterates over the children that this node has stopped claiming after version `version` of
-    /// its journal. Withdrawing the claim on a child also releases the lease on that child.
-    #[doc(hidden)]
-    pub fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)> {
+    fn withdrawn_after(&self, version: Version) -> impl Iterator<Item = (Scope, ChildId)> {
         let own = self.me.as_ref().and_then(|me| self.replication.journal(me));
         let written = own.into_iter().flat_map(move |own| own.entries_after(version));
         written.filter(|(.., written)| written.value().is_none()).filter_map(|(_, key, _)| {
@@ -923,15 +938,11 @@ impl Node {
         })
     }
 
-    /// Returns the highest timestamp that this node has issued or received.
-    #[doc(hidden)]
-    pub fn last_stamp(&self) -> Stamp {
+    fn last_stamp(&self) -> Stamp {
         self.clock.last()
     }
 
-    /// Returns how much work is in progress. Takes O(n) time for n journals.
-    #[doc(hidden)]
-    pub fn tables(&self) -> Tables {
+    fn tables(&self) -> Tables {
         let (staged, journal_requests) = self.replication.pending();
         Tables {
             requests: self.requests.ids(|_| true).len(),
@@ -948,7 +959,10 @@ impl Node {
             queued: self.outputs.len() + self.queued_effects(),
         }
     }
+}
 
+/// For tests and tools.
+impl Node {
     /// Checks that this node's indexes and other derived state match the journals from which they
     /// were built. Intended for tests, because the check reads the whole state. The check can fail
     /// without a bug while the node has queued work

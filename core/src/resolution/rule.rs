@@ -188,7 +188,6 @@ impl Rule {
 
     /// Replaces the implementation of a custom rule with the result of `wrap`. Built-in rules stay
     /// unchanged.
-    #[doc(hidden)]
     pub fn wrapped<R: ConflictRule + 'static>(
         self,
         wrap: impl FnOnce(Arc<dyn ConflictRule>) -> R,

@@ -13,7 +13,7 @@ use crate::supervisor::transfers::Transfer;
 use crate::types::limits::{HANDOVERS_MAX, STATE_BYTES_MAX};
 use crate::types::{
     Blob, ChildId, ChildKey, Generation, Map, MemberId, MemberKey, NodeId, ProcessId, Scope, Set,
-    ShortList, ThinList,
+    ShortList, ThinList, WallTime,
 };
 use crate::wire::entry::{
     AssignedEntry, ClaimEntry, DeletionReason, GivenUpEntry, HandoverEntry, HandoverId, RankInputs,
@@ -58,6 +58,8 @@ impl ChildClaim {
             epoch,
             takeovers,
             moves,
+            claimed_at: self.entry.rank_inputs.stamp.wall(),
+            crashes: self.entry.crashes,
             released,
         }
     }
@@ -110,6 +112,8 @@ pub(crate) struct DeletedClaim {
     pub(crate) epoch: u64,
     pub(crate) takeovers: u32,
     pub(crate) moves: u64,
+    claimed_at: WallTime,
+    crashes: u32,
     pub(crate) released: DeletionReason,
 }
 
@@ -367,6 +371,14 @@ impl Child {
         } else {
             (StartReason::Moved, last.takeovers, last.moves.saturating_add(1))
         }
+    }
+
+    /// Returns how many nodes in a row have died while they ran the child. The count begins anew
+    /// if the last claim is older than `window`.
+    pub(super) fn crashes(&self, now: WallTime, window: Duration) -> u32 {
+        let last = self.last_claim().filter(|last| last.released == DeletionReason::NodeLost);
+        let recent = last.filter(|last| now.since(last.claimed_at) < window);
+        recent.map_or(0, |last| last.crashes.saturating_add(1))
     }
 
     /// Returns why the last start of `generation` failed. Returns `None` once that generation has

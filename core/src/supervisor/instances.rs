@@ -138,6 +138,14 @@ impl Instance {
             && FAILING_MIN < self.failures
     }
 
+    /// Returns whether the child waits for its first start here, because its nodes keep dying.
+    pub(super) fn is_delayed_failover(&self) -> bool {
+        matches!(self.phase, RunPhase::Waiting { .. })
+            && !self.has_started
+            && self.failures == 0
+            && self.last_failure.is_some()
+    }
+
     /// Returns whether the child was restarted or resumed on this node.
     pub(super) fn has_run_here(&self) -> bool {
         matches!(self.reason, StartReason::Restarted | StartReason::Resumed)
@@ -161,13 +169,13 @@ impl Instance {
     }
 
     /// Returns the time and the reason of the last failure, if the child has failed several times
-    /// in a row here, or has come from a node that gave it up.
+    /// in a row here, waits because its nodes keep dying, or has come from a node that gave it up.
     pub(super) fn repeated_failure<'a>(
         &'a self,
         children: &'a Children,
     ) -> Option<(Time, &'a str)> {
         let own = self.last_failure.as_deref().map(|(at, reason)| (*at, reason.as_str()));
-        if FAILING_MIN <= self.failures {
+        if FAILING_MIN <= self.failures || self.is_delayed_failover() {
             return own;
         }
         let child = children.child(&self.key)?;

@@ -128,6 +128,8 @@ impl Moves {
         } else {
             matches!(instance.phase, RunPhase::Running | RunPhase::Waiting { .. })
                 && !is_in_conflict
+                // A move would cut the backoff short, and reset the count of crashes.
+                && !instance.is_delayed_failover()
                 && instance.own_state.as_ref().is_none_or(|state| state.len() <= STATE_BYTES_MAX)
                 && !runs.oversized().contains_key(&instance.key)
                 && self.has_target(context, instance.key)

@@ -314,6 +314,8 @@ pub(crate) struct ClaimEntry {
     pub(crate) running: bool,
     /// Whether the process has started and then ended by itself. The child waits for its restart.
     pub(crate) has_exited: bool,
+    /// How many nodes in a row have died soon after they started the child.
+    pub(crate) crashes: u32,
     /// The member that created the generation that the process runs. `rank_inputs.origin` has the
     /// time.
     pub(crate) creator: MemberKey,

@@ -1,4 +1,4 @@
-//! Runs a durable counter without an async runtime: `cargo run -p ordu-core --example entity`.
+//! Runs a durable counter without an async runtime: `cargo run -p ordu-shards --example entity`.
 //!
 //! Two nodes believe that they own the same shard. The store fences one after the other, and each
 //! call still counts once. A real shell would run turns and operations on other threads.
@@ -9,15 +9,14 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use ordu_core::{Blob, CallError, Name, Time};
+use ordu_core::{Blob, Name, Time};
 use ordu_shards::store::{
     Answer, Commit, CommitId, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId,
     Selection, Shard,
 };
 use ordu_shards::{
-    Action, Arrival, CallIds, Change, Config, Correction, Finished, Input, KindConfig, Next, Now,
-    Outcome, Output, Reply, Request, Response, Retries, RowChanges, ShardId, Shards, Shell, Turn,
-    Work,
+    Action, Arrival, CallIds, Change, Config, Correction, EntityError, Finished, Input, KindConfig,
+    Next, Now, Outcome, Output, Request, Response, Retries, ShardId, Shards, Shell, Turn, Work,
 };
 
 const KIND: &str = "counter";
@@ -56,18 +55,7 @@ fn run(turn: Turn<Counters>) -> Input<Counters> {
         count += decode(message);
         change = Change::State(encode(count));
     }
-    let reply = Reply::Now(encode(count));
-    let rows = RowChanges::default();
-    let finished = Finished {
-        change,
-        rows,
-        timers: turn.timers,
-        messages: vec![],
-        jobs: vec![],
-        reply,
-        effects: vec![],
-        sleeps: false,
-    };
+    let finished = Finished { change, ..Finished::replying(encode(count)) };
     Input::TurnEnded { turn: turn.id, value: Some(count), outcome: Outcome::Finished(finished) }
 }
 
@@ -99,12 +87,13 @@ impl Node {
         let started = Instant::now();
         let mut shards = Shards::new(config, number, clocks(started));
         let shard = Shard::new(KIND, 0, 1);
-        shards.handle(clocks(started), Input::Own { id: SHARD, shard, store_id: STORE_ID });
+        let own = Input::Own { id: SHARD, shard, store_id: STORE_ID, is_planned_move: false };
+        shards.handle(clocks(started), own);
         Self { number, started, shards, call_ids: CallIds::default() }
     }
 
     /// The caller's side: repeats one request until it has an outcome.
-    fn add(&mut self, store: &mut Store, name: &Name, more: u64) -> Result<u64, CallError> {
+    fn add(&mut self, store: &mut Store, name: &Name, more: u64) -> Result<u64, EntityError> {
         let began = clocks(self.started);
         let deadline = began.time() + TIMEOUT;
         let key = Key::new(name.as_bytes());
@@ -226,7 +215,7 @@ impl Store {
             Some(DueRow { due: row.due?, key: id.key.clone(), row: id.row.clone() })
         };
         let mut page = Vec::from_iter(self.rows.iter().filter_map(due_row));
-        page.retain(|row| row.due < query.until && query.after.as_ref() < Some(row));
+        page.retain(|row| query.matches(row));
         page.sort();
         page.truncate(query.limit);
         page

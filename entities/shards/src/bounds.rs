@@ -40,8 +40,8 @@ pub struct Bounds {
     pub(crate) active_inboxes: usize,
     /// How many inboxes hints can open. The poll has its own room, so neither starves the other.
     pub(crate) hinted_inboxes: usize,
-    /// How many repairs wait for one inbox.
-    pub(crate) repairs: usize,
+    /// How many timers of one entity, and how many rows for maintenance, a shard reads at once.
+    pub(crate) read_ahead: usize,
     /// How many attempts of jobs check back with their entities in one period of housekeeping.
     pub(crate) job_checks: usize,
     /// How many turns may run in a closing shard before further stop hooks have to wait.
@@ -90,7 +90,7 @@ impl Bounds {
             inbox_cursors: choose(256),
             active_inboxes: choose(32),
             hinted_inboxes: choose(768),
-            repairs: choose(16),
+            read_ahead: choose(32),
             job_checks: choose(512),
             stop_hooks: choose(256),
             sleeps: choose(1_024),

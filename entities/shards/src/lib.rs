@@ -8,7 +8,7 @@
 //! ```text
 //!   Request ──▶ mailbox ──▶ turn ──▶ commit queue ──▶ store client ──▶ store
 //!                  ▲                      │
-//!   timer queue ───┤                      └──▶ Respond, Hint, Job    once the store has accepted
+//!   due timers ────┤                      └──▶ Respond, Hint, Job    once the store has accepted
 //!   inbox ─────────┘
 //! ```
 //!
@@ -31,9 +31,11 @@
 //!    the record is the same proof, if it began after the request, and no write has followed.
 //! 4. **A call commits with its id.** A repetition finds the id in the dedup table, and gets the
 //!    same reply. To forget an id raises the low watermark, below which the entity refuses calls.
-//!    An idempotency key commits in the same way, as a row. No watermark passes a call whose turn
-//!    is running, even if its caller has given up.
-//! 5. **A discarded turn stages nothing.** Its value goes, and the record gives the next one.
+//!    An idempotency key commits in the same way, as a row. Nothing else writes the record while a
+//!    turn runs, so no watermark can pass its call. Messages from outside have a table of their
+//!    own.
+//! 5. **A rollback stages nothing of the turn.** Its value goes, and the record gives the next one.
+//!    If the method has returned an `Err`, that answer commits by rule 4.
 //!
 //! By rules 1 and 2, the committed turns of all epochs form one history. By rule 3, each answer
 //! belongs to that history, at a moment within its call. By rules 4 and 5, a call occurs in it at
@@ -46,7 +48,8 @@
 //! acknowledgement, and no memory of duplicates that could expire. DBOS sends in the same way.
 //!
 //! 6. **The commit of the sending turn inserts the row, and that of the handling turn removes it.**
-//!    The sender's epoch fences the first, and the receiver's epoch the second.
+//!    The sender's epoch fences the first, and the receiver's epoch the second. The store refuses
+//!    the second if it has lost the first.
 //! 7. **A repeated commit inserts nothing again**, by rule 2. The row may be gone by then.
 //! 8. **A hint says only "read".** A hint with the message could overtake others, or repeat one.
 //! 9. **A read lacks each row that was handled.** It begins after the last message of the previous
@@ -54,8 +57,10 @@
 //! 10. **Stamps order the messages of a sender.** A stamp has the era of its shard, which rises
 //!     with each epoch that sends, and a counter. No clock takes part.
 //!
-//! A job is a part of the record, as a timer is. The commit that removes it inserts its outcome as
-//! a message, so the entity learns that outcome once.
+//! Timers and jobs are rows of the same kind. The commit of a timer's turn removes or advances its
+//! row. The commit that removes a job inserts its outcome as a message, so the entity learns that
+//! outcome once. A deletion begins a new generation, which no timer, reply or own message of an
+//! earlier one reaches.
 //!
 //! # Why a store that goes back is noticed
 //!
@@ -93,6 +98,7 @@ mod interface;
 mod owned_shard;
 mod ownership;
 mod records;
+mod rollback;
 mod rows;
 mod shards;
 pub mod store;
@@ -104,35 +110,42 @@ mod turns;
 pub use ordu_core::driver::Now;
 
 pub use crate::calls::caller::{CallIds, Correction, Next, Retries};
-pub use crate::calls::protocol::{Action, CallId, REPLY_BYTES_MAX, Request, Response};
+pub use crate::calls::error::{EntityError, NotRunCause, UnknownCause};
+pub use crate::calls::protocol::{Action, CallId, REPLY_BYTES_MAX, Repair, Request, Response};
 pub use crate::cluster_clock::{ClockReading, ClusterClock};
 pub use crate::interface::event::{
     Event, EventKind, KindReport, LargeEntity, Loss, MailboxView, Presence, Report, Routine, Totals,
 };
 pub use crate::interface::{
-    Arrival, Change, Config, EntityId, Feed, Finished, Input, JobStep, KindConfig, Outcome, Output,
-    Receiver, Reply, ShardId, Shell, Turn, TurnId, Work,
+    Arrival, Change, Config, Control, EntityId, Feed, Finished, Input, JobStep, KindConfig, Order,
+    Outcome, Output, Receiver, Reply, ShardId, Shell, Turn, TurnId, Work,
 };
 pub use crate::ownership::store_watch::{Obstacle, Probe, StoreWatch};
 pub use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
 pub use crate::records::shard_record::ShardRecord;
+pub use crate::rollback::RollbackCause;
 pub use crate::rows::{
     Collection, ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX, FeedReply, Generation, RowChanges, Rows,
     TURN_BYTES_MAX,
 };
 pub use crate::shards::Shards;
-pub use crate::stored_calls::due_index::Pending;
-pub use crate::stored_calls::entity_timers::{Firing, TimerView, Timers};
+pub use crate::stored_calls::call::StoredCall;
+pub use crate::stored_calls::job::{
+    AttemptId, JobAttempt, JobPolicy, JobReport, JobRun, JobVerdict, NewJob,
+};
 pub use crate::stored_calls::job_outcome::{JobEnd, JobId, UnfinishedJob};
-pub use crate::stored_calls::jobs::{
-    AttemptId, JobOrder, JobPolicy, JobReport, JobRun, JobVerdict, JobView,
-};
-pub use crate::stored_calls::message::{
-    Argument, Delivery, EntityName, FailedMessage, Message, StoredCall, WaitingMessage,
-};
+pub use crate::stored_calls::message::{Argument, Delivery, EntityName, Message};
+pub use crate::stored_calls::queue::Queue;
+pub use crate::stored_calls::timer::{Repeat, Timer};
+pub use crate::stored_calls::view::{CallRole, CallState, CallView};
 
 /// Items for Ordu's own crates. They can change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::bounds::Bounds;
+
+    /// Replaces the internal bounds of a machine, for a simulation.
+    pub fn set_bounds(config: &mut crate::Config, bounds: Bounds) {
+        config.bounds = bounds;
+    }
 }

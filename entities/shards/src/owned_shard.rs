@@ -14,6 +14,7 @@ use crate::interface::event::Loss;
 use crate::interface::{Arrival, Shell};
 use crate::ownership::history::Evidence;
 use crate::store::{Key, Shard};
+use crate::stored_calls::suspects::Failover;
 use crate::turns::context::Context;
 use crate::turns::gate::Held;
 
@@ -33,7 +34,7 @@ pub(crate) struct OwnedShard<S: Shell> {
     epoch_began: Time,
     /// How many epochs in a row have ended in a dispute.
     disputes: u32,
-    /// Whether it waits for a place of its kind.
+    /// Whether it waits for a permit of its kind.
     has_due_timer: bool,
     has_due_job: bool,
 }
@@ -45,9 +46,10 @@ impl<S: Shell> OwnedShard<S> {
         shard: Shard,
         kind: usize,
         store_id: u64,
+        failover: Failover,
         bounds: Bounds,
     ) -> Self {
-        let epoch = ShardEpoch::new(id, shard, now, Evidence::default(), bounds);
+        let epoch = ShardEpoch::new(id, shard, now, Evidence::default(), failover, bounds);
         Self {
             epoch,
             kind,
@@ -83,7 +85,7 @@ impl<S: Shell> OwnedShard<S> {
         }
     }
 
-    /// Joins the shards that wait for a place of its kind, if a timer or a job is due.
+    /// Joins the shards that wait for a permit of its kind, if a timer or a job is due.
     pub(crate) fn poll_due(&mut self, cx: &mut Context<'_, S>) {
         if !self.has_due_timer && self.epoch.has_due_timer(cx) {
             self.has_due_timer = true;
@@ -125,6 +127,7 @@ impl<S: Shell> OwnedShard<S> {
             self.epoch.shard().clone(),
             self.epoch_began,
             evidence,
+            Failover::No,
             cx.config.bounds,
         );
         mem::replace(&mut self.epoch, next).end(cx, loss)

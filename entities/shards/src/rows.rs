@@ -6,10 +6,14 @@
 //! | 1, an idempotency key | the call that had this key |
 //! | 2, a generation, the id of a collection, a key | an entry of a map or a log |
 //! | 3, a sender, a stamp | a message |
-//! | 4 | nothing; it is due when a job may begin |
-//! | 5, a member | nothing; that member runs a job |
+//! | 4, a generation, a name | a timer |
+//! | 5, a generation, a name | a job |
+//! | 6, a generation, a stamp | an `ask` that waits for its reply |
+//! | 7, a generation, a name | nothing; it is due at the deadline of that job |
+//! | 8 | the ids of the recent messages from outside |
+//! | 9, the id of a call | a large reply |
 //!
-//! The store keeps the rows in order, and knows nothing of their meaning. `due_index.rs` says which
+//! The store keeps the rows in order, and knows nothing of their meaning. `queue.rs` says which
 //! rows have a due time.
 //!
 //! * **A collection** is a random id and a few numbers in the state. An id that has left the state
@@ -27,10 +31,11 @@ use alloc::vec::Vec;
 
 use ordu_core::internal::{Map, decode_state};
 use ordu_core::wire::encode;
-use ordu_core::{Blob, DiscardCause, Name};
+use ordu_core::{Blob, Name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::rollback::RollbackCause;
 use crate::store::{ROW_KEY_BYTES_MAX, RowRange, Selection};
 
 /// The first byte of each row that the machine encodes.
@@ -39,10 +44,14 @@ const FORMAT: u8 = 1;
 const IDEMPOTENCY_KEYS: u8 = 1;
 const COLLECTIONS: u8 = 2;
 pub(crate) const MESSAGES: u8 = 3;
-pub(crate) const WAITING_JOBS: u8 = 4;
-pub(crate) const ATTEMPTS: u8 = 5;
+pub(crate) const TIMERS: u8 = 4;
+pub(crate) const JOBS: u8 = 5;
+pub(crate) const ASKS: u8 = 6;
+pub(crate) const DEADLINES: u8 = 7;
+pub(crate) const SEND_IDS: u8 = 8;
+const REPLIES: u8 = 9;
 
-/// The longest key within a [`Collection`].
+/// The longest key within a [`Collection`], and the longest name of a timer or a job.
 pub const ENTRY_KEY_BYTES_MAX: usize = 1_000;
 
 /// The largest value in a [`Collection`]. With a full page before it, it fits into a reply.
@@ -55,14 +64,19 @@ pub const TURN_BYTES_MAX: usize = 4 << 20;
 /// What a write costs beside its key and its bytes.
 pub(crate) const WRITE_BYTES: usize = 64;
 
-/// Rises with each deletion of an entity. So new rows never collide with those that await removal.
+/// One life of an entity, from its creation to its deletion. No later life has the same generation,
+/// even after the record was removed. So new rows never collide with those that await removal, and
+/// a timer or a reply reaches only the life that it was meant for.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Generation(u64);
 
 impl Generation {
+    /// No entity ever has this generation.
+    pub(crate) const NEVER: Self = Self(u64::MAX);
+
     /// Returns the collection `id`. The shell chooses ids, and uses each for one collection.
     pub fn collection(self, id: u64) -> Collection {
-        let mut prefix = self.prefix();
+        let mut prefix = self.prefix(COLLECTIONS);
         prefix.extend(id.to_be_bytes());
         Collection { prefix: prefix.into() }
     }
@@ -73,13 +87,34 @@ impl Generation {
 
     /// Returns the rows of all its collections.
     pub fn rows(self) -> RowRange {
-        RowRange { start: self.prefix().into(), end: self.next().prefix().into() }
+        self.rows_with(COLLECTIONS)
+    }
+
+    /// Returns its rows whose keys begin with `tag`.
+    pub(crate) fn rows_with(self, tag: u8) -> RowRange {
+        RowRange { start: self.prefix(tag).into(), end: self.next().prefix(tag).into() }
+    }
+
+    /// Returns the key of a timer, a job or an `ask`.
+    pub(crate) fn row(self, tag: u8, name: impl AsRef<[u8]>) -> Blob {
+        let mut row = self.prefix(tag);
+        row.extend_from_slice(name.as_ref());
+        row.into()
+    }
+
+    /// Returns the generation and the name in a key from [`row`](Self::row).
+    pub(crate) fn split(row: &[u8]) -> (Self, &[u8]) {
+        let [_, length, rest @ ..] = row else { return (Self::NEVER, &[]) };
+        let Some((digits, name)) = rest.split_at_checked((*length).into()) else {
+            return (Self::NEVER, &[]);
+        };
+        (Self(digits.iter().fold(0, |number, digit| number << 8 | u64::from(*digit))), name)
     }
 
     /// The length of the number precedes it, so a higher generation has higher keys.
-    fn prefix(self) -> Vec<u8> {
+    fn prefix(self, tag: u8) -> Vec<u8> {
         let digits = self.0.to_be_bytes().into_iter().skip_while(|digit| *digit == 0);
-        let mut prefix = vec![COLLECTIONS, digits.clone().count() as u8];
+        let mut prefix = vec![tag, digits.clone().count() as u8];
         prefix.extend(digits);
         prefix
     }
@@ -120,6 +155,15 @@ pub(crate) fn idempotency_row(key: &Name) -> Blob {
     [&[IDEMPOTENCY_KEYS], key.as_bytes()].concat().into()
 }
 
+pub(crate) fn reply_row(origin: u64, number: u64) -> Blob {
+    [&[REPLIES][..], &origin.to_be_bytes(), &number.to_be_bytes()].concat().into()
+}
+
+/// Converts between the keys of a job and of its deadline.
+pub(crate) fn with_tag(tag: u8, row: &[u8]) -> Blob {
+    [&[tag], &row[1..]].concat().into()
+}
+
 pub(crate) fn idempotency_rows() -> RowRange {
     RowRange { start: [IDEMPOTENCY_KEYS].into(), end: [COLLECTIONS].into() }
 }
@@ -149,7 +193,7 @@ impl RowChanges {
     }
 
     /// Returns what the writes count against [`TURN_BYTES_MAX`]. Fails if no row holds one of them.
-    pub(crate) fn check(&self, generation: Generation) -> Result<usize, DiscardCause> {
+    pub(crate) fn check(&self, generation: Generation) -> Result<usize, RollbackCause> {
         let own = generation.rows();
         for range in &self.garbage {
             assert!(own.start <= range.start && range.end <= own.end, "a turn drops its own rows");
@@ -160,7 +204,7 @@ impl RowChanges {
             assert!(row.len() <= ROW_KEY_BYTES_MAX, "the shell refuses a longer key");
             let length = value.as_ref().map_or(0, |value| value.len());
             if ENTRY_BYTES_MAX < length {
-                return Err(DiscardCause::EntryTooLarge { bytes: length, limit: ENTRY_BYTES_MAX });
+                return Err(RollbackCause::EntryTooLarge { bytes: length, limit: ENTRY_BYTES_MAX });
             }
             bytes += WRITE_BYTES + row.len() + length;
         }

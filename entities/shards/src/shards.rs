@@ -2,16 +2,16 @@
 //!
 //! The state of the machine has five levels:
 //!
-//! * **The node** has `Shards`: the `StoreClient` with its four `RequestQueue`s, the `Outboxes`,
+//! * **The node** has `Shards`: the `StoreClient` with its five `RequestQueue`s, the `Outboxes`,
 //!   the `Attempts` of jobs, and the budgets of memory.
-//! * **A kind** has a `KindState`: the settings, the idle entities, and the `Places` for timers and
-//!   for jobs.
+//! * **A kind** has a `KindState`: the settings, the idle entities, and the `Permits` for timers
+//!   and for jobs.
 //! * **A shard** has an `OwnedShard`: its current epoch, and the pause after it was fenced.
-//! * **An epoch** has a `ShardEpoch`: the `Mailboxes`, the running turns, the `CommitQueue`, and a
-//!   `TimerQueue` each for timers and jobs. It also has the `Inboxes`, the `CrashScan`, the
-//!   `Followers`, the `ShardRecord` with its clock, and a `Release`.
+//! * **An epoch** has a `ShardEpoch`: the `Mailboxes`, the running turns, the `CommitQueue`, and
+//!   the `PinnedRows`. For stored calls, it has a `Scanner` for each queue, the `DueTimers`, the
+//!   `Inboxes` and the `Suspects`. It also has the `Followers`, the `ShardRecord` and a `Release`.
 //! * **An entity** has an `Activation`: the value, and the `EntityRecord` with the state, the
-//!   `Timers`, the `Jobs`, the `DedupTable` and the `Cleanup`.
+//!   `DedupTable` and the `Cleanup`.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -28,11 +28,12 @@ use crate::calls::protocol::Response;
 use crate::commits::store_client::{Completion, EpochId, StoreClient};
 use crate::epoch::{HOUSEKEEPING_PERIOD, ShardEpoch};
 use crate::interface::event::{KindReport, Loss, MailboxView, Presence, Report, Totals};
-use crate::interface::{Config, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
+use crate::interface::{Config, Control, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
 use crate::owned_shard::OwnedShard;
 use crate::ownership::release::Release;
 use crate::store::{Commit, Key, Shard};
-use crate::stored_calls::due_index::Band;
+use crate::stored_calls::message::is_message;
+use crate::stored_calls::suspects::Failover;
 use crate::turns::context::{Context, Outputs, Tickets};
 use crate::turns::gate::{Abandoned, Held, Waiter};
 use crate::turns::idle::IdleEntity;
@@ -111,7 +112,10 @@ impl<S: Shell> Shards<S> {
     pub fn handle(&mut self, now: Now, input: Input<S>) {
         self.now = now;
         match input {
-            Input::Own { id, shard, store_id } => self.own(id, shard, store_id),
+            Input::Own { id, shard, store_id, is_planned_move } => {
+                let failover = if is_planned_move { Failover::No } else { Failover::Uncounted };
+                self.own(id, shard, store_id, failover);
+            }
             Input::Release { id, grace } => {
                 self.with_epoch(id, |epoch, cx| epoch.release(Release::new(cx.now, grace)));
             }
@@ -123,7 +127,9 @@ impl<S: Shell> Shards<S> {
             }
             Input::Hint(id, keys) => self.with_epoch(id, |epoch, _| epoch.handle_hint(&keys)),
             Input::Seen(id, commit) => self.with_epoch(id, |epoch, _| epoch.handle_seen(commit)),
-            Input::AcceptLoss { id, caller, deadline } => self.accept_loss(id, caller, deadline),
+            Input::Control { id, control, caller, deadline } => {
+                self.control(id, control, caller, deadline)
+            }
             Input::Members { own, up } => {
                 if self.outputs.attempts_mut().set_members(own, up) {
                     self.with_all_epochs(|epoch, _| epoch.handle_lost_member());
@@ -161,6 +167,9 @@ impl<S: Shell> Shards<S> {
             Input::Flush => self.flush(),
             Input::Tick => self.tick(),
             Input::Stop => self.stop(),
+        }
+        if self.outputs.trials().take_news() {
+            self.with_all_epochs(|epoch, _| epoch.handle_trial_end());
         }
         self.fire_due();
         self.evict_excess();
@@ -212,6 +221,8 @@ impl<S: Shell> Shards<S> {
             owned.epoch().add_to(&mut report, now.wall());
         }
         report.halted.order();
+        report.paused.order();
+        report.paused.dedup();
         report.receivers.order();
         report.receivers.dedup();
         report
@@ -232,7 +243,7 @@ impl<S: Shell> Shards<S> {
         Some(owned.epoch().presence(now, &self.kinds[owned.kind()], key))
     }
 
-    fn own(&mut self, id: ShardId, shard: Shard, store_id: u64) {
+    fn own(&mut self, id: ShardId, shard: Shard, store_id: u64, failover: Failover) {
         assert!(!self.owned.contains_key(&id), "the shell gives each owned shard an id of its own");
         if self.is_stopped {
             return self.outputs.push(Output::Released(id));
@@ -245,18 +256,25 @@ impl<S: Shell> Shards<S> {
         let kind = kind.expect("the configuration has the kind of each shard");
         let epoch = EpochId { shard: id, ticket: self.tickets.next() };
         self.ids.insert(shard.clone(), id);
-        let owned =
-            OwnedShard::new(self.now.time(), epoch, shard, kind, store_id, self.config.bounds);
+        let owned = OwnedShard::new(
+            self.now.time(),
+            epoch,
+            shard,
+            kind,
+            store_id,
+            failover,
+            self.config.bounds,
+        );
         self.owned.insert(id, Box::new(owned));
         self.follow_up(id);
     }
 
-    fn accept_loss(&mut self, id: ShardId, caller: S::Caller, deadline: Time) {
+    fn control(&mut self, id: ShardId, control: Control, caller: S::Caller, deadline: Time) {
         if !self.owned.contains_key(&id) {
             return self.outputs.respond(caller, Response::NotOwner);
         }
         let waiter = Waiter { caller, deadline, ticket: self.tickets.next() };
-        self.with_epoch(id, |epoch, cx| epoch.accept_loss(cx, waiter));
+        self.with_epoch(id, |epoch, cx| epoch.control(cx, control, waiter));
     }
 
     fn end_turn(&mut self, turn: TurnId, value: Option<S::Value>, outcome: Outcome<S>) {
@@ -302,7 +320,7 @@ impl<S: Shell> Shards<S> {
         let count = commit.shard.count();
         let mut receivers = Map::<(&str, u32), Vec<Key>>::new();
         for (id, row) in &commit.writes {
-            if row.as_ref().is_some_and(|row| row.due == Some(Band::Messages.start())) {
+            if row.is_some() && is_message(&id.row) {
                 receivers.get_or_default((&id.kind, id.key.shard(count))).push(id.key.clone());
             }
         }
@@ -319,6 +337,8 @@ impl<S: Shell> Shards<S> {
 
     fn flush(&mut self) {
         self.store.retain_epochs(|id| current(&self.owned, id).is_some());
+        self.store
+            .promote_checks(|id| current(&self.owned, id).is_none_or(ShardEpoch::only_checks));
         let mut seal = |id: EpochId| {
             let epoch = self.owned.get_mut(&id.shard)?.epoch_mut();
             (epoch.id() == id).then(|| epoch.take_commit())
@@ -381,7 +401,7 @@ impl<S: Shell> Shards<S> {
         }
     }
 
-    /// Gives the free places to the timers and the jobs that are due.
+    /// Gives the free permits to the timers and the jobs that are due.
     fn fire_due(&mut self) {
         loop {
             if let Some(id) = self.kinds.iter_mut().find_map(|kind| kind.timers().pop_shard()) {

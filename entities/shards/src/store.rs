@@ -186,24 +186,40 @@ impl Page {
     }
 }
 
-/// Asks for the first rows of a shard, in the order of [`DueRow`].
+/// Asks for the first rows in one queue of a shard, in the order of [`DueRow`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DueQuery {
     /// The shard of the entities.
     pub shard: Shard,
-    /// Only rows that follow this one count.
+    /// Only rows that follow this one count. It belongs to the same queue.
     pub after: Option<DueRow>,
-    /// Only rows that are due before this time count.
-    pub until: WallTime,
+    /// Only the rows of this queue count, and only those that are due before this time.
+    pub until: Due,
     /// The most rows in the answer. A shorter answer is the last one.
     pub limit: usize,
+}
+
+/// The place of a row in the due index, which a store keeps sorted for each shard.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct Due {
+    /// Separates the sorts of work, so that a backlog of one never hides another.
+    pub queue: u8,
+    /// When the shard must look at the row. It is below 2⁶³ ms.
+    pub at: WallTime,
+}
+
+impl DueQuery {
+    /// Returns whether the query asks for `row`, if that belongs to its shard.
+    pub fn matches(&self, row: &DueRow) -> bool {
+        row.due.queue == self.until.queue && row.due < self.until && self.after.as_ref() < Some(row)
+    }
 }
 
 /// A row with a [due time](Row::due). The order is that of the fields.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct DueRow {
-    /// Its due time.
-    pub due: WallTime,
+    /// Its queue and its due time.
+    pub due: Due,
     /// Its entity.
     pub key: Key,
     /// Its key within the entity.
@@ -336,7 +352,7 @@ pub struct Row {
     /// Up to 8 MiB, and possibly none.
     pub bytes: Blob,
     /// When the shard must look at the row.
-    pub due: Option<WallTime>,
+    pub due: Option<Due>,
     /// Whether a scan of the kind finds the entity. Only a record is ever listed.
     pub is_listed: bool,
 }
@@ -360,9 +376,22 @@ pub struct Commit {
     /// `None` removes a row, if it exists. A row can belong to any shard of any kind. It occurs
     /// once among the commits of a batch that take effect.
     pub writes: Vec<(RowId, Option<Row>)>,
+    /// The indexes of the writes whose rows must exist. If one of them is missing, and the commit
+    /// is not a retry of one that has taken effect, the store refuses it.
+    ///
+    /// These are the messages that the turns have read. One can only be missing if the store has
+    /// lost the commit of its sender, and the credit of a transfer must not survive its debit. A
+    /// store that cannot lose commits under running nodes may ignore this list.
+    #[serde(skip)]
+    pub expected: Vec<usize>,
 }
 
 impl Commit {
+    /// Returns a commit that [expects](Self::expected) no row.
+    pub fn new(shard: Shard, epoch: u64, sequence: u64, writes: Vec<(RowId, Option<Row>)>) -> Self {
+        Self { shard, epoch, sequence, writes, expected: Vec::new() }
+    }
+
     /// Returns its place in the history of its shard.
     pub fn id(&self) -> CommitId {
         CommitId { epoch: self.epoch, sequence: self.sequence }
@@ -406,6 +435,13 @@ impl Fence {
     pub fn accepts(&self, commit: &Commit) -> bool {
         let applied = if self.last.epoch == self.epoch { self.last.sequence } else { 0 };
         0 < self.epoch && commit.epoch == self.epoch && commit.sequence.saturating_sub(1) <= applied
+    }
+
+    /// Returns whether `commit` must be refused because an [expected](Commit::expected) row is
+    /// missing.
+    pub fn lacks_rows_for(&self, commit: &Commit, exists: impl Fn(&RowId) -> bool) -> bool {
+        self.last < commit.id()
+            && commit.expected.iter().any(|index| !exists(&commit.writes[*index].0))
     }
 
     /// Makes `commit` the last one if it is accepted, has writes, and is no repetition. Returns

@@ -27,6 +27,11 @@ impl Parameter for bool {
     const ARRAY: Type = Type::BOOL_ARRAY;
 }
 
+impl Parameter for i16 {
+    const TYPE: Type = Type::INT2;
+    const ARRAY: Type = Type::INT2_ARRAY;
+}
+
 impl Parameter for i32 {
     const TYPE: Type = Type::INT4;
     const ARRAY: Type = Type::INT4_ARRAY;

@@ -3,7 +3,7 @@
 //! Each operation of the store is one call of a procedure.
 
 use ordu::store::{
-    Commit, CommitId, DueQuery, DueRow, Heartbeat, Key, Manifest, PAGE_BYTES, Page, Read, Row,
+    Commit, CommitId, Due, DueQuery, DueRow, Heartbeat, Key, Manifest, PAGE_BYTES, Page, Read, Row,
     RowId, Selection, Shard, StoreError,
 };
 use ordu::{Blob, WallTime};
@@ -31,6 +31,8 @@ struct Write<'a> {
     id: &'a RowId,
     /// `None` removes the row.
     row: Option<&'a Row>,
+    /// Whether its commit is refused unless the row exists.
+    is_expected: bool,
 }
 
 /// A [`Selection`] as `ordu_read` takes it.
@@ -91,6 +93,8 @@ impl<'a> Procedures<'a> {
         let sorted = Vec::from_iter(order.iter().map(|index| &commits[*index]));
         let writes = writes_in_lock_order(&sorted);
         let run_ends = run_ends(&writes);
+        let expected = (1..).zip(&writes).filter(|(_, write)| write.is_expected);
+        let expected: Vec<i32> = expected.map(|(place, _)| place).collect();
         let call = self
             .call("ordu_commit")
             .array(&sorted, |commit| commit.shard.kind())
@@ -105,9 +109,11 @@ impl<'a> Procedures<'a> {
             .array(&writes, |write| write.id.key.bytes().as_bytes())
             .array(&writes, |write| write.id.row.as_bytes())
             .array(&writes, |write| Some(write.row?.bytes.as_bytes()))
-            .array(&writes, |write| write.row?.due.map(millis))
+            .array(&writes, |write| Some(i16::from(write.row?.due?.queue)))
+            .array(&writes, |write| Some(millis(write.row?.due?.at)))
             .array(&writes, |write| Some(write.row?.is_listed))
-            .array(&run_ends, |end| *end);
+            .array(&run_ends, |end| *end)
+            .array(&expected, |place| *place);
         Ok(in_given_order(&order, call.run(1).await?.array("accepted")))
     }
 
@@ -160,9 +166,10 @@ impl<'a> Procedures<'a> {
             .call("ordu_due")
             .array(queries, |query| query.shard.kind())
             .array(queries, |query| signed(query.shard.number()))
-            .array(queries, |query| millis(query.until))
+            .array(queries, |query| i16::from(query.until.queue))
+            .array(queries, |query| millis(query.until.at))
             .array(queries, |query| signed(query.limit))
-            .array(&cursors, |cursor| cursor.map_or(BEFORE_ALL, |after| millis(after.due)))
+            .array(&cursors, |cursor| cursor.map_or(BEFORE_ALL, |after| millis(after.due.at)))
             .array(&cursors, |cursor| hash_after(cursor.map(|after| &after.key)))
             .array(&cursors, |cursor| bytes_after(cursor.map(|after| after.key.bytes())))
             .array(&cursors, |cursor| bytes_after(cursor.map(|after| &after.row)));
@@ -171,7 +178,8 @@ impl<'a> Procedures<'a> {
         let mut pages = vec![Vec::new(); queries.len()];
         let dues = outputs.array("dues").into_iter().map(time);
         let rows = keys(&outputs).zip(blobs(&outputs, "row_keys"));
-        for ((index, due), (key, row)) in indexes(&outputs).zip(dues).zip(rows) {
+        for ((index, at), (key, row)) in indexes(&outputs).zip(dues).zip(rows) {
+            let due = Due { queue: queries[index].until.queue, at };
             pages[index].push(DueRow { due, key, row });
         }
         Ok(pages)
@@ -219,16 +227,19 @@ impl<'a> Procedures<'a> {
             .value(bytes_after(after.map(|id| id.key.bytes())))
             .value(bytes_after(after.map(|id| &id.row)))
             .value(signed(limit));
-        let outputs = call.run(7).await?;
+        let outputs = call.run(8).await?;
 
         let kinds = outputs.array::<&str>("kinds");
+        let queues = outputs.array::<Option<i16>>("queues");
         let dues = outputs.array::<Option<i64>>("dues");
         let listed = outputs.array::<bool>("listed");
         let rows = blobs(&outputs, "row_keys").zip(blobs(&outputs, "contents"));
         let mut page = Vec::new();
         for (index, (key, (row, bytes))) in keys(&outputs).zip(rows).enumerate() {
             let id = RowId { kind: kinds[index].into(), key, row };
-            page.push((id, Row { bytes, due: dues[index].map(time), is_listed: listed[index] }));
+            let due = queues[index].zip(dues[index]);
+            let due = due.map(|(queue, at)| Due { queue: queue as u8, at: time(at) });
+            page.push((id, Row { bytes, due, is_listed: listed[index] }));
         }
         Ok(page)
     }
@@ -271,9 +282,13 @@ fn is_single(read: &Read) -> bool {
 fn writes_in_lock_order<'a>(commits: &[&'a Commit]) -> Vec<Write<'a>> {
     let mut writes = Vec::new();
     for (place, commit) in (1..).zip(commits) {
+        let first = writes.len();
         for (id, row) in &commit.writes {
             let shard = id.key.shard(commit.shard.count());
-            writes.push(Write { place, shard, id, row: row.as_ref() });
+            writes.push(Write { place, shard, id, row: row.as_ref(), is_expected: false });
+        }
+        for index in &commit.expected {
+            writes[first + index].is_expected = true;
         }
     }
     writes.sort_by_key(|write| write.id);

@@ -114,9 +114,11 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_commit(
     kinds text[], shards bigint[], epochs bigint[], sequences bigint[], is_check boolean[],
     -- The writes. Each has the place of its commit, and a removal has no contents.
     places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
-    row_keys bytea[], contents bytea[], dues bigint[], listed boolean[],
+    row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
     -- The place of the last write of each run, which has only removals or none.
     run_ends integer[],
+    -- The places of the writes whose rows must exist.
+    expected integer[],
     OUT accepted boolean[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -125,7 +127,19 @@ DECLARE
     run_start integer := 1;
     run_end integer;
     locked tid[];
+    -- The places of the commits that miss an expected row.
+    lacking integer[] := '{}';
 BEGIN
+    -- If an earlier attempt of a commit has removed its rows, the loop below sees that attempt too.
+    IF 0 < cardinality(expected) THEN
+        lacking := ARRAY(
+            SELECT places[item] FROM unnest(expected) AS item
+            WHERE (SELECT true FROM @schema@.ordu_rows
+                WHERE hash = hashes[item] AND kind = row_kinds[item] AND key = keys[item]
+                    AND row_key = row_keys[item]) IS NULL
+        );
+    END IF;
+
     FOR item IN 1..cardinality(kinds) LOOP
         IF is_check[item] THEN
             PERFORM FROM @schema@.ordu_shards
@@ -135,7 +149,7 @@ BEGIN
             UPDATE @schema@.ordu_shards
             SET sequence = sequences[item], last_epoch = epoch, last_sequence = sequences[item]
             WHERE shard = shards[item] AND kind = kinds[item] AND epoch = epochs[item]
-                AND sequence = sequences[item] - 1;
+                AND sequence = sequences[item] - 1 AND item <> ALL (lacking);
             is_new[item] := FOUND;
             IF NOT FOUND THEN
                 -- A repetition also writes, so that it waits for the synchronous replicas.
@@ -159,12 +173,14 @@ BEGIN
             );
             DELETE FROM @schema@.ordu_rows WHERE ctid = ANY (locked);
         ELSE
-            INSERT INTO @schema@.ordu_rows (hash, shard, due, is_listed, kind, key, row_key, bytes)
-            SELECT hashes[item], row_shards[item], dues[item], listed[item], row_kinds[item],
-                keys[item], row_keys[item], contents[item]
+            INSERT INTO @schema@.ordu_rows
+                (hash, shard, queue, due, is_listed, kind, key, row_key, bytes)
+            SELECT hashes[item], row_shards[item], queues[item], dues[item], listed[item],
+                row_kinds[item], keys[item], row_keys[item], contents[item]
             FROM generate_series(run_start, run_end) AS item WHERE is_new[places[item]]
             ON CONFLICT (hash, kind, key, row_key) DO UPDATE
-            SET due = excluded.due, is_listed = excluded.is_listed, bytes = excluded.bytes;
+            SET queue = excluded.queue, due = excluded.due, is_listed = excluded.is_listed,
+                bytes = excluded.bytes;
         END IF;
         run_start := run_end + 1;
     END LOOP;
@@ -243,7 +259,8 @@ END $$;
 
 -- Each row has the place of its query.
 CREATE OR REPLACE PROCEDURE @schema@.ordu_due(
-    store bigint, kinds text[], shards bigint[], untils bigint[], limits bigint[],
+    store bigint, kinds text[], shards bigint[], queues smallint[],
+    untils bigint[], limits bigint[],
     after_dues bigint[], after_hashes bigint[], after_keys bytea[], after_row_keys bytea[],
     OUT places integer[], OUT dues bigint[], OUT hashes bigint[], OUT keys bytea[],
     OUT row_keys bytea[]
@@ -255,7 +272,8 @@ BEGIN
     INTO places, dues, hashes, keys, row_keys
     FROM generate_series(1, cardinality(kinds)) AS item, LATERAL (
         SELECT due, hash, key, row_key FROM @schema@.ordu_rows
-        WHERE shard = shards[item] AND kind = kinds[item] AND due < untils[item]
+        WHERE shard = shards[item] AND kind = kinds[item] AND queue = queues[item]
+            AND due < untils[item]
             AND (due, hash, key, row_key)
                 > (after_dues[item], after_hashes[item], after_keys[item], after_row_keys[item])
         ORDER BY due, hash, key, row_key LIMIT limits[item]
@@ -283,14 +301,14 @@ CREATE OR REPLACE PROCEDURE @schema@.ordu_export(
     store bigint, after_hash bigint, after_kind text, after_key bytea, after_row_key bytea,
     most bigint,
     OUT kinds text[], OUT hashes bigint[], OUT keys bytea[], OUT row_keys bytea[],
-    OUT contents bytea[], OUT dues bigint[], OUT listed boolean[]
+    OUT contents bytea[], OUT queues smallint[], OUT dues bigint[], OUT listed boolean[]
 ) LANGUAGE plpgsql AS $$
 DECLARE
     ignored text := @schema@.ordu_begin(store);
 BEGIN
     SELECT array_agg(kind), array_agg(hash), array_agg(key), array_agg(row_key), array_agg(bytes),
-        array_agg(due), array_agg(is_listed)
-    INTO kinds, hashes, keys, row_keys, contents, dues, listed
+        array_agg(queue), array_agg(due), array_agg(is_listed)
+    INTO kinds, hashes, keys, row_keys, contents, queues, dues, listed
     FROM (
         SELECT *, sum(length(bytes)) OVER (ORDER BY hash, kind, key, row_key) AS size
         FROM (

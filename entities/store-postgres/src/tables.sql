@@ -33,7 +33,9 @@ CREATE UNLOGGED TABLE @schema@.ordu_notes (member bigint PRIMARY KEY, note bytea
 CREATE TABLE @schema@.ordu_rows (
     hash bigint,
     shard bigint NOT NULL,
+    -- Both are null unless the row is in the due index.
     due bigint,
+    queue smallint,
     is_listed boolean NOT NULL,
     kind text COLLATE "C",
     key bytea,
@@ -47,7 +49,7 @@ CREATE TABLE @schema@.ordu_rows (
     toast.autovacuum_vacuum_scale_factor = 0.02
 );
 
-CREATE INDEX ordu_due_rows ON @schema@.ordu_rows (shard, kind, due, hash, key, row_key)
+CREATE INDEX ordu_due_rows ON @schema@.ordu_rows (shard, kind, queue, due, hash, key, row_key)
 WHERE due IS NOT NULL;
 
 -- The primary key has the order of `hash`, but not that of `hash + 0`. So no plan for a scan takes

@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use ordu::store::{DueQuery, DueRow, Key, Read, Row, RowId, Selection};
+use ordu::store::{Due, DueQuery, DueRow, Key, Read, Row, RowId, Selection};
 use ordu::{Blob, WallTime};
 
 use crate::engine::{Order, Pairs, View};
@@ -143,7 +143,7 @@ impl Layers {
             Some(DueRow { due, key, row }) => {
                 keys::successor(keys::due(kind, shard.number(), *due, key, row))
             }
-            None => keys::due_at(kind, shard.number(), WallTime::from_millis(0)),
+            None => keys::due_at(kind, shard.number(), Due { at: WallTime::default(), ..*until }),
         };
         self.index(start..keys::due_at(kind, shard.number(), *until), *limit, |key| {
             let due = keys::parse_due(key)?;

@@ -49,7 +49,7 @@ async fn save(machine: &Machine, row: Option<Row>) {
     let opened = machine.execute(Command::Open(vec![shard.clone()], 1)).await;
     let Ok(Answer::Epochs(epochs)) = opened else { panic!("{opened:?}") };
     let writes = vec![(shard.record_id(Key::new("key")), row)];
-    let commit = Commit { shard, epoch: epochs[0], sequence: 1, writes };
+    let commit = Commit::new(shard, epochs[0], 1, writes);
     machine.execute(Command::Commit([commit].into())).await.unwrap();
 }
 

@@ -3,7 +3,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use ordu::store::MemoryStore;
-use ordu::{CallError, Map, Node, Turn};
+use ordu::{EntityError, Map, Node, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -76,7 +76,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// The index follows a moment later, so this waits until it has `count` users.
-async fn print_city(node: &Node, city: &str, count: usize) -> Result<(), CallError> {
+async fn print_city(node: &Node, city: &str, count: usize) -> Result<(), EntityError> {
     loop {
         let users = node.entity::<City>(city).page(None).await?;
         if users.len() == count {

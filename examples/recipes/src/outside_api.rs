@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu::store::MemoryStore;
-use ordu::{Job, JobError, JobId, JobOutcome, JobResult, Node, Turn};
+use ordu::{Job, JobId, JobOutcome, JobResult, Node, OrFail, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -67,7 +67,7 @@ impl Booking {
     #[ordu(job)]
     async fn reserve(job: &Job<Self>) -> JobResult<JobId> {
         let has_room = timeout(5 * SECOND, job.env().reserve(job.id())).await??;
-        if has_room { Ok(job.id()) } else { Err(JobError::Final("sold out".into())) }
+        has_room.then(|| job.id()).ok_or("sold out".to_owned()).or_fail()
     }
 
     #[ordu(reply)]
@@ -124,7 +124,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn settled(booking: &BookingHandle) -> Result<Status, ordu::CallError> {
+async fn settled(booking: &BookingHandle) -> Result<Status, ordu::EntityError> {
     loop {
         let status = booking.status().await?;
         if !matches!(status, Status::Reserving | Status::Cancelling) {

@@ -8,7 +8,7 @@ use axum::routing::get;
 use axum::{BoxError, Router};
 use futures_util::StreamExt;
 use ordu::store::MemoryStore;
-use ordu::{CallError, FollowError, Follower, Log, Node, Position, RequestError};
+use ordu::{EntityError, FollowError, Follower, Log, Name, Node, NotRunCause, Position};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
@@ -37,14 +37,14 @@ async fn post(
     let Some(key) = headers.get("idempotency-key") else {
         return Err((StatusCode::BAD_REQUEST, "send an Idempotency-Key".into()));
     };
-    node.entity::<Room>(room).post(text).idempotency_key(key.as_bytes()).await.map_err(failure)
+    let parse =
+        |name: &[u8]| Name::new(name).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()));
+    let room = node.entity::<Room>(parse(room.as_bytes())?);
+    room.post(text).idempotency_key(parse(key.as_bytes())?).await.map_err(failure)
 }
 
-fn failure(error: CallError) -> (StatusCode, String) {
-    let is_invalid = matches!(
-        error,
-        CallError::IdempotencyKeyReused | CallError::Request(RequestError::BadName(_))
-    );
+fn failure(error: EntityError) -> (StatusCode, String) {
+    let is_invalid = error == EntityError::NotRun(NotRunCause::IdempotencyKeyReused);
     let status = if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, error.to_string())
 }

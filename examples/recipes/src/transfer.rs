@@ -30,20 +30,20 @@ impl Account {
         Ok(())
     }
 
-    /// Returns whether the account accepts the money.
-    fn credit(&mut self, amount: u64) -> bool {
-        let fits = (self.balance + self.pending).checked_add(amount).is_some();
-        let accepts = self.is_open && fits;
-        if accepts {
-            self.balance += amount;
+    /// An `Err` rolls the turn back, and reaches the sender as its reply.
+    fn credit(&mut self, amount: u64) -> Result<(), String> {
+        if !self.is_open {
+            return Err("no such account".into());
         }
-        accepts
+        (self.balance + self.pending).checked_add(amount).ok_or("too much money")?;
+        self.balance += amount;
+        Ok(())
     }
 
     #[ordu(reply)]
-    fn settle(&mut self, amount: u64, is_accepted: bool) {
+    fn settle(&mut self, amount: u64, result: Result<(), String>) {
         self.pending -= amount;
-        if !is_accepted {
+        if result.is_err() {
             self.balance += amount;
         }
     }

@@ -50,6 +50,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         .cluster("shop")
         .listen(setting("SHOP_LISTEN", "127.0.0.1:4000").parse::<SocketAddr>()?)
         .seeds(setting("SHOP_SEEDS", "").split_terminator(','))
+        .start_paused(setting("SHOP_START_PAUSED", "false").parse()?)
         .entity_with::<Cart>((), config)
         .entity_with::<Stock>((), config)
         .entity::<Customer>(())

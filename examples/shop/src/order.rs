@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use ordu::{Job, JobError, JobId, JobOutcome, JobResult, Turn};
+use ordu::{Job, JobId, JobOutcome, JobResult, OrFail, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::customer::Customer;
 use crate::payments::Payments;
-use crate::stock::Stock;
+use crate::stock::{SoldOut, Stock};
 
 /// How long an order holds its units while the payment service fails.
 const PAYMENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -63,13 +63,15 @@ impl Order {
         Some(self.status)
     }
 
-    pub(crate) fn cancel(&mut self, cx: &mut Turn<Self>) -> Status {
-        if self.status != Status::NotPlaced {
-            self.is_cancelled = true;
-            cx.cancel_job("charge");
-            self.start_refund(cx);
+    /// The `Err` rolls the turn back, so a request for an unknown order does not create one.
+    pub(crate) fn cancel(&mut self, cx: &mut Turn<Self>) -> Result<Status, String> {
+        if self.status == Status::NotPlaced {
+            return Err("the order does not exist".into());
         }
-        self.status
+        self.is_cancelled = true;
+        cx.cancel_job("charge");
+        self.start_refund(cx);
+        Ok(self.status)
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -77,11 +79,11 @@ impl Order {
     }
 
     #[ordu(reply)]
-    fn reserved(&mut self, cents: Option<u64>, cx: &mut Turn<Self>) {
+    fn reserved(&mut self, cents: Result<u64, SoldOut>, cx: &mut Turn<Self>) {
         match cents {
-            None => self.close(Status::SoldOut, cx),
-            Some(_) if self.is_cancelled => self.close(Status::Cancelled, cx),
-            Some(cents) => {
+            Err(SoldOut) => self.close(Status::SoldOut, cx),
+            Ok(_) if self.is_cancelled => self.close(Status::Cancelled, cx),
+            Ok(cents) => {
                 let charge = cx.handle().charge(cents).backoff(FIRST_PAUSE, LONGEST_PAUSE);
                 cx.start_job("charge", charge.timeout(PAYMENT_TIMEOUT), cx.handle().charged());
                 self.status = Status::Charging;
@@ -93,7 +95,7 @@ impl Order {
     #[ordu(job)]
     async fn charge(cents: u64, job: &Job<Self>) -> JobResult<JobId> {
         let is_accepted = job.env().charge(job.id(), &job.key().to_text(), cents).await?;
-        if is_accepted { Ok(job.id()) } else { Err(JobError::Final("declined".into())) }
+        is_accepted.then(|| job.id()).ok_or("declined".to_owned()).or_fail()
     }
 
     #[ordu(reply)]
@@ -167,7 +169,7 @@ mod tests {
         let order = node.entity::<Order>("1");
         let purchase = |units| Purchase { customer: "ann".into(), article: "tea".into(), units };
         let replies = tokio::join!(biased; order.place(purchase(2)), order.cancel());
-        assert_eq!(replies, (Ok(Some(Status::Reserving)), Ok(Status::Reserving)));
+        assert_eq!(replies, (Ok(Some(Status::Reserving)), Ok(Ok(Status::Reserving))));
         sleep(Duration::from_secs(10)).await;
 
         assert_eq!(order.place(purchase(2)).await, Ok(Some(Status::Cancelled)));

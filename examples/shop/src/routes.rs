@@ -7,7 +7,10 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::routing::{get, post};
 use axum::{BoxError, Json, Router};
 use futures_util::stream;
-use ordu::{CallError, EntityCall, FollowError, Follower, Name, Node, Position, RequestError};
+use ordu::{
+    CallError, EntityCall, EntityError, FollowError, Follower, Name, Node, NotRunCause, Position,
+    RequestError,
+};
 use serde::Deserialize;
 
 use crate::cart::{Cart, CartHandle, Items};
@@ -95,21 +98,19 @@ async fn status(
     State(node): State<Node>,
     Path(key): Path<String>,
 ) -> Result<Json<Status>, Failure> {
-    found(node.entity::<Order>(key).status().await.map_err(failure)?)
+    let status = node.entity::<Order>(key).status().await.map_err(failure)?;
+    if status == Status::NotPlaced {
+        return Err((StatusCode::NOT_FOUND, "the order does not exist".into()));
+    }
+    Ok(Json(status))
 }
 
 async fn cancel(
     State(node): State<Node>,
     Path(key): Path<String>,
 ) -> Result<Json<Status>, Failure> {
-    found(node.entity::<Order>(key).cancel().await.map_err(failure)?)
-}
-
-fn found(status: Status) -> Result<Json<Status>, Failure> {
-    if status == Status::NotPlaced {
-        return Err((StatusCode::NOT_FOUND, "the order does not exist".into()));
-    }
-    Ok(Json(status))
+    let status = node.entity::<Order>(key).cancel().await.map_err(failure)?;
+    status.map(Json).map_err(|reason| (StatusCode::NOT_FOUND, reason))
 }
 
 async fn open_orders(
@@ -152,15 +153,16 @@ fn with_key<E, R>(call: EntityCall<E, R>, headers: &HeaderMap) -> EntityCall<E, 
 
 /// After 503, the request has changed no state. After 504, it may have taken effect. Then repeat
 /// an addition or a delivery only with an idempotency key. The other requests need none.
-fn failure(error: CallError) -> Failure {
-    let status = if matches!(error, CallError::Request(RequestError::BadName(_))) {
-        StatusCode::BAD_REQUEST
-    } else if error == CallError::IdempotencyKeyReused {
-        StatusCode::UNPROCESSABLE_ENTITY
-    } else if error.is_safe_to_retry() {
-        StatusCode::SERVICE_UNAVAILABLE
-    } else {
-        StatusCode::GATEWAY_TIMEOUT
+fn failure(error: EntityError) -> Failure {
+    let status = match &error {
+        EntityError::NotRun(NotRunCause::Undelivered(cause))
+            if matches!(**cause, CallError::Request(RequestError::BadName(_))) =>
+        {
+            StatusCode::BAD_REQUEST
+        }
+        EntityError::NotRun(NotRunCause::IdempotencyKeyReused) => StatusCode::UNPROCESSABLE_ENTITY,
+        EntityError::NotRun(_) | EntityError::RolledBack { .. } => StatusCode::SERVICE_UNAVAILABLE,
+        EntityError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
     };
     (status, error.to_string())
 }

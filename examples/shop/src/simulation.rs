@@ -82,7 +82,7 @@ async fn buy(client: Client) -> Result<(), Box<dyn Error>> {
         let pause_ms = client.below(10_u64.pow(client.below(5) as u32));
         client.sleep(Duration::from_millis(pause_ms)).await;
         if client.below(2) == 0 {
-            order.cancel().await?;
+            order.cancel().await??;
             client.shared::<Cancelled>().lock().unwrap().insert(client.id());
         } else {
             order.place(purchase()).await?;

@@ -8,6 +8,10 @@ pub(crate) struct Stock {
     cents_per_unit: u32,
 }
 
+/// The stock has too few units.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SoldOut;
+
 #[ordu::entity(kind = "stock")]
 impl Stock {
     pub(crate) fn deliver(&mut self, units: u32, cents_per_unit: u32) -> u64 {
@@ -17,9 +21,9 @@ impl Stock {
     }
 
     /// Takes the units, and returns their price in cents. Takes none if there are too few.
-    pub(crate) fn reserve(&mut self, units: u32) -> Option<u64> {
-        self.units = self.units.checked_sub(units.into())?;
-        Some(u64::from(units) * u64::from(self.cents_per_unit))
+    pub(crate) fn reserve(&mut self, units: u32) -> Result<u64, SoldOut> {
+        self.units = self.units.checked_sub(units.into()).ok_or(SoldOut)?;
+        Ok(u64::from(units) * u64::from(self.cents_per_unit))
     }
 
     pub(crate) fn put_back(&mut self, units: u32) {

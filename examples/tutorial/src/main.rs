@@ -1,8 +1,10 @@
 use std::time::Duration;
 
-use ordu::{CallError, Context, Node};
+use ordu::{Context, Node};
 use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
+
+type Error = Box<dyn std::error::Error>;
 
 /// An entity: its state is on disk.
 #[derive(Default, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ impl Printer {
     }
 }
 
-async fn buy(item: String, cart: &CartHandle, printer: &PrinterHandle) -> Result<(), CallError> {
+async fn buy(item: String, cart: &CartHandle, printer: &PrinterHandle) -> Result<(), Error> {
     let items = cart.add(item.clone()).timeout(Duration::from_secs(30)).await?;
     printer.print(item).await?;
     println!("cart: {}", items.join(", "));
@@ -45,7 +47,7 @@ async fn buy(item: String, cart: &CartHandle, printer: &PrinterHandle) -> Result
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> Result<(), Error> {
     let args: Vec<String> = std::env::args().collect();
     let [_, name, port, other_ports @ ..] = args.as_slice() else {
         return Err("arguments: NAME PORT OTHER_PORTS...".into());

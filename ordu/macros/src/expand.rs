@@ -344,6 +344,11 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
             }
         };
     }
+    let error_text = quote! {
+        #[allow(unused_imports)]
+        use ::ordu::internal::{DebugError as _, DisplayError as _, NoError as _, OpaqueError as _};
+        (&&&&::ordu::internal::Returned(reply)).error_text()
+    };
     if let Some(Parameter { ty: value, .. }) = reply {
         let arguments = [quote!(actor)].into_iter().chain(arguments).chain([quote!(value)]);
         let body = call(actor, method, arguments);
@@ -352,8 +357,16 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
                 const NAME: &'static str = #name;
                 type Value = #value;
 
-                async fn run(self, value: #value, actor: &mut #ty, cx: &mut ::ordu::Turn<#ty>) {
-                    #body
+                async fn run(
+                    self,
+                    value: #value,
+                    actor: &mut #ty,
+                    cx: &mut ::ordu::Turn<#ty>,
+                ) -> ::core::result::Result<(), ::std::string::String> {
+                    let reply = &#body;
+                    ::ordu::internal::check_reply_output(reply);
+                    let error = { #error_text };
+                    error.map_or(::core::result::Result::Ok(()), ::core::result::Result::Err)
                 }
             }
         };
@@ -391,6 +404,10 @@ fn method_impl(actor: &Actor, method: &Function) -> TokenStream {
                 cx: &mut #context,
             ) -> ::ordu::Later<#reply> {
                 #body
+            }
+
+            fn error_of(reply: &#reply) -> ::core::option::Option<::std::string::String> {
+                #error_text
             }
         }
     }

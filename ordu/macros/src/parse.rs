@@ -356,9 +356,7 @@ fn check_signature(flavor: Flavor, function: &Function) -> Result<()> {
                     "the sender of a reply encodes it; remove this attribute",
                 );
             }
-            let returns_nothing =
-                matches!(&function.output, Type::Tuple(unit) if unit.elems.is_empty());
-            (1 <= count && returns_nothing, "(&mut self, .., reply: Reply, cx: &mut Turn<Self>)")
+            (1 <= count, "(&mut self, .., reply: Reply, cx: &mut Turn<Self>)")
         }
         Role::Job(_) => {
             let advice = format!(

@@ -41,7 +41,7 @@ use crate::instance::kind::Kind;
 use crate::links::Links;
 use crate::links::sessions::Sessions;
 use crate::node::layer::LayerSetup;
-use crate::node::shard_kind::ShardKind;
+use crate::node::shard_kind::{SHARDS, ShardKind};
 use crate::node::{Node, NodeSetup};
 use crate::process::context::Context;
 use crate::process::runner::{Kinds, ProcessFn, function_code, process_code};
@@ -92,8 +92,10 @@ impl NodeBuilder {
         let id = checked_id.clone().unwrap_or_else(placeholder);
         let unbound = Address::new("unbound").expect("valid address");
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
+        let mut config = Config::new(id.clone(), unbound);
+        config.tuning.without_crash_backoff = Some(Scope::named(SHARDS));
         let mut builder = Self {
-            config: Config::new(id.clone(), unbound),
+            config,
             tcp: ordu_transport_tcp::Config::new("ordu", id, listen),
             error: None,
             kinds: Map::new(),

@@ -28,7 +28,7 @@ use crate::process::context::Context;
 use crate::process::method::{Later, MethodFuture};
 use crate::process::state::StateOwner;
 use crate::process::{Actor, Process, StartError, kind_of};
-use crate::telemetry::observer::Observer;
+use crate::telemetry::observer::{Observer, TurnSeed};
 use crate::util::locks::lock;
 
 /// A sleep takes two polls. Code that needs more polls waits for something else.
@@ -44,7 +44,7 @@ pub trait Sandbox: Send {
     fn relocate(&mut self, node: &Node, process: &ProcessId);
 
     /// Lets the next calls of an entity form one turn, with these `rows` and this `seed`.
-    fn begin_turn(&mut self, _rows: &SandboxRows, _seed: u64) {}
+    fn begin_turn(&mut self, _rows: &SandboxRows, _seed: TurnSeed) {}
 
     /// Replaces the value by the packed `state`, or else by a new one from `args`.
     fn load(&mut self, state: Option<&[u8]>, args: &[u8]) -> Result<(), String>;

@@ -34,6 +34,7 @@
 //! * **Mailboxes.** `Router` leaves them to its embedder. So only this shell has their limits,
 //!   credits and `GoAway`, and only `tests/simulated` simulates these.
 
+pub(crate) mod error;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod recipient;
@@ -50,6 +51,7 @@ use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError};
 
+use crate::call::error::AnyCallError;
 use crate::call::options::CallOptions;
 use crate::call::route::Route;
 use crate::encoding::message::{Message, Value};
@@ -59,7 +61,7 @@ use crate::node::Node;
 use crate::node::decoder::{decode_on, take_on};
 use crate::node::local::LocalProcess;
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::observer::{Activity, Fact, Watch};
+use crate::telemetry::observer::{Activity, Fact, FailedCall, Watch};
 
 /// How long a periodic timer waits for a busy process, before it sends the next message.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -244,19 +246,24 @@ impl Call<()> {
 }
 
 /// Runs `call` on the simulated machine of `node`, unless the observer has an outcome for it.
-pub(crate) async fn simulate<T: Data>(
+pub(crate) async fn simulate<T: Data, E: AnyCallError>(
     node: Node,
     watch: Watch,
-    call: BoxFuture<Result<T, CallError>>,
-) -> Result<T, CallError> {
+    call: BoxFuture<Result<T, E>>,
+) -> Result<T, E> {
     if let Some(outcome) = watch.substitute() {
         let malformed =
             |error: EncodingError| CallError::MalformedReply { reason: error.to_string() };
-        return decode_on(&node, &outcome.await?).map_err(malformed);
+        // A replay that has taken another path can get the error of another sort of call.
+        let typed = |failed: FailedCall| {
+            failed.error.downcast_ref::<E>().cloned().unwrap_or(E::from(CallError::NotFound))
+        };
+        let reply = outcome.await.map_err(typed)?;
+        return decode_on(&node, &reply).map_err(|error| E::from(malformed(error)));
     }
     let outcome = node.scheduler().on_machine(watch.around(call)).await;
     let encoded = |reply: &T| Blob::from(encode(reply).unwrap_or_default());
-    watch.note(|| Fact::Outcome(outcome.as_ref().map(encoded).map_err(Clone::clone)));
+    watch.note(|| Fact::Outcome(outcome.as_ref().map(encoded).map_err(E::observed)));
     outcome
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::{CallError, RequestError, Time};
 
+use crate::call::error::AnyCallError;
 use crate::instance::current::{current_call, current_gate, current_trace};
 use crate::node::Node;
 use crate::node::operation::TIMEOUT;
@@ -74,9 +75,9 @@ impl CallOptions {
 
     /// Adds a call that ends now to the metrics.
     #[inline]
-    pub(crate) fn count_call(&self, node: &Node, error: Option<&CallError>) {
+    pub(crate) fn count_call(&self, node: &Node, error: Option<&impl AnyCallError>) {
         let latency = || node.runtime().now().since(self.began);
-        node.reporter().counters().count_call(error, latency);
+        node.reporter().counters().count_call(error.map(AnyCallError::reason), latency);
     }
 
     /// A call of an entity must not reveal an earlier turn that can still be lost.

@@ -86,7 +86,8 @@ pub(crate) mod testing;
 
 use std::sync::Arc;
 
-use ordu_core::{CallError, Name, NameError, WallTime};
+use ordu_core::{Name, NameError, WallTime};
+use ordu_shards::EntityError;
 
 use crate::entity::api::Entity;
 use crate::entity::api::handle::EntityHandle;
@@ -127,7 +128,7 @@ impl Node {
         &self,
         after: Option<Name>,
         limit: usize,
-    ) -> Operation<Result<Vec<Name>, CallError>> {
+    ) -> Operation<Result<Vec<Name>, EntityError>> {
         route::operation(self, E::KIND, Name::new(E::KIND), Query::Keys(KeysQuery { after, limit }))
     }
 

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures_util::future::{OptionFuture, join, join3};
 use ordu_core::NodeId;
 use ordu_core::transport::Runtime;
-use ordu_shards::internal::Bounds;
+use ordu_shards::internal::{Bounds, set_bounds};
 use ordu_shards::{Config, Input};
 use tokio::sync::SetOnce;
 
@@ -82,6 +82,17 @@ impl NodeBuilder {
         self
     }
 
+    /// Pauses the timers, messages and jobs of each shard that this node opens, before any of them
+    /// runs. Calls still work. Default: `false`.
+    ///
+    /// Set it on all nodes after the restore of a backup, so that you can look at the work that
+    /// would run again. Then call [`resume_calls`](crate::admin::Admin::resume_calls), and remove
+    /// the setting, because it applies again at each start.
+    pub fn start_paused(mut self, is_paused: bool) -> Self {
+        self.entities().settings.starts_paused = is_paused;
+        self
+    }
+
     fn entities(&mut self) -> &mut EntitySetup {
         self.layer_setup(EntitySetup::new)
     }
@@ -97,6 +108,7 @@ pub fn with_shard_bounds(mut builder: NodeBuilder, bounds: Bounds) -> NodeBuilde
 struct EntitySettings {
     shards: u32,
     max_awake_bytes: usize,
+    starts_paused: bool,
     bounds: Bounds,
 }
 
@@ -113,7 +125,12 @@ struct EntitySetup {
 impl EntitySetup {
     fn new() -> Self {
         let max_awake_bytes = 256 << 20;
-        let settings = EntitySettings { shards: 64, max_awake_bytes, bounds: Bounds::default() };
+        let settings = EntitySettings {
+            shards: 64,
+            max_awake_bytes,
+            starts_paused: false,
+            bounds: Bounds::default(),
+        };
         Self {
             settings,
             store: None,
@@ -181,7 +198,8 @@ impl EntitySetup {
             Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
         config.mailbox_capacity = node.mailbox_capacity();
         config.max_awake_bytes = self.settings.max_awake_bytes;
-        config.bounds = self.settings.bounds;
+        set_bounds(&mut config, self.settings.bounds);
+        config.paused_since = self.settings.starts_paused.then(|| node.cluster_time());
         let driver = ShardDriver::new(node, store, &self.kinds, config, trace);
         self.started.get_or_init(|| (Arc::downgrade(&driver), self.settings.shards));
         node.entity_store().set_local_shards(Arc::downgrade(&driver) as _);

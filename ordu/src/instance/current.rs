@@ -40,9 +40,10 @@ pub(crate) struct Caller {
     aside: Option<Aside>,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone)]
 pub(crate) enum Aside {
-    Job,
+    /// The token lives as long as the attempt.
+    Job(Arc<()>),
     LaterReply,
 }
 
@@ -135,7 +136,7 @@ pub(crate) fn current_trace() -> Option<TraceContext> {
 }
 
 pub(crate) fn current_aside() -> Option<Aside> {
-    CURRENT.with_borrow(|caller| caller.as_ref()?.aside)
+    CURRENT.with_borrow(|caller| caller.as_ref()?.aside.clone())
 }
 
 pub(crate) fn current_process() -> Option<PathEntry> {

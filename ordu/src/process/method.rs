@@ -1,5 +1,6 @@
 //! The methods of processes and entities.
 
+use std::any::{Any, type_name};
 use std::fmt;
 use std::sync::Arc;
 
@@ -8,11 +9,14 @@ use futures_util::future::{BoxFuture, Either};
 
 use crate::call::Call;
 use crate::encoding::message::{AnyData, Message, Value};
-use crate::encoding::{Data, EncodingError};
+use crate::encoding::{Data, EncodingError, encode};
 use crate::node::Node;
 use crate::node::decoder::{decode_on, take_on};
 use crate::process::handle::Handle;
 use crate::process::{Actor, Process};
+
+/// How the encoding of an `Err` begins.
+const ERR: &[u8] = b"\x81\xa3Err";
 
 /// A method of the process or entity `P`. The implementing type contains the arguments.
 pub trait Method<P: Actor>: Data {
@@ -38,6 +42,14 @@ pub trait Method<P: Actor>: Data {
         process: &mut P,
         cx: &mut P::Context,
     ) -> impl Future<Output = Later<Self::Reply>> + Send;
+
+    /// Returns the text of the error if `reply` is an `Err`. An entity then rolls its turn back.
+    ///
+    /// The default recognises an `Err` by its encoding, and returns the name of the type.
+    fn error_of(reply: &Self::Reply) -> Option<String> {
+        let is_err = encode(reply).is_ok_and(|bytes| bytes.starts_with(ERR));
+        is_err.then(|| type_name::<Self::Reply>().to_owned())
+    }
 }
 
 impl<P: Process> Handle<P> {
@@ -72,6 +84,7 @@ pub struct Handler<P: Actor> {
     pub(crate) begin: Begin<P>,
     pub(crate) read_arguments: TrialDecoder,
     pub(crate) read_reply: TrialDecoder,
+    pub(crate) error_of: fn(&dyn AnyData) -> Option<String>,
 }
 
 impl<P: Actor> Handler<P> {
@@ -88,6 +101,7 @@ impl<P: Actor> Handler<P> {
             begin,
             read_arguments: read::<M>,
             read_reply: read::<M::Reply>,
+            error_of: |reply| M::error_of((reply as &dyn Any).downcast_ref()?),
         }
     }
 }
@@ -125,6 +139,8 @@ impl<T> Later<T> {
     /// A planned move waits for a moment at which no caller awaits such a reply, and the process
     /// keeps handling messages until then. A leave waits at most for the child's grace period, so
     /// that a long poll cannot cost the child its state.
+    ///
+    /// An entity commits its turn before `reply` runs, so an `Err` from `reply` rolls nothing back.
     pub fn new(reply: impl Future<Output = T> + Send + 'static) -> Self {
         Self(Either::Right(Box::pin(reply)))
     }
@@ -132,6 +148,10 @@ impl<T> Later<T> {
     /// Replies at once.
     pub fn now(reply: T) -> Self {
         Self(Either::Left(reply))
+    }
+
+    pub(crate) fn as_ready(&self) -> Option<&T> {
+        if let Either::Left(reply) = &self.0 { Some(reply) } else { None }
     }
 
     pub(crate) fn into_inner(self) -> Either<T, BoxFuture<'static, T>> {

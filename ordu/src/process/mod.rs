@@ -7,6 +7,7 @@ pub(crate) mod context;
 mod gaps;
 pub(crate) mod handle;
 pub(crate) mod method;
+pub(crate) mod reply_error;
 pub(crate) mod runner;
 pub(crate) mod spawn;
 pub(crate) mod state;

@@ -26,7 +26,7 @@ use crate::process::gaps::report_gaps;
 use crate::process::state::StateOwner;
 use crate::process::{Process, StartError, Termination};
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::observer::{Activity, Fact, Watch, Work};
+use crate::telemetry::observer::{Activity, Fact, TurnSeed, Watch, Work};
 use crate::telemetry::spans;
 use crate::util::panics::Contained;
 
@@ -160,7 +160,14 @@ impl<'a, P: Process> Runner<'a, P> {
         let watch = self.local.node().watch(|| {
             let work = Work::Method { message: message.observed()?, missed: 0 };
             let process = instance.id().clone();
-            Some(Activity::Turn { process, kind: P::KIND, key: None, work, cause: None, seed: 0 })
+            Some(Activity::Turn {
+                process,
+                kind: P::KIND,
+                key: None,
+                work,
+                cause: None,
+                seed: TurnSeed::default(),
+            })
         });
         let arguments = message.into_arguments(method.1);
         let deadline = reply.as_ref().and_then(ReplyCell::deadline);

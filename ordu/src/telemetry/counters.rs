@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu_core::{CallError, CallFailure, Event, StartReason, Time};
+use ordu_core::{Event, StartReason, Time};
 use tokio::sync::Notify;
 
 use crate::telemetry::drops::Dropped;
@@ -145,15 +145,19 @@ impl Counters {
     /// Counts a completed call. Calls `latency` for one call in 16, because a reading of the clock
     /// is a noticeable part of a local call.
     #[inline]
-    pub(crate) fn count_call(&self, error: Option<&CallError>, latency: impl FnOnce() -> Duration) {
+    pub(crate) fn count_call(
+        &self,
+        reason: Option<&'static str>,
+        latency: impl FnOnce() -> Duration,
+    ) {
         let number = self.calls.local().fetch_add(1, Ordering::Relaxed);
         // Multiples of the golden ratio have no period that a pattern of calls could match.
         if number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60 == 0 {
             let latency = latency();
             lock(&self.call_latency).add(latency);
         }
-        if let Some(error) = error {
-            *lock(&self.totals).call_errors.entry(reason_of(error)).or_default() += 1;
+        if let Some(reason) = reason {
+            *lock(&self.totals).call_errors.entry(reason).or_default() += 1;
         }
     }
 
@@ -263,39 +267,10 @@ pub(crate) const CALL_ERRORS: [&str; 10] = [
     "ended",
     "wrong_type",
     "deadlock",
-    "discarded",
+    "rolled_back",
     "store_unavailable",
     "other",
 ];
-
-fn reason_of(error: &CallError) -> &'static str {
-    match error {
-        CallError::NotFound | CallError::NotStarted(_) | CallError::NoShard { .. } => "not_found",
-        CallError::Unreachable { .. } => "unreachable",
-        CallError::TimedOut { .. } => "timed_out",
-        CallError::WouldDeadlock { .. } | CallError::EntityWouldDeadlock { .. } => "deadlock",
-        CallError::MalformedReply { .. } => "wrong_type",
-        CallError::Failed { failure, .. } | CallError::Refused { failure, .. } => match failure {
-            CallFailure::NoProcess => "not_found",
-            CallFailure::Overloaded => "overloaded",
-            CallFailure::Ended => "ended",
-            CallFailure::Malformed { .. }
-            | CallFailure::UnknownMethod { .. }
-            | CallFailure::OtherKind { .. } => "wrong_type",
-            CallFailure::UnencodableReply { .. } | CallFailure::ReplyTooLarge { .. } => "other",
-        },
-        CallError::StoreUnavailable { .. } => "store_unavailable",
-        CallError::Discarded { .. } => "discarded",
-        CallError::InDoubt { .. } => "ended",
-        CallError::Request(_)
-        | CallError::IdempotencyKeyReused
-        | CallError::WriteInTurn { .. }
-        | CallError::WriteWithoutKey { .. }
-        | CallError::WritesLost { .. }
-        | CallError::JobSuperseded => "other",
-        _ => "other",
-    }
-}
 
 /// Counts the frames of one direction of a link.
 #[derive(Debug, Default)]

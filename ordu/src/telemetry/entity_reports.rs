@@ -26,8 +26,6 @@ pub struct EntityStats {
     pub awake: usize,
     /// The estimated memory of those that wait for a message.
     pub awake_bytes: usize,
-    /// The entities with a timer that has failed, or is more than 10 s late.
-    pub overdue_timers: usize,
     /// The messages that the shards of this node have stored, with replies and outcomes of jobs.
     pub sent_messages: u64,
     /// The messages that have left the store through these shards. In the whole cluster, the
@@ -35,8 +33,8 @@ pub struct EntityStats {
     pub handled_messages: u64,
     /// The age of the oldest message that is next for its entity, without the failed ones.
     pub message_delay: Duration,
-    /// The length of [`Admin::failed_messages`](crate::admin::Admin::failed_messages).
-    pub failed_messages: usize,
+    /// The length of [`Admin::stuck_calls`](crate::admin::Admin::stuck_calls).
+    pub stuck_calls: usize,
     /// The attempts of jobs that run on this node.
     pub running_jobs: usize,
     /// The duration of each batch with writes, including repetitions.
@@ -71,12 +69,12 @@ pub struct KindStats {
     pub message_delay: Duration,
     /// The keys with the most turns a second. A rate can be too low by 2 % of all turns of a node.
     pub busiest: Vec<(Blob, f64)>,
-    /// The keys with the most bytes of state, timers and jobs, of those that their present owner
+    /// The keys with the most bytes of state, of those that their present owner
     /// has used. The entries of maps and logs do not count.
     pub largest: Vec<(Blob, usize)>,
-    /// The keys with a failing timer, job or message, or with a recent discarded turn, and why.
+    /// The keys with a [stuck call](StuckCall), or with a turn that has failed recently, and why.
     pub failing: Vec<(Blob, String)>,
-    /// The number of such entities. A shard counts some hundreds.
+    /// The number of such entities. A shard counts up to 64.
     pub failing_count: usize,
 }
 
@@ -115,35 +113,41 @@ impl KindStats {
     }
 }
 
-/// A message that waits for another attempt, from
-/// [`Admin::failed_messages`](crate::admin::Admin::failed_messages). The later messages from its
-/// sender to its receiver wait behind it.
+/// A timer, a message, a job or an `ask` that has failed, is paused, or has been due for more than
+/// 10 s, from [`Admin::stuck_calls`](crate::admin::Admin::stuck_calls). A job counts from its third
+/// failure. The later messages of a sender wait behind a stuck one.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct FailedMessage {
-    /// The kind of the receiver.
+pub struct StuckCall {
+    /// The kind of its entity.
     pub kind: String,
-    /// The key of the receiver.
+    /// The key of its entity.
     pub key: String,
-    /// Identifies the message among those of the receiver, in hexadecimal digits.
+    /// The id by which an operator repairs it, in hexadecimal digits.
     pub id: String,
-    /// The kind and the key of the sender; `None` for code outside entities.
-    pub sender: Option<String>,
-    /// The name of the method.
-    pub method: String,
-    /// The time since it was sent.
+    /// `message`, `timer`, `job` or `ask`.
+    pub role: String,
+    /// Names it for people, as in `timer "renewal"`.
+    pub what: String,
+    /// `waiting`, `running`, `backing off` or `paused`.
+    pub state: String,
+    /// The time since it first fell due.
     pub age: Duration,
-    /// How often its turn has failed.
-    pub failures: u32,
-    /// Why it has not taken effect.
+    /// How many attempts have begun.
+    pub attempts: u32,
+    /// Whether it has an error. Otherwise it is only late.
+    pub has_failed: bool,
+    /// Its last error, or what it waits for.
     pub cause: String,
 }
 
-impl fmt::Display for FailedMessage {
+impl fmt::Display for StuckCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { kind, key, method, age, cause, .. } = self;
-        let sender = self.sender.as_deref().unwrap_or("outside");
-        let seconds = age.as_secs();
-        write!(f, "`{method}` from {sender} to {kind} {key:?} has waited {seconds} s: {cause}")
+        let Self { kind, key, what, state, age, cause, .. } = self;
+        write!(
+            f,
+            "{kind} {key:?}: {what} is {state}, {} s after it fell due: {cause}",
+            age.as_secs()
+        )
     }
 }

@@ -1,11 +1,12 @@
 //! What a simulation learns about processes and calls. A real node has no observer.
 
+use std::any::Any;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use ordu_core::{Blob, CallError, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
+use ordu_core::{Blob, ChildId, Config, Input, Name, ProcessId, Scope, Time, WallTime};
 
 /// Learns what the code of users does on one node.
 ///
@@ -21,7 +22,7 @@ pub trait Observer: Send + Sync + 'static {
     fn note(&self, activity: Option<usize>, fact: Fact);
 
     /// Returns the outcome that the call `activity` gets in place of being made.
-    fn substitute(&self, _activity: usize) -> Option<BoxFuture<'static, Result<Blob, CallError>>> {
+    fn substitute(&self, _activity: usize) -> Option<BoxFuture<'static, Result<Blob, FailedCall>>> {
         None
     }
 
@@ -75,8 +76,8 @@ pub enum Activity {
         work: Work,
         /// The request or the firing that has led to the turn.
         cause: Cause,
-        /// Gives the ids of the collections that the turn creates.
-        seed: u64,
+        /// What the maps and logs of the turn need to behave the same in a replay.
+        seed: TurnSeed,
     },
     /// One attempt of a job.
     Attempt {
@@ -102,6 +103,38 @@ pub enum Activity {
         /// Whether the caller expects no reply.
         is_send: bool,
     },
+}
+
+/// The inputs of a turn that determine the ids of its collections and the positions in its logs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TurnSeed {
+    pub(crate) ids: u64,
+    /// The epoch of the shard.
+    pub(crate) epoch: u64,
+}
+
+/// The error of a call to a process or to an entity.
+#[derive(Clone, Debug)]
+pub struct FailedCall {
+    /// The text of the error.
+    pub text: String,
+    /// Whether the error promises that the call has had no effect.
+    pub is_safe_to_retry: bool,
+    /// What can explain the error.
+    pub blame: Blame,
+    /// The error with its type, for a replay.
+    pub(crate) error: Arc<dyn Any + Send + Sync>,
+}
+
+/// What can explain a [`FailedCall`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Blame {
+    /// A crash, a partition, an overload, or the called code.
+    Fault,
+    /// The receiver runs a release without that method.
+    Release,
+    /// Only a mistake of the caller.
+    Caller,
 }
 
 /// Identifies a request to an entity, or the firing of a timer.
@@ -155,7 +188,7 @@ pub enum Fact {
     /// An entity has replied this.
     Reply(Blob),
     /// A call has this outcome.
-    Outcome(Result<Blob, CallError>),
+    Outcome(Result<Blob, FailedCall>),
     /// The node cannot decode what the text names.
     Undecodable(String),
     /// The activity is over, or was dropped.
@@ -194,7 +227,7 @@ impl Watch {
         }
     }
 
-    pub(crate) fn substitute(&self) -> Option<BoxFuture<'static, Result<Blob, CallError>>> {
+    pub(crate) fn substitute(&self) -> Option<BoxFuture<'static, Result<Blob, FailedCall>>> {
         self.0.as_deref().and_then(|(observer, number)| observer.substitute(*number))
     }
 

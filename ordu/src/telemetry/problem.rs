@@ -5,7 +5,7 @@ use std::fmt;
 use ordu_core::{Address, BootstrapProgress, ChildId, Delay, ExitReason, NodeId};
 use serde::Serialize;
 
-use crate::telemetry::entity_reports::FailedMessage;
+use crate::telemetry::entity_reports::StuckCall;
 use crate::telemetry::queues::QueueView;
 
 /// Something that needs the attention of an operator, from [`Node::health`](crate::Node::health).
@@ -272,7 +272,7 @@ pub enum Problem {
         reason: String,
     },
     /// Within the last minute, the node could not tell to which value of a state an unknown field
-    /// belongs. An entity has discarded that turn.
+    /// belongs. An entity has rolled back that turn.
     #[error("{reason} ({count} in all); run the release that knows the field")]
     UnknownFields {
         /// The number of such changes of a state since the problem began.
@@ -349,35 +349,30 @@ pub enum Problem {
         /// The names of the halted shards on this node. The text has the first 8.
         shards: Vec<String>,
     },
-    /// Timers of entities on this node keep failing, or are more than 10 s late.
-    #[error("entities have overdue timers ({count} in all): {reason}; remove the cause")]
-    TimersOverdue {
-        /// The number of overdue timers on this node.
-        count: usize,
-        /// Why one of these timers is overdue.
-        reason: String,
-    },
-    /// Messages to entities have failed, and wait for their next attempt.
+    /// Timers, messages or jobs on this node keep failing, are paused because they kill their
+    /// process, or are more than 10 s late, as in a backlog that keeps growing.
     #[error(
-        "messages fail ({count} in all): {oldest}; remove the cause, or discard the message {}",
-        .oldest.id
+        "stored calls are stuck ({count} in all): {first}; remove the cause, or repair the call {}",
+        .first.id
     )]
-    MessagesFail {
-        /// The length of [`Admin::failed_messages`](crate::admin::Admin::failed_messages).
+    CallsStuck {
+        /// The length of [`Admin::stuck_calls`](crate::admin::Admin::stuck_calls).
         count: usize,
         /// The first of these.
-        oldest: Box<FailedMessage>,
+        first: Box<StuckCall>,
     },
-    /// Jobs of entities on this node have failed at least three times in a row.
-    #[error("jobs keep failing ({count} in all): {reason}; remove the cause, or cancel the job")]
-    JobsFail {
-        /// The number of entities with such a job.
+    /// An operator has paused timers, messages and jobs in the shards of this node.
+    #[error(
+        "stored calls are paused for {first} ({count} in all); continue with `ordu resume-calls`"
+    )]
+    CallsPaused {
+        /// The number of paused kinds and single entities.
         count: usize,
-        /// The entity, the name and the last error of one job.
-        reason: String,
+        /// The first of these.
+        first: String,
     },
     /// The plain state of an entity on this node has more than three quarters of its limit. At the
-    /// limit, each turn that adds to it is discarded.
+    /// limit, each turn that adds to it is rolled back.
     #[error(
         "entity {key} of kind {kind:?} has {bytes} of at most {limit} bytes; keep what grows in a \
          `Map` or a `Log`"
@@ -487,9 +482,8 @@ impl Problem {
             Self::Abstaining => "abstaining",
             Self::StoreDegraded { .. } => "store-degraded",
             Self::WritesLost { .. } => "writes-lost",
-            Self::TimersOverdue { .. } => "timers-overdue",
-            Self::MessagesFail { .. } => "messages-fail",
-            Self::JobsFail { .. } => "jobs-fail",
+            Self::CallsStuck { .. } => "calls-stuck",
+            Self::CallsPaused { .. } => "calls-paused",
             Self::EntityNearLimit { .. } => "entity-near-limit",
             Self::SlowQueues { .. } => "slow-queues",
             Self::ClocksApart { .. } => "clocks-apart",

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::{MemberId, ProcessId};
 
 use crate::base::host::Host;

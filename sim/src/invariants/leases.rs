@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use ordu_core::crdt::Version;
+use ordu_core::internal::NodeInternals;
 use ordu_core::{ChildId, FencingToken, Lease, MemberId, Node, Scope, Start, Time};
 
 use crate::base::host::Host;

@@ -18,6 +18,7 @@ mod voter_sets;
 
 use std::collections::BTreeMap;
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::messages::ReadView;
 use ordu_core::{Config, Input, MemberId, Node, NodeId, Output, ProcessId, Time};
 

@@ -177,7 +177,8 @@ pub fn messages_arrive() -> Expectation {
 fn no_failed_message(excepted: Vec<&'static str>) -> MomentCheck {
     Box::new(move |moment| {
         let nodes = moment.nodes();
-        let mut failed = nodes.values().flat_map(|node| node.admin().failed_messages());
+        let stuck = nodes.values().flat_map(|node| node.admin().stuck_calls());
+        let mut failed = stuck.filter(|call| call.role == "message" && call.has_failed);
         let found = failed.find(|message| !excepted.contains(&message.kind.as_str()));
         found.map_or(Ok(()), |message| Err(message.to_string()))
     })
@@ -196,17 +197,18 @@ fn no_old_job(limit: Duration, excepted: Vec<&'static str>) -> MomentCheck {
     let mut old = std::collections::BTreeSet::new();
     Box::new(move |moment| {
         let mut jobs = moment.store.jobs();
-        jobs.retain(|(entity, _)| !excepted.contains(&&*entity.kind));
+        jobs.retain(|job| !excepted.contains(&&*job.entity.kind));
         if moment.now() <= *half_time.get_or_insert(moment.now() + limit / 2) {
-            old.extend(jobs.iter().map(|(_, job)| job.id));
+            old.extend(jobs.iter().map(|job| job.job_id));
         }
-        let Some((entity, job)) = jobs.iter().find(|(_, job)| old.contains(&job.id)) else {
+        let Some(job) = jobs.iter().find(|job| old.contains(&job.job_id)) else {
             return Ok(());
         };
-        let trouble = match job.last_error.as_str() {
-            "" => "no error; a long job needs `jobs_end().within(..)`".to_owned(),
-            error => format!("last error: {error}"),
+        let trouble = match &job.last_error {
+            None => "no error; a long job needs `jobs_end().within(..)`".to_owned(),
+            Some(error) => format!("last error: {error}"),
         };
+        let entity = &job.entity;
         let name = &job.name;
         let attempts = job.attempts;
         Err(format!("the job {name:?} of {entity} is open (attempts: {attempts}, {trouble})"))

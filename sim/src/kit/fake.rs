@@ -21,6 +21,9 @@ const WAY_MS: (u64, u64) = (2, 250);
 /// The time that a stalled request takes to arrive.
 const STALL_MS: (u64, u64) = (1_000, 30_000);
 
+/// How long a request hangs before it fails. That exceeds the default timeout of a turn.
+const HANG: Duration = Duration::from_secs(65);
+
 /// The state of an outside service, such as the books of a payment provider. Each type with these
 /// traits is one. A request has an **effect** if the state differs after it.
 pub trait Service: Clone + Default + PartialEq + Send + 'static {}
@@ -31,7 +34,8 @@ impl<T: Clone + Default + PartialEq + Send + 'static> Service for T {}
 ///
 /// A request and its answer each take up to 250 ms. Under
 /// [faults](crate::kit::RandomFault::ServiceFaults), requests also take much longer, overtake each
-/// other, and fail before or after their effect. The service survives all faults.
+/// other, and fail before or after their effect. Some hang for over a minute before they fail, as
+/// on a dead connection. The service survives all faults.
 #[derive(Clone)]
 pub struct Fake<T> {
     state: Arc<ServiceState<T>>,
@@ -166,6 +170,7 @@ impl Journey {
             ServiceCondition::Mute => mute,
             ServiceCondition::Flaky => match random.below(8) {
                 0 => lost,
+                1 if random.below(4) == 0 => Self { end: HANG, ..mute },
                 1 => mute,
                 2 => Self { arrival: Some(stall), ..mute },
                 3 => Self { arrival: Some(stall), end: stall + sound.end, ..sound },

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu::internal::{Cause, Reading, StagedCommit, Work, digest, fields_of, parts_of};
-use ordu_core::{Blob, CallError, ChildId, Name, ProcessId, Scope, Time};
+use ordu::internal::{
+    Cause, FailedCall, Reading, StagedCommit, TurnSeed, Work, digest, fields_of, parts_of,
+};
+use ordu_core::{Blob, ChildId, Name, ProcessId, Scope, Time};
 use rmpv::Value;
 use rmpv::decode::read_value;
 
@@ -51,7 +53,7 @@ pub(super) struct TurnRecord {
     pub(super) work: Work,
     pub(super) cause: Cause,
     /// Gives the ids of its new collections.
-    pub(super) seed: u64,
+    pub(super) seed: TurnSeed,
     /// What the turn has read from its clock.
     pub(super) readings: Vec<Reading>,
     pub(super) calls: Vec<usize>,
@@ -120,7 +122,7 @@ pub(super) struct CallRecord {
     pub(super) requests: Vec<Cause>,
     /// The reply of an entity, as it has arrived.
     pub(super) reply: Option<(Tick, Blob)>,
-    pub(super) outcome: Option<(Tick, Result<Blob, CallError>)>,
+    pub(super) outcome: Option<(Tick, Result<Blob, FailedCall>)>,
 }
 
 /// A process of a child.
@@ -192,7 +194,7 @@ impl CallRecord {
         let outcome = match &self.outcome {
             Some((_, Ok(_))) if self.is_send => String::new(),
             Some((_, Ok(reply))) => format!(" -> {}", show(reply)),
-            Some((at, Err(error))) => format!(" fails at {}: {error}", seconds(at.at)),
+            Some((at, Err(error))) => format!(" fails at {}: {}", seconds(at.at), error.text),
             None => " never ends".to_owned(),
         };
         show_message(&self.message) + &outcome

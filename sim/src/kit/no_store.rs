@@ -47,3 +47,8 @@ impl RunStore {
 pub(super) fn with_tiny_shard_bounds(builder: NodeBuilder, _seed: u64) -> NodeBuilder {
     builder
 }
+
+/// Returns whether a client has ended with the error of a call, which a fault can explain.
+pub(super) fn is_failed_call(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.is::<ordu::CallError>()
+}

@@ -24,7 +24,7 @@ use crate::kit::history::History;
 use crate::kit::moment::Moment;
 use crate::kit::oracle::Case;
 use crate::kit::release::Release;
-use crate::kit::store::{Committed, MakeStore, RunStore, with_tiny_shard_bounds};
+use crate::kit::store::{Committed, MakeStore, RunStore, is_failed_call, with_tiny_shard_bounds};
 use crate::kit::witness::Witness;
 use crate::plan::interpreter::{Interpreter, Status, Tier};
 use crate::plan::shrink::FailedRun;
@@ -389,7 +389,7 @@ impl<'a> KitRun<'a> {
             let run = with_impatience(code(client), impatience, &witness);
             let result = witness.follow(host, run).await;
             // The story already shows each error of a call.
-            if let Some(error) = result.err().filter(|error| !error.is::<ordu::CallError>()) {
+            if let Some(error) = result.err().filter(|error| !is_failed_call(&**error)) {
                 witness.note(format!("client {number} on {host} ends with: {error}"));
             }
             drop(running);

@@ -24,7 +24,7 @@ use ordu::store::{
 };
 use ordu_core::Blob;
 use ordu_shards::internal::Bounds;
-use ordu_shards::{EntityName, EntityRecord, JobView};
+use ordu_shards::{CallRole, CallView, EntityName};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
@@ -63,19 +63,19 @@ impl Committed {
 
     /// Returns whether a message waits, or a job has no outcome.
     pub(super) fn has_open_work(&self) -> bool {
-        // Beside the records with timers, only the rows of messages and jobs have a due time.
-        self.rows().iter().any(|(id, row)| row.due.is_some() && !id.is_record())
+        self.rows()
+            .iter()
+            .any(|(id, _)| matches!(CallRole::of(&id.row), Some(CallRole::Message | CallRole::Job)))
     }
 
     /// Returns the jobs that have no outcome.
-    pub(super) fn jobs(&self) -> Vec<(EntityName, JobView)> {
-        let mut jobs = Vec::new();
-        for (id, row) in self.rows().into_iter().filter(|(id, _)| id.is_record()) {
-            let Ok(record) = EntityRecord::decode(&row.bytes) else { continue };
-            let entity = EntityName { kind: id.kind, key: id.key };
-            jobs.extend(record.open_jobs().into_iter().map(|job| (entity.clone(), job)));
-        }
-        jobs
+    pub(super) fn jobs(&self) -> Vec<CallView> {
+        let jobs =
+            self.rows().into_iter().filter(|(id, _)| CallRole::of(&id.row) == Some(CallRole::Job));
+        jobs.map(|(id, row)| {
+            CallView::decode(EntityName { kind: id.kind, key: id.key }, id.row, &row.bytes)
+        })
+        .collect()
     }
 
     fn rows(&self) -> Vec<(RowId, Row)> {
@@ -264,4 +264,9 @@ impl Store for MirroredStore {
     fn embedded(&self) -> Option<Arc<dyn Embedded>> {
         self.inner.embedded()
     }
+}
+
+/// Returns whether a client has ended with the error of a call, which a fault can explain.
+pub(super) fn is_failed_call(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.is::<ordu::CallError>() || error.is::<ordu::EntityError>()
 }

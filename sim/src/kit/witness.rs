@@ -17,11 +17,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::time::TimeHandle;
-use ordu::internal::{Activity, Fact, Observer, Reading};
+use ordu::internal::{Activity, Blame, Fact, Observer, Reading};
 #[cfg(feature = "console")]
 use ordu_core::flight::{Dump, DumpReason, Recorder, RecorderSettings};
 use ordu_core::internal::hash64;
-use ordu_core::{Blob, CallError, CallFailure, ChildId, Config, Scope, Time};
+use ordu_core::{Blob, ChildId, Config, Scope, Time};
 
 use crate::base::host::Host;
 use crate::base::locks::locked;
@@ -431,15 +431,12 @@ impl Observer for NodeWitness {
             (Some(Topic::Call(call)), Fact::Request(cause)) => calls[call].requests.push(cause),
             (Some(Topic::Call(call)), Fact::Reply(reply)) => calls[call].reply = Some((now, reply)),
             (Some(Topic::Call(call)), Fact::Outcome(outcome)) => {
-                let is_mistake = match &outcome {
+                let is_mistake = outcome.as_ref().is_err_and(|error| match error.blame {
+                    Blame::Fault => false,
                     // A later release can have a method that an earlier one lacks.
-                    Err(
-                        CallError::Failed { failure: CallFailure::UnknownMethod { .. }, .. }
-                        | CallError::Refused { failure: CallFailure::UnknownMethod { .. }, .. },
-                    ) => self.release == 1,
-                    Err(CallError::WriteInTurn { .. } | CallError::WriteWithoutKey { .. }) => true,
-                    outcome => *outcome == Err(CallError::IdempotencyKeyReused),
-                };
+                    Blame::Release => self.release == 1,
+                    Blame::Caller => true,
+                });
                 calls[call].outcome = Some((now, outcome));
                 if is_mistake {
                     let reason =

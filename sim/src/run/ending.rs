@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::{ChildId, Command, Event, ExitReason, LeaveError, Node, NodeId, Reply, StateLoss};
 
 use crate::base::host::Host;

@@ -1,6 +1,7 @@
 //! Regression tests for bugs that the soak test found, each as short as possible.
 
 use ordu_core::RequestError;
+use ordu_core::internal::NodeInternals;
 
 use crate::*;
 

@@ -4,7 +4,10 @@ use std::error::Error;
 use std::time::Duration;
 
 use ordu::store::MemoryStore;
-use ordu::{CallError, Context, DiscardCause, Entity, EntityConfig, Name, Node, NodeBuilder, Turn};
+use ordu::{
+    Context, Entity, EntityConfig, EntityError, Name, Node, NodeBuilder, NotRunCause,
+    RollbackCause, Turn,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{pass, started};
@@ -74,8 +77,8 @@ async fn node() -> Node {
 }
 
 #[track_caller]
-fn assert_discarded(result: Result<(), CallError>, words: &str) {
-    let Err(CallError::Discarded { cause, .. }) = result else { panic!("{result:?}") };
+fn assert_discarded(result: Result<(), EntityError>, words: &str) {
+    let Err(EntityError::RolledBack { cause, .. }) = result else { panic!("{result:?}") };
     assert!(cause.to_string().contains(words), "{cause}");
 }
 
@@ -96,8 +99,8 @@ async fn entity_exists_from_its_first_write_until_its_deletion() {
 async fn discarded_turn_names_its_entity_and_its_cause() {
     let error = node().await.entity::<Note>("7").refuse().await.unwrap_err();
     let key = Name::new("7").unwrap();
-    let cause = DiscardCause::Failed { reason: "on demand".into() };
-    assert_eq!(error, CallError::Discarded { kind: "note".into(), key, cause });
+    let cause = RollbackCause::Failed { reason: "on demand".into() };
+    assert_eq!(error, EntityError::RolledBack { kind: "note".into(), key, cause });
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,10 +109,13 @@ async fn key_over_the_limit_fails_each_use_of_the_handle() {
     let longest = node.entity::<Note>("k".repeat(512));
     assert_eq!(longest.read().await, Ok(String::new()));
     let invalid = node.entity::<Note>("k".repeat(513));
-    let error = CallError::Request(invalid.as_handle().key().unwrap_err().into());
+    let error = EntityError::from(ordu::RequestError::from(invalid.as_handle().key().unwrap_err()));
     assert_eq!(invalid.read().await, Err(error.clone()));
     assert_eq!(invalid.as_handle().exists().await, Err(error));
-    assert!(matches!(longest.remind(invalid).await, Err(CallError::Request(_))));
+    assert!(matches!(
+        longest.remind(invalid).await,
+        Err(EntityError::NotRun(NotRunCause::Undelivered(_)))
+    ));
 }
 
 #[tokio::test(start_paused = true)]

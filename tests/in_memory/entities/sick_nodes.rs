@@ -9,7 +9,7 @@ use ordu::config::Role;
 use ordu::placement::Fitness;
 use ordu::store::{Fault, MemoryStore};
 use ordu::test::Network;
-use ordu::{CallError, Log, Node, NodeBuilder, Turn};
+use ordu::{EntityError, Log, Node, NodeBuilder, Turn, UnknownCause};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -247,7 +247,10 @@ async fn majority_keeps_the_shards_if_both_sides_reach_the_store() {
         assert_eq!(join_all(calls).await, vec![Ok(expected); 32]);
     }
     let error = a.entity::<Meter>("0").count_slowly().await.unwrap_err();
-    assert!(matches!(error, CallError::StoreUnavailable { .. }), "{error}");
+    assert!(
+        matches!(error, EntityError::Unknown(UnknownCause::StoreUnavailable { .. })),
+        "{error}"
+    );
     assert_eq!(app.slow_turns.load(Ordering::Relaxed), 320);
     assert_eq!(app.fences(), fences);
     assert_eq!(app.readiness().await, [false, true, true]);

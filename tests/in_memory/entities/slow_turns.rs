@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::{FlightRecorder, Role};
 use ordu::store::{Fault, MemoryStore};
-use ordu::{CallError, DiscardCause, EntityConfig, Later, LeaveError, Node, NodeBuilder, Turn};
+use ordu::{EntityConfig, EntityError, Later, LeaveError, Node, NodeBuilder, RollbackCause, Turn};
 use ordu_core::flight::Dump;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
@@ -113,7 +113,7 @@ fn customer(node: &Node, key: u32) -> CustomerHandle {
     node.entity::<Customer>(key.to_string())
 }
 
-fn begin_charge(node: &Node, key: u32, takes: Duration) -> JoinHandle<Result<(), CallError>> {
+fn begin_charge(node: &Node, key: u32, takes: Duration) -> JoinHandle<Result<(), EntityError>> {
     tokio::spawn(customer(node, key).charge(takes).timeout(HOUR).into_future())
 }
 
@@ -282,8 +282,8 @@ async fn each_dropped_turn_message_and_task_has_a_log_line_and_a_metric() {
     let config = EntityConfig::new().turn_timeout(2 * SECOND).sleep_after(9 * SECOND);
     let node = started(Shop { config, ..Shop::new(1) }.node("a")).await;
     let error = customer(&node, 1).charge(HOUR).await.unwrap_err();
-    let expected = DiscardCause::TimedOut { limit: 2 * SECOND };
-    assert!(matches!(error, CallError::Discarded { cause, .. } if cause == expected));
+    let expected = RollbackCause::TimedOut { limit: 2 * SECOND };
+    assert!(matches!(error, EntityError::RolledBack { cause, .. } if cause == expected));
     let clerk = node.supervisor("default").get::<Counter>("nobody");
     customer(&node, 2).call_clerk(clerk).await.unwrap();
     customer(&node, 3).start_endless_work().await.unwrap_err();
@@ -313,13 +313,14 @@ async fn kind_limits_its_timers_in_all_shards_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_change_creates_an_entity() {
+async fn write_creates_an_entity_even_without_a_change() {
     let node = started(Shop::new(1).node("a")).await;
     let customer = customer(&node, 1);
-    for (takes, exists) in [(Duration::ZERO, false), (SECOND, true), (Duration::ZERO, true)] {
+    assert_eq!(customer.as_handle().exists().await, Ok(false));
+for takes in [Duration::ZERO, SECOND, Duration::ZERO] {
         customer.charge_at_stop(takes).await.unwrap();
-        assert_eq!(customer.as_handle().exists().await, Ok(exists));
-        assert_eq!(node.entity_keys::<Customer>(None, 9).await.unwrap().len(), usize::from(exists));
+        assert_eq!(customer.as_handle().exists().await, Ok(true));
+        assert_eq!(node.entity_keys::<Customer>(None, 9).await.unwrap().len(), 1);
     }
 }
 

@@ -8,7 +8,9 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use ordu::config::Role;
 use ordu::store::{Commit, Fault, Heartbeat, Key, MemoryStore, Read, Row, Shard, Store};
-use ordu::{Blob, CallError, Later, Node, NodeBuilder, Turn};
+use ordu::{
+    Blob, CallError, EntityError, Later, Node, NodeBuilder, NotRunCause, Turn, UnknownCause,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{Rig, codes, pass, started};
@@ -74,7 +76,7 @@ impl Tally {
         }
     }
 
-    async fn ask(&self, other: TallyHandle) -> Result<u64, CallError> {
+    async fn ask(&self, other: TallyHandle) -> Result<u64, EntityError> {
         other.sum().await
     }
 
@@ -198,17 +200,20 @@ async fn metrics_count_entities_and_their_errors() {
     let arm = |key| node.entity::<Tally>(key).arm("once".into(), 9).into_future();
     try_join_all(["x", "y"].map(arm)).await.unwrap();
     pass(2).await;
-    check(&node, &[("shards", 1), ("entities_awake", 3), ("entities_overdue", 0)]).await;
+    check(&node, &[("shards", 1), ("entities_awake", 3), ("entity_calls_stuck", 0)]).await;
     check(&node, &[("commit_duration_seconds_count", 2), ("committed_records_total", 3)]).await;
     app.outside().is_broken = true;
     tally.alarm().await.unwrap_err();
     app.rig.store.open(&[Shard::new("tally", 0, 1)], 1).await.unwrap();
     pass(10).await;
-    check(&node, &[("entities_overdue", 2), ("shard_fences_total", 1)]).await;
+    check(&node, &[("entity_calls_stuck", 2), ("shard_fences_total", 1)]).await;
     app.rig.set_fault(Fault::Refuse);
     tally.add(1).await.unwrap_err();
-    check(&node, &[("call_errors_total discarded", 1), ("call_errors_total store_unavailable", 1)])
-        .await;
+    check(
+        &node,
+        &[("call_errors_total rolled_back", 1), ("call_errors_total store_unavailable", 1)],
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -229,6 +234,7 @@ async fn memory_store_conforms() {
     let rig = Rig::new();
     let slow = |delay| rig.store.with_faults(rig.runtime(), move || Some(Fault::Delay(delay)));
     ordu::store::conformance::check(&slow(3 * SECOND), &slow(2 * SECOND)).await.unwrap();
+    ordu::store::conformance::check_expected_rows(&slow(SECOND)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -249,7 +255,10 @@ async fn failed_turn_leaves_no_trace() {
     assert_eq!((sums.next().await, other.sum().await), (Some(Ok(42)), Ok(1)));
     assert_eq!(process.sum().await, Ok(0));
     let circle = tally.ask(tally.clone()).await;
-    assert!(matches!(circle, Ok(Err(CallError::EntityWouldDeadlock { .. }))), "{circle:?}");
+    assert!(
+        matches!(circle, Ok(Err(EntityError::NotRun(NotRunCause::WouldDeadlock { .. })))),
+        "{circle:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -263,7 +272,10 @@ async fn nothing_leaves_while_the_store_fails_and_all_continues_afterwards() {
         let tell =
             || client.entity::<Tally>("7").tell_process(process.clone()).idempotency_key("once");
         let error = tell().await.unwrap_err();
-        assert!(matches!(error, CallError::StoreUnavailable { .. }), "{error}");
+        assert!(
+            matches!(error, EntityError::Unknown(UnknownCause::StoreUnavailable { .. })),
+            "{error}"
+        );
         assert!(tally.sum().await.is_err() && tally.ask_process(process.clone()).await.is_err());
         assert_eq!((process.sum().await, sums.next().now_or_never()), (Ok(0), None));
         assert_eq!(codes(&node).await, ["store-unavailable"]);
@@ -353,7 +365,7 @@ async fn failing_timer_is_retried_ever_later_and_blocks_no_other() {
     pass(100).await;
     // With jitter, the seventh attempt comes after 32 to 63 s, and the eighth after 64 to 127 s.
     assert!((7..=8).contains(&app.outside().alarms));
-    assert_eq!((tally.sum().await, codes(&node).await), (Ok(101), vec!["timers-overdue"]));
+    assert_eq!((tally.sum().await, codes(&node).await), (Ok(101), vec!["calls-stuck"]));
     app.outside().is_broken = false;
     pass(132).await;
     assert_eq!((tally.sum().await, codes(&node).await), (Ok(102), vec![]));
@@ -390,7 +402,7 @@ async fn undecodable_record_fails_its_own_calls_and_stays() {
         let epoch = app.rig.store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
         let record = Row { bytes: bytes.clone(), due: None, is_listed: true };
         let writes = vec![(shard.record_id(Key::new("7")), Some(record))];
-        app.rig.store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
+        app.rig.store.commit(&[Commit { shard, epoch, sequence: 1, writes, expected: Vec::new() }]).await.unwrap();
         node.entity::<Tally>("8").add(1).await.unwrap();
         let error = tally.add(1).await.unwrap_err();
         assert!(error.is_safe_to_retry() && error.to_string().contains("cannot decode"), "{error}");

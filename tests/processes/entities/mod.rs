@@ -7,6 +7,7 @@
 mod alarm_node;
 mod bank;
 mod clocks;
+mod deadly;
 mod lagging_standby;
 mod links;
 mod node;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ordu::CallError;
 use ordu::admin::copy_store;
 use ordu::inspect::Problem;
 use ordu::store::{Key, MemoryStore, Shard};
+use ordu::{EntityError, NotRunCause};
 use ordu_sim::Host;
 use ordu_sim::shell::{Cluster, Log, Medium};
 use ordu_tests::workloads::alarms::{ALARMS, Alarm, alarm};
@@ -71,7 +71,7 @@ impl Scene {
         assert_eq!(self.halted().await, [shard_of(0)]);
         let node = self.cluster.node(self.cluster.up()[0]);
         for key in 0..ALARMS {
-            let refusal = CallError::WritesLost { shard: shard_of(0) };
+            let refusal = EntityError::NotRun(NotRunCause::WritesLost { shard: shard_of(0) });
             let expected = if shard_of(key) == shard_of(0) { Err(refusal) } else { Ok(1) };
             assert_eq!(alarm(&node, key).add().await, expected);
         }

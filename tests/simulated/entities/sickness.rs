@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use madsim::time::sleep;
-use ordu::{CallError, Node};
+use ordu::{EntityError, Node};
 use ordu_sim::plan::{Fault, StoreCondition};
 use ordu_sim::shell::{Log, simulate};
 use ordu_sim::{Host, seeds};
@@ -133,11 +133,10 @@ async fn check_calls(nodes: &[Node], sick: Option<usize>, duration: Duration) {
     join_all(nodes.iter().enumerate().map(check)).await;
 }
 
-async fn call_all(node: &Node) -> Result<(), CallError> {
+async fn call_all(node: &Node) -> Result<(), EntityError> {
     let call = async |number: u64| {
         node.entity::<Tally>(number.to_string()).add().timeout(CALL_TIMEOUT).await?;
         let child = node.supervisor("default").get::<Echo>(number.to_string());
-        child.ping().timeout(CALL_TIMEOUT).await
-    };
+        Ok(child.ping().timeout(CALL_TIMEOUT).await?) };
     try_join_all((0..PROBES).map(call)).await.map(drop)
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ordu::{CallError, Turn};
+use ordu::{EntityError, Turn, UnknownCause};
 use ordu_sim::kit::{RandomFault, Simulation};
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +61,7 @@ fn impatient_clients_time_out_and_are_dropped() {
         counts.unfinished.fetch_add(1, Ordering::Relaxed);
         let result = client.node().entity::<Total>(client.id()).add(1, 1_500).await;
         counts.unfinished.fetch_sub(1, Ordering::Relaxed);
-        if let Err(CallError::TimedOut { .. }) = result {
+        if let Err(EntityError::Unknown(UnknownCause::TimedOut { .. })) = result {
             counts.timed_out.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())

@@ -57,12 +57,14 @@ impl Order {
     #[ordu(reply)]
     fn taken(&mut self, seconds: u32, unit: u64, cx: &mut Turn<Self>) {
         self.unit = Some(unit);
+        cx.send(cx.handle().forge().ignore_error());
         cx.start_job("pay", cx.handle().charge(seconds), cx.handle().charged());
     }
 
     #[ordu(job)]
     async fn charge(seconds: u32, job: &Job<Self>) -> JobResult<()> {
         job.handle().step().await?;
+        assert!(job.handle().forge().await?.is_err());
         job.sleep(seconds * SECOND).await;
         job.env().lock().expect("no job panics").insert(job.key().to_text());
         job.entity::<Stock>("all").deliver().idempotency_key(job.id()).await?;
@@ -71,6 +73,13 @@ impl Order {
 
     fn step(&mut self) {
         self.steps += 1;
+    }
+
+    /// Fails halfway, so neither the payment nor the delivery may count.
+    fn forge(&mut self, cx: &mut Turn<Self>) -> Result<(), String> {
+        self.is_paid = true;
+        cx.send(cx.entity::<Stock>("all").deliver());
+        Err("the signature is wrong".into())
     }
 
     #[ordu(reply)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{CallError, Job, JobEnd, JobError, JobOutcome, JobResult, Node, NodeBuilder, Turn};
+use ordu::{EntityError, Job, JobEnd, JobError, JobOutcome, JobResult, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
 use super::books::{Bank, Books, Cheque, Event, OUTSIDE, SHOP, Series};
@@ -47,13 +47,19 @@ impl Account {
         self.books.clone()
     }
 
-    fn pay(&mut self, to: String, dice: u64, cx: &mut Turn<Self>) {
+    /// Some payments fail halfway, after they have withdrawn money and sent it.
+    fn pay(&mut self, to: String, dice: u64, cx: &mut Turn<Self>) -> Result<(), String> {
         for _ in 0..=dice % 3 {
             self.transfer(&to, dice, cx);
         }
         if dice.is_multiple_of(13) {
             cx.fail("on demand");
         }
+        if dice.is_multiple_of(7) {
+            self.books.balance -= 1;
+            return Err("on demand".into());
+        }
+        Ok(())
     }
 
     fn pay_for_receipt(&mut self, to: String, dice: u64, cx: &mut Turn<Self>) {
@@ -79,6 +85,16 @@ impl Account {
             cx.fail("on demand");
         }
         number
+    }
+
+    /// A deposit that can return an error halfway. Nobody waits for it, so it must be retried.
+    async fn credit(&mut self, payment: Payment, cx: &mut Turn<Self>) -> Result<(), String> {
+        let may_fail = payment.dice % 17 == 2;
+        self.deposit(payment, cx).await;
+        if may_fail && !cx.env().is_stopped() && cx.env().below(2) == 0 {
+            return Err("on demand".into());
+        }
+        Ok(())
     }
 
     #[ordu(reply)]
@@ -131,7 +147,6 @@ impl Account {
         let is_right = cheque.as_ref().is_some_and(|cheque| match &outcome {
             JobOutcome::Done(own) => *own == id && !id.is_multiple_of(5),
             JobOutcome::Failed(own) => *own == id && id.is_multiple_of(5),
-            JobOutcome::InDoubt { cause: JobEnd::KillsNodes, .. } => true,
             JobOutcome::InDoubt { cause, .. } | JobOutcome::NeverBegan(cause) => {
                 cheque.is_cancelled && *cause == JobEnd::Cancelled
             }
@@ -179,7 +194,7 @@ impl Account {
 
     fn transfer(&mut self, to: &str, dice: u64, cx: &mut Turn<Self>) {
         let payment = self.withdraw(to, dice, cx);
-        cx.send(account(cx.node(), to).deposit(payment));
+        cx.send(account(cx.node(), to).credit(payment));
     }
 
     fn send_rush(&mut self, payments: u64, cx: &mut Turn<Self>) {
@@ -223,17 +238,17 @@ fn archive(node: &Node) -> ArchiveHandle {
 }
 
 /// Sends so many `payments` to the shop, five times as fast as it handles them.
-pub async fn rush(node: &Node, payments: u64) -> Result<(), CallError> {
+pub async fn rush(node: &Node, payments: u64) -> Result<(), EntityError> {
     account(node, WHOLESALER).begin_rush(payments).await
 }
 
 /// Sends a payment without money from outside all entities.
-async fn tip(node: &Node, from: &str, number: u64) -> Result<(), CallError> {
+async fn tip(node: &Node, from: &str, number: u64) -> Result<(), EntityError> {
     let payment = Payment { from: from.to_owned(), life: 0, number, amount: 0, dice: 0 };
     account(node, SHOP).deposit(payment).send().await
 }
 
-async fn read_bank(node: &Node) -> Result<Bank, CallError> {
+async fn read_bank(node: &Node) -> Result<Bank, EntityError> {
     let mut bank = archive(node).closed().timeout(RECOVERY).await?;
     for key in CUSTOMERS.into_iter().chain([SHOP, WHOLESALER]) {
         let books = account(node, key).books().timeout(RECOVERY).await?;
@@ -302,13 +317,13 @@ impl Load {
         }
     }
 
-    async fn call(&self, node: &Node) -> Result<(), CallError> {
+    async fn call(&self, node: &Node) -> Result<(), EntityError> {
         let customer = || CUSTOMERS[self.below(CUSTOMERS.len() as u64) as usize];
         let from = account(node, customer());
         let to = (if self.below(10) == 0 { SHOP } else { customer() }).to_owned();
         let dice = self.below(1 << 48);
         match self.below(12) {
-            0..4 => from.pay(to, dice).await,
+            0..4 => from.pay(to, dice).await.map(drop),
             4..8 => from.pay_for_receipt(to, dice).await,
             8..10 => from.write_cheque(to, dice).await,
             10 => from.cancel_cheque().await,

@@ -8,7 +8,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu::{CallError, FollowError, Later, Log, Map, Node, NodeBuilder, Turn};
+use ordu::{EntityError, FollowError, Later, Log, Map, Node, NodeBuilder, Turn};
 use serde::{Deserialize, Serialize};
 
 use super::history::{Action, BEATS, Event, KEYS, Outcome, Request, Token};
@@ -279,7 +279,7 @@ impl Load {
         node: &Node,
         request: Request,
         timeout: Duration,
-    ) -> Result<Outcome, CallError> {
+    ) -> Result<Outcome, EntityError> {
         let list = list(node, request.key);
         let call = self.below(u64::MAX);
         self.record(Event::Begin(call, request));

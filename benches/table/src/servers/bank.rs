@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::routing::post;
 use futures_util::future::try_join_all;
-use ordu::{CallError, Job, JobOutcome, JobResult, Node, Subscription, Turn};
+use ordu::{EntityError, Job, JobOutcome, JobResult, Node, Subscription, Turn};
 use ordu_launcher::Caller;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -165,7 +165,7 @@ impl Bank {
 
 type Shared = State<Arc<Bank>>;
 
-fn empty(result: Result<(), CallError>) -> Answer {
+fn empty(result: Result<(), EntityError>) -> Answer {
     result.map(|()| String::new()).map_err(failure)
 }
 

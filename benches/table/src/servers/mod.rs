@@ -14,7 +14,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::serve::ListenerExt;
-use ordu::CallError;
+use ordu::EntityError;
 use tokio::net::TcpListener;
 
 use crate::service::Setup;
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 type Answer = Result<String, (StatusCode, String)>;
 
-fn failure(error: CallError) -> (StatusCode, String) {
+fn failure(error: EntityError) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 

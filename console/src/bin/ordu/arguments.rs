@@ -101,7 +101,7 @@ fn entity_queries() -> [Command; 7] {
         of_kind("keys", "List the keys of a kind, in the order of their hashes")
             .arg(option("after", "KEY", "Begin after this key"))
             .arg(number("limit", "List at most N keys")),
-        of_entity("entity", "Show the state, the timers, the jobs and the inbox of an entity"),
+        of_entity("entity", "Show the state and the stored calls of an entity"),
         of_entity("state", "Print only the state of an entity, and its tag on standard error"),
         of_entity("rows", "List the entries of a map or a log")
             .args([path(), number("last", "Only the last N entries")]),
@@ -111,10 +111,13 @@ fn entity_queries() -> [Command; 7] {
     ]
 }
 
-fn entity_changes() -> [Command; 7] {
-    let work = || {
-        let sort = required("work", "What to act on").value_parser(["timer", "job", "message"]);
-        [sort, required("name", "Its name, or the id of the message")]
+fn entity_changes() -> [Command; 10] {
+    let id = || required("id", "The id of the stored call, as `entity` shows it");
+    let scope = || {
+        [
+            Arg::new("kind").help("Only this kind; default: all kinds"),
+            Arg::new("key").help("Only this entity"),
+        ]
     };
     let yes = || Arg::new("yes").long("yes").action(ArgAction::SetTrue).help("Do not ask first");
     [
@@ -130,9 +133,13 @@ fn entity_changes() -> [Command; 7] {
                 option("tag", "TAG", "The tag of the state that was shown").requires("file"),
             ],
         ),
-        of_entity("retry", "End the pause of a failed timer, job or message").args(work()),
-        of_entity("cancel", "Cancel a timer, a job or a message").args(work()),
-        of_entity("delete", "Delete an entity, but not its jobs and messages").arg(yes()),
+        of_entity("restart-call", "Run a failed, paused or hanging stored call again").arg(id()),
+        of_entity("correct-call", "Restart a stored call with other arguments")
+            .args([id(), required("arguments", "JSON, such as '{\"units\": 2}'")]),
+        of_entity("discard-call", "Remove a timer, a message or an ask, or cancel a job").arg(id()),
+        Command::new("pause-calls").about("Pause timers, messages and jobs").args(scope()),
+        Command::new("resume-calls").about("Resume timers, messages and jobs").args(scope()),
+        of_entity("delete", "Delete an entity, but not its jobs").arg(yes()),
         of_kind("delete-kind", "Delete all entities of a kind that no member has").arg(yes()),
         of_kind("import", "Create the missing entities of an export")
             .arg(Arg::new("file").default_value("-").help("The JSON lines; - is standard input")),

@@ -89,26 +89,25 @@ impl Run<'_> {
         }
     }
 
-    /// `repairs` are those of a timer, a job and a message.
-    pub(crate) fn repair_work(&self, repairs: [fn(String) -> Repair; 3]) -> Result<(), Failure> {
-        let [of_timer, of_job, of_message] = repairs;
-        let name = self.value("name");
-        self.repair(&match self.option("work") {
-            Some("timer") => of_timer(name),
-            Some("job") => of_job(name),
-            Some(_) | None => of_message(name),
-        })
+    pub(crate) fn correct_call(&self) -> Result<(), Failure> {
+        let arguments = parse(self.value("arguments").as_bytes())?;
+        let query = self.query([("id", self.option("id"))]);
+        self.report(&self.client.post("correct-call", &query, &arguments)?)
+    }
+
+    pub(crate) fn pause_or_resume(&self, route: &str) -> Result<(), Failure> {
+        self.report(&self.client.post(route, &self.query([]), &serde_json::Map::new())?)
     }
 
     pub(crate) fn delete(&self) -> Result<(), Failure> {
         if !self.options.get_flag("yes") {
             let [kind, key] = ["kind", "key"].map(|name| self.value(name));
-            confirm(&format!("Its jobs and messages stay. Delete {kind} {key} for good?"))?;
+            confirm(&format!("Its jobs stay. Delete {kind} {key} for good?"))?;
         }
         self.repair(&Repair::Delete)
     }
 
-    fn repair(&self, repair: &Repair) -> Result<(), Failure> {
+    pub(crate) fn repair(&self, repair: &Repair) -> Result<(), Failure> {
         self.report(&self.client.post("repair", &self.query([]), repair)?)
     }
 

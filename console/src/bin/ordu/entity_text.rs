@@ -3,7 +3,7 @@
 use std::slice;
 
 use ordu_console::model::{
-    Backlog, Collection, Entity, Entry, Job, Json, Kind, Message, Method, Place, Timer,
+    Backlog, Collection, Entity, Entry, Json, Kind, Method, Place, StoredCall,
 };
 
 use crate::client::Failure;
@@ -53,21 +53,13 @@ pub(crate) fn entity(entity: &Entity) -> String {
     let now = entity.time_ms;
     text += &section(["ROWS", "SORT", "ENTRIES"], entity.collections.iter().map(collection));
     text += &section(
-        ["TIMER", "RUNS", "DUE", "REPEATS", "RETRY"],
-        entity.timers.iter().map(|own| timer(own, now)),
+        ["STORED CALL", "NAME/PEER", "RUNS", "STATE", "AGE", "ATTEMPTS", "ID", "LAST ERROR"],
+        entity.calls.iter().map(|own| stored_call(own, now)),
     );
-    text += &section(
-        ["JOB", "RUNS", "ATTEMPTS", "NEXT", "ID", "FAILURE"],
-        entity.jobs.iter().map(|own| job(own, now)),
-    );
-    text += &section(
-        ["MESSAGE", "FROM", "RUNS", "SENT", "FAILURE"],
-        entity.inbox.iter().map(|own| message(own, now)),
-    );
-    text + if entity.has_more_messages { "Further messages can follow.\n" } else { "" }
+    text + if entity.has_more_calls { "Further stored calls can follow.\n" } else { "" }
 }
 
-fn place(Place { node, shard, awake, turn, waiting, timer_failure, .. }: &Place) -> String {
+fn place(Place { node, shard, awake, turn, waiting, paused, .. }: &Place) -> String {
     let mode = if *awake { "Awake" } else { "Asleep" };
     let mut text = line(&format!("{mode} in shard {shard} on {node}"));
     if let Some(turn) = turn {
@@ -75,7 +67,9 @@ fn place(Place { node, shard, awake, turn, waiting, timer_failure, .. }: &Place)
         text +=
             &line(&format!("It has run {} for {time}, and {waiting} wait behind it", turn.runs));
     }
-    text.extend(timer_failure.iter().map(|reason| line(&format!("Problem: {reason}"))));
+    if *paused {
+        text += "Its stored calls are paused; see `ordu resume-calls`\n";
+    }
     text
 }
 
@@ -83,35 +77,24 @@ fn collection(Collection { path, is_log, entries, .. }: &Collection) -> [String;
     [path.clone(), if *is_log { "log" } else { "map" }.to_owned(), entries.to_string()]
 }
 
-fn timer(timer: &Timer, now: u64) -> [String; 5] {
+fn stored_call(stored: &StoredCall, now: u64) -> [String; 8] {
+    let mut state = vec![stored.state.label().to_owned()];
+    state.extend(stored.ending.then(|| "ending".to_owned()));
+    state.extend(stored.next_ms.map(|at| format!("due {}", moment(at, now))));
+    state.extend(stored.period_ms.map(|period| format!("every {}", duration(period))));
+    state.extend(stored.schedule.clone());
+    let mut name =
+        stored.name.as_deref().or(stored.peer.as_deref()).unwrap_or("outside").to_owned();
+    name.extend(stored.job_id.iter().map(|id| format!(" ({id})")));
     [
-        timer.name.clone(),
-        call(&timer.method, &timer.arguments),
-        moment(timer.due_ms, now),
-        timer.period_ms.map(duration).or(timer.schedule.clone()).unwrap_or_default(),
-        timer.retry_ms.map(|at| moment(at, now)).unwrap_or_default(),
-    ]
-}
-
-fn job(job: &Job, now: u64) -> [String; 6] {
-    let running = if job.ending { "ending" } else { "running" };
-    [
-        job.name.clone(),
-        call(&job.method, &job.arguments),
-        job.attempts.to_string(),
-        job.retry_ms.map_or_else(|| running.to_owned(), |at| moment(at, now)),
-        job.id.clone(),
-        job.failure.clone().unwrap_or_default(),
-    ]
-}
-
-fn message(message: &Message, now: u64) -> [String; 5] {
-    [
-        message.id.clone(),
-        message.sender.clone().unwrap_or_else(|| "outside".to_owned()),
-        call(&message.method, &message.arguments),
-        message.sent_ms.map(|at| moment(at, now)).unwrap_or_default(),
-        message.failure.clone().unwrap_or_default(),
+        stored.role.label().to_owned(),
+        name,
+        call(&stored.method, &stored.arguments),
+        state.join(", "),
+        stored.created_ms.map(|at| duration(now.saturating_sub(at))).unwrap_or_default(),
+        stored.attempts.to_string(),
+        stored.id.clone(),
+        stored.last_error.clone().unwrap_or_default(),
     ]
 }
 

@@ -29,9 +29,6 @@ const TOP_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum number of digits that identify a child.
 const ID_DIGITS_MIN: usize = 8;
 
-/// The supervisor of the children that run entities.
-const SHARDS: &str = "shards";
-
 fn main() -> ExitCode {
     let matches = arguments::command().get_matches();
     let (name, options) = matches.subcommand().expect("clap requires a command");
@@ -78,10 +75,10 @@ fn run(name: &str, options: &ArgMatches) -> Result<(), Failure> {
         "follow" => run.follow(),
         "call" => run.call(),
         "edit" => run.edit(),
-        "retry" => run.repair_work([Repair::RetryTimer, Repair::RetryJob, Repair::RetryMessage]),
-        "cancel" => {
-            run.repair_work([Repair::CancelTimer, Repair::CancelJob, Repair::CancelMessage])
-        }
+        "restart-call" => run.repair(&Repair::RestartCall(run.value("id"))),
+        "correct-call" => run.correct_call(),
+        "discard-call" => run.repair(&Repair::DiscardCall(run.value("id"))),
+        "pause-calls" | "resume-calls" => run.pause_or_resume(name),
         "delete" => run.delete(),
         "delete-kind" => run.delete_kind(),
         "export" => run.export(),
@@ -133,7 +130,7 @@ impl Run<'_> {
         }
         let is_wanted = |child: &&Child| {
             prefix.is_none_or(|prefix| child.name.as_deref().unwrap_or("").starts_with(prefix))
-                && supervisor.map_or(child.supervisor != SHARDS, |name| child.supervisor == name)
+                && supervisor.map_or(!child.is_shard, |name| child.supervisor == name)
                 && node.is_none_or(|node| child.node.as_deref() == Some(node))
                 && state.is_none_or(|state| child.state.as_str() == state)
         };

@@ -53,7 +53,7 @@ impl Run<'_> {
         self.client.stream("export", &[self.kind()], None, |line, text| {
             if let Line::Entity(entity) = line {
                 entities += 1;
-                busy += u64::from(!entity.jobs.is_empty() || !entity.inbox.is_empty());
+                busy += u64::from(!entity.calls.is_empty());
                 progress.show(|| format!("{entities} entities so far"));
             } else if let Line::Failure { key, reason } = line {
                 failed += 1;
@@ -63,7 +63,7 @@ impl Run<'_> {
         })?;
         output.flush()?;
         if 0 < busy {
-            progress.say(&format!("{busy} with jobs or messages, which an import refuses"));
+            progress.say(&format!("{busy} with jobs, messages or asks, which an import refuses"));
         }
         if 0 < failed {
             return Err(Failure::Unmet(format!("the export lacks {failed} of the entities")));

@@ -28,6 +28,7 @@ use crate::api::{Command, Config, Event, ExitReason, Input, MemberStatus, Replic
 use crate::crdt::{Delta, DeltaEntry, Dot, Write, Written};
 use crate::messages::AnswerWhen;
 use crate::messages::frame::CallKey;
+use crate::node::NodeInternals;
 use crate::quorum::Mode;
 use crate::resolution::Precedence;
 use crate::spec::{ChildSpec, Voters};

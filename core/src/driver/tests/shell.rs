@@ -13,8 +13,8 @@ use proptest::sample::select;
 
 use crate::api::transport::RejectionKind;
 use crate::api::{
-    CallError, CallId, Command, Config, Duty, Event, ExitReason, ProcessEvent, Replicas, Reply,
-    RequestError, StartChildError, StateLoss, Target,
+    CallError, CallId, Command, Config, Duty, Event, ExitReason, LeaveError, ProcessEvent,
+    Replicas, Reply, RequestError, StartChildError, StateLoss, Target,
 };
 use crate::driver::{Access, Driver, Input, Now, Origin, Output, Request, Response};
 use crate::messages::EndReason;
@@ -459,6 +459,24 @@ fn leave_interrupts_a_call_after_half_of_its_timeout() {
     pair.run(11);
     assert!(pair.responses().contains(&Response::Command(Reply::Leave(Ok(())))));
     assert!(pair.responses().contains(&Response::Call(Err(RequestError::Interrupted.into()))));
+}
+
+#[test]
+fn leave_reports_a_peer_that_has_not_answered_its_go_away() {
+    let mut pair = Pair::with_cart();
+    pair.request(1, command(Command::Spawn { precedence: Default::default() }));
+    let Some(Response::Command(Reply::Spawn(Ok(process)))) = pair.responses().pop() else {
+        panic!()
+    };
+    // The peer does not answer while this call is open.
+    let to = Target::Process(process);
+    pair.request(0, Request::Call { to, payload: "?".into(), timeout: TIMEOUT });
+    pair.run(1);
+    pair.request(1, command(Command::Leave));
+    pair.run(11);
+    let error = LeaveError::TimedOut { remaining: 0, unaware: vec![id(0)], unshared: Vec::new() };
+    let responses = pair.responses();
+    assert!(responses.contains(&Response::Command(Reply::Leave(Err(error)))), "{responses:?}");
 }
 
 #[test]

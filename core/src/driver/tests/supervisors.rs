@@ -75,6 +75,7 @@ const CHILDREN: &[Row] = &[
             epoch,
             running,
             has_exited: false,
+            crashes: 0,
             creator,
             failure,
             includes,

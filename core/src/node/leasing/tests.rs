@@ -118,6 +118,7 @@ fn claim(ballot: u64) -> Blob {
         epoch: 0,
         running: false,
         has_exited: false,
+        crashes: 0,
         creator: member(0, 1).key(),
         failure: None,
         includes: Default::default(),

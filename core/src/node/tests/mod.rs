@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::api::{Command, Config, Input, Output};
-use crate::node::Node;
+use crate::node::{Node, NodeInternals};
 use crate::spec::ChildSpec;
 pub(super) use crate::testing::network::member;
 use crate::testing::network::{address, id};

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use crate::api::{Command, Config, Event, ExitReason, Input, Output, Replicas, Reply};
 use crate::crdt::Dot;
-use crate::node::Node;
+use crate::node::{Node, NodeInternals};
 use crate::testing::hosts::{Host, Tap};
 use crate::testing::network::{Network, Signal, address, id};
 use crate::types::{Blob, ChildId, Incarnation, MemberId, MemberKey, Name, Scope, Stamp, Time};

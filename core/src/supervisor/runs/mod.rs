@@ -8,6 +8,7 @@ mod stops;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::string::String;
 
 use crate::api::{
@@ -94,12 +95,17 @@ impl Runs {
         let running = false;
         let failure = None;
         let creator = generation.creator();
+        let config = context.config;
+        // The window covers the longest delay, and then a run that counts as a recovery.
+        let window = config.max_backoff.saturating_mul(2).saturating_add(config.failure_timeout);
+        let crashes = child.crashes(stamp.wall(), window);
         let includes = ThinList::default();
         let claim = ClaimEntry {
             rank_inputs,
             epoch,
             running,
             has_exited: false,
+            crashes,
             creator,
             failure,
             includes,
@@ -126,6 +132,38 @@ impl Runs {
         self.begin_run(context, number, instance);
     }
 
+    /// Starts the process `number`, which has its claim and any lease that it needs, unless its
+    /// child seems to kill its nodes and has not backed off yet.
+    fn start_or_delay(&mut self, context: &mut Context<'_>, number: u64, until: Option<Time>) {
+        let instance = &self.instances[number];
+        let must_wait = FAILING_MIN <= instance.claim.crashes
+            && instance.reason == StartReason::FailedOver
+            && instance.last_failure.is_none()
+            && context.config.tuning.without_crash_backoff != Some(instance.key.0);
+        if must_wait {
+            self.delay_failover(context, number);
+        } else {
+            self.start_or_fetch(context, number, until);
+        }
+    }
+
+    /// Keeps the claim on a child that may be killing its nodes, and starts it after a backoff.
+    ///
+    /// A child that overflows its stack would otherwise take down one node after another, as fast
+    /// as they restart. A crash costs more than an ordinary failure, so it counts as two: by
+    /// default, the delays are up to 0.8 s, 3.2 s, 12.8 s, and then 30 s.
+    fn delay_failover(&mut self, context: &mut Context<'_>, number: u64) {
+        let instance = self.instances.edit(number);
+        let crashes = instance.claim.crashes;
+        let pauses = Backoff { min: context.config.min_backoff, max: context.config.max_backoff };
+        let backoff = pauses.pause(crashes.saturating_sub(1).saturating_mul(2), context.random);
+        let reason = format!("{crashes} nodes in a row have died soon after they started it");
+        let child = instance.key.1;
+        instance.last_failure = Some(Box::new((context.now, reason.clone())));
+        self.instances.set_phase(number, RunPhase::Waiting { until: context.now + backoff });
+        context.effects.push_back(Effect::event(Event::ChildFailed { child, reason, backoff }));
+    }
+
     /// Adds `instance` under the process number `number`. Starts the process, or first requests a
     /// lease if the child needs one.
     fn begin_run(&mut self, context: &mut Context<'_>, number: u64, mut instance: Instance) {
@@ -144,14 +182,14 @@ impl Runs {
         self.instances.insert(number, instance);
         self.write_claim(context, number);
         if !needs_lease {
-            self.start_or_fetch(context, number, None);
+            self.start_or_delay(context, number, None);
         }
     }
 
     /// Starts the process `number`, which has been granted a lease that expires at `until`.
     pub(super) fn handle_granted(&mut self, context: &mut Context<'_>, number: u64, until: Time) {
         self.instances.set_phase(number, RunPhase::Starting);
-        self.start_or_fetch(context, number, Some(until));
+        self.start_or_delay(context, number, Some(until));
     }
 
     fn emit_start(&mut self, context: &mut Context<'_>, number: u64, until: Option<Time>) {
@@ -355,8 +393,9 @@ impl Runs {
         let mut instance = self.take(context, number).expect("the process is on this node");
         let next = context.next_number();
         instance.claim.rank_inputs.number = next;
-        instance.reason = StartReason::Resumed;
-        if instance.own_state.is_none() {
+        if instance.own_state.is_some() {
+            instance.reason = StartReason::Resumed;
+        } else if !instance.is_delayed_failover() {
             instance.reason = StartReason::Restarted;
             self.oversized.remove(&instance.key);
         }

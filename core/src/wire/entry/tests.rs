@@ -88,6 +88,7 @@ fn owned_entries() -> Vec<(Key, Blob)> {
         epoch: 5,
         running: true,
         has_exited: false,
+        crashes: 0,
         creator: GENERATION.creator(),
         failure: Some("x".into()),
         includes: includes.clone(),

@@ -7,9 +7,11 @@ use core::time::Duration;
 
 use ordu_core::internal::routing::Resend;
 use ordu_core::internal::{Random, Set, millis};
-use ordu_core::{Blob, CallError, CallFailure, DiscardCause, Name, Time, WallTime};
+use ordu_core::{Blob, CallError, CallFailure, Name, Time, WallTime};
 
+use crate::calls::error::{EntityError, NotRunCause, UnknownCause};
 use crate::calls::protocol::{CallId, Response};
+use crate::rollback::RollbackCause;
 use crate::store::Key;
 
 /// The range of the longest pause before a call tries a full mailbox again.
@@ -29,9 +31,9 @@ impl CallIds {
     /// nodes, and between the runs of one node. Numbers follow the `wall` clock only to stay above
     /// most low watermarks.
     pub fn open(&mut self, origin: u64, key: &Key, wall: WallTime, min: u64) -> CallId {
-        // No correct shard reports a higher watermark, and the rest of the range cannot run out.
-        let min = min.min(u64::MAX / 2);
-        let number = self.last.saturating_add(1).max(wall.as_millis() << 12).max(min);
+        // No correct shard reports a higher watermark.
+        let min = min.min(CallId::ceiling(wall));
+        let number = self.last.saturating_add(1).max(CallId::number_at(wall)).max(min);
         self.last = number;
         self.open.insert((key.hash(), number));
         let (_, oldest) = self.open.range((key.hash(), 0)..).next().expect("this call is open");
@@ -46,7 +48,7 @@ impl CallIds {
 
 /// Decides whether a call to an entity is repeated, and with which error it ends.
 ///
-/// An error [is safe to retry](CallError::is_safe_to_retry) only if no attempt can take effect.
+/// An error [is safe to retry](EntityError::is_safe_to_retry) only if no attempt can take effect.
 #[derive(Debug)]
 pub struct Retries {
     kind: Cow<'static, str>,
@@ -70,7 +72,7 @@ pub enum Next {
     /// The call has succeeded with this [answer](Response::Exists).
     Exists(bool),
     /// The call has failed.
-    Fail(CallError),
+    Fail(EntityError),
     /// Find the owner of the shard again, and send it the request.
     Repeat {
         /// When to do that.
@@ -120,25 +122,27 @@ impl Retries {
             Err(CallError::Failed { failure: CallFailure::Overloaded, .. }) => {
                 self.handle_response(now, Response::MailboxFull)
             }
-            Err(error @ CallError::Unreachable { .. }) => self.repeat(now, None, error),
-            Err(error @ CallError::TimedOut { .. }) => self.give_up(error),
-            Err(error) => self.fail(error),
+            Err(error @ CallError::Unreachable { .. }) => self.repeat(now, None, error.into()),
+            Err(error @ CallError::TimedOut { .. }) => self.give_up(error.into()),
+            Err(error) => self.fail(error.into()),
         }
     }
 
     fn handle_response(&mut self, now: Time, response: Response) -> Next {
-        let in_doubt = |reason: &str| CallError::InDoubt { reason: reason.into() };
+        let in_doubt =
+            |reason: &str| EntityError::Unknown(UnknownCause::ReplyLost { reason: reason.into() });
         match response {
             Response::Reply(reply) => Next::Reply(reply),
             Response::Exists(exists) => Next::Exists(exists),
-            Response::Discarded(
-                cause @ (DiscardCause::Backlog { .. } | DiscardCause::CleanupBehind { .. }),
-            ) => self.wait_for_room(now, self.discarded(cause)),
-            Response::Discarded(cause) => self.fail(self.discarded(cause)),
+            Response::RolledBack(
+                cause @ (RollbackCause::Backlog { .. } | RollbackCause::CleanupBehind { .. }),
+            ) => self.wait_for_room(now, self.rolled_back(cause)),
+            Response::RolledBack(cause) => self.fail(self.rolled_back(cause)),
             Response::Refused(failure) => self.fail(self.refused(failure)),
-            Response::KeyReused => self.fail(CallError::IdempotencyKeyReused),
-            Response::Superseded => self.fail(CallError::JobSuperseded),
-            Response::WritesLost(shard) => self.fail(CallError::WritesLost { shard }),
+            Response::NotRun(cause) => self.fail(cause.into()),
+            Response::KeyReused => self.fail(NotRunCause::IdempotencyKeyReused.into()),
+            Response::Superseded => self.fail(NotRunCause::JobSuperseded.into()),
+            Response::WritesLost(shard) => self.fail(NotRunCause::WritesLost { shard }.into()),
             Response::ReplyLost(reason) => self.fail(in_doubt(&reason)),
             Response::TooLate | Response::MailboxFull => {
                 self.wait_for_room(now, self.refused(CallFailure::Overloaded))
@@ -158,24 +162,24 @@ impl Retries {
             Response::StoreUnavailable(reason) => {
                 self.is_in_doubt = true;
                 self.store_trouble = Some(reason.clone());
-                self.repeat(now, None, CallError::StoreUnavailable { reason })
+                self.repeat(now, None, UnknownCause::StoreUnavailable { reason }.into())
             }
         }
     }
 
     fn redirect(&self, now: Time, correction: Option<Correction>) -> Next {
-        self.repeat(now, correction, CallError::NoShard { kind: self.kind.to_string() })
+        self.repeat(now, correction, NotRunCause::NoShard { kind: self.kind.to_string() }.into())
     }
 
     /// Repeats soon, or gives up with `error` if no time is left.
-    fn repeat(&self, now: Time, correction: Option<Correction>, error: CallError) -> Next {
+    fn repeat(&self, now: Time, correction: Option<Correction>, error: EntityError) -> Next {
         let at = Resend::next_attempt(self.began, now);
         if at < self.deadline { Next::Repeat { at, correction } } else { self.give_up(error) }
     }
 
     /// A full mailbox can be a short burst. But in an overload, each attempt adds to the load. So
     /// the pauses are random and grow fast, and the attempts end after half of the time.
-    fn wait_for_room(&mut self, now: Time, error: CallError) -> Next {
+    fn wait_for_room(&mut self, now: Time, error: EntityError) -> Next {
         let waited = now.since(self.began);
         let longest = waited.saturating_mul(4).clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX);
         let at = now + Duration::from_millis(self.random.below(millis(longest)));
@@ -187,24 +191,26 @@ impl Retries {
     }
 
     /// Ends a call that has run out of time. If the store has taken that time, it is the cause.
-    fn give_up(&self, error: CallError) -> Next {
+    fn give_up(&self, error: EntityError) -> Next {
         let store_trouble = self.store_trouble.clone();
-        self.fail(store_trouble.map_or(error, |reason| CallError::StoreUnavailable { reason }))
+        self.fail(
+            store_trouble.map_or(error, |reason| UnknownCause::StoreUnavailable { reason }.into()),
+        )
     }
 
-    fn fail(&self, error: CallError) -> Next {
+    fn fail(&self, error: EntityError) -> Next {
         if self.is_in_doubt && error.is_safe_to_retry() {
             let reason = format!("its repetition has failed: {error}");
-            return Next::Fail(CallError::InDoubt { reason });
+            return Next::Fail(EntityError::Unknown(UnknownCause::ReplyLost { reason }));
         }
         Next::Fail(error)
     }
 
-    fn discarded(&self, cause: DiscardCause) -> CallError {
-        CallError::Discarded { kind: self.kind.to_string(), key: self.key.clone(), cause }
+    fn rolled_back(&self, cause: RollbackCause) -> EntityError {
+        EntityError::RolledBack { kind: self.kind.to_string(), key: self.key.clone(), cause }
     }
 
-    fn refused(&self, failure: CallFailure) -> CallError {
-        CallError::Refused { kind: self.kind.to_string(), key: self.key.clone(), failure }
+    fn refused(&self, failure: CallFailure) -> EntityError {
+        NotRunCause::Refused { kind: self.kind.to_string(), key: self.key.clone(), failure }.into()
     }
 }

@@ -9,10 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
 use crate::calls::protocol::CallId;
-use crate::rows::Generation;
+use crate::rows::{Generation, reply_row};
 
 /// For how long after its last call an entity remembers a calling node.
 const ORIGIN_WINDOW: Duration = Duration::from_secs(600);
+
+/// A larger reply gets a row of its own, because each later turn writes the whole table again.
+const INLINE_REPLY_BYTES_MAX: usize = 4 << 10;
 
 /// The calls that have taken effect. To forget a call raises a low watermark, below which the
 /// entity refuses all calls. So the clock decides only how long a call can be repeated.
@@ -38,7 +41,13 @@ struct HandledCall {
     number: u64,
     /// That of the entity when the call began.
     generation: Generation,
-    reply: Option<Blob>,
+    reply: Option<KeptReply>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum KeptReply {
+    Inline(Blob),
+    InRow { bytes: usize },
 }
 
 /// What an entity knows about a call.
@@ -47,6 +56,8 @@ pub(crate) enum Recall {
     New,
     /// Contains the reply, if the entity has kept it.
     Handled(Option<Blob>),
+    /// The call was handled, and the row with this key has its reply.
+    HandledWithRow(Blob),
     BelowWatermark(u64),
     KeyReused,
 }
@@ -61,12 +72,19 @@ impl DedupTable {
         let low_watermark = origin.map_or(self.low_watermark, |origin| origin.low_watermark);
         let calls = origin.map_or(&[][..], |origin| &origin.calls);
         match calls.binary_search_by_key(&id.number, |call| call.number) {
-            Ok(index) => Recall::Handled(calls[index].reply.clone()),
+            Ok(index) => match &calls[index].reply {
+                Some(KeptReply::Inline(reply)) => Recall::Handled(Some(reply.clone())),
+                Some(KeptReply::InRow { .. }) => {
+                    Recall::HandledWithRow(reply_row(id.origin, id.number))
+                }
+                None => Recall::Handled(None),
+            },
             Err(_) if id.number < low_watermark => Recall::BelowWatermark(low_watermark),
             Err(_) => Recall::New,
         }
     }
 
+    /// Remembers a call. Returns the key and the bytes of the row that a large reply needs.
     pub(crate) fn insert(
         &mut self,
         now: WallTime,
@@ -74,8 +92,13 @@ impl DedupTable {
         generation: Generation,
         reply: Option<Blob>,
         bounds: &Bounds,
-    ) {
+    ) -> Option<(Blob, Blob)> {
         assert_eq!(self.recall(id), Recall::New, "rule 4: a call takes effect once");
+        let large = reply.clone().filter(|reply| INLINE_REPLY_BYTES_MAX < reply.len());
+        let reply = match &large {
+            Some(large) => Some(KeptReply::InRow { bytes: large.len() }),
+            None => reply.map(KeptReply::Inline),
+        };
         let known = self.origins.extract_if(.., |known| known.origin == id.origin).next();
         let mut origin = known.unwrap_or(CallsOfOrigin {
             origin: id.origin,
@@ -88,23 +111,20 @@ impl DedupTable {
         self.origins.reserve_exact(1);
         self.origins.push(origin);
         self.forget(now, bounds);
+        let large = large?;
+        let Recall::HandledWithRow(row) = self.recall(id) else { return None };
+        Some((row, large))
     }
 
-    /// Returns whether remembering the call `id` would raise a low watermark above `running`.
-    pub(crate) fn would_pass(
-        &self,
-        now: WallTime,
-        id: CallId,
-        running: CallId,
-        bounds: &Bounds,
-    ) -> bool {
-        if self.recall(id) != Recall::New {
-            return false;
+    /// Returns the keys of the rows that have the large replies.
+    pub(crate) fn reply_rows(&self) -> Vec<Blob> {
+        let mut rows = Vec::new();
+        for CallsOfOrigin { origin, calls, .. } in &self.origins {
+            let large =
+                calls.iter().filter(|call| matches!(call.reply, Some(KeptReply::InRow { .. })));
+            rows.extend(large.map(|call| reply_row(*origin, call.number)));
         }
-        // A trial on a copy covers every reason to forget, and costs less than the write would.
-        let mut trial = self.clone();
-        trial.insert(now, id, Generation::default(), None, bounds);
-        trial.recall(running) != Recall::New
+        rows
     }
 
     fn forget(&mut self, now: WallTime, bounds: &Bounds) {
@@ -156,10 +176,14 @@ impl CallsOfOrigin {
 }
 
 /// Drops all but the last replies that fit into one message together.
-fn keep_latest_replies<'a>(replies: impl DoubleEndedIterator<Item = &'a mut Option<Blob>>) {
+fn keep_latest_replies<'a>(replies: impl DoubleEndedIterator<Item = &'a mut Option<KeptReply>>) {
     let mut bytes = 0;
     for reply in replies.rev() {
-        bytes += reply.as_ref().map_or(0, |reply| reply.len());
+        bytes += match reply {
+            Some(KeptReply::Inline(reply)) => reply.len(),
+            Some(KeptReply::InRow { bytes }) => PAYLOAD_BYTES_MAX.min(*bytes),
+            None => 0,
+        };
         if PAYLOAD_BYTES_MAX < bytes {
             *reply = None;
         }

@@ -28,14 +28,6 @@ pub(crate) struct KeyedCall {
     reply: Option<Blob>,
 }
 
-/// What a waiting request knows about the row of its key. Each write of that row updates it.
-pub(crate) enum Lookup {
-    Unread,
-    Reading,
-    /// The bytes of the row, if it exists.
-    Known(Option<Blob>),
-}
-
 impl IdempotencyKey {
     pub(crate) fn new(name: &Name, message: &[u8]) -> Self {
         Self { row: idempotency_row(name), message_hash: hash64(message) }

@@ -3,5 +3,6 @@
 
 pub(crate) mod caller;
 pub(crate) mod dedup;
+pub(crate) mod error;
 pub(crate) mod idempotency;
 pub(crate) mod protocol;

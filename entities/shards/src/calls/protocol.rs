@@ -3,12 +3,14 @@
 use alloc::string::String;
 
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
-use ordu_core::{Blob, CallFailure, DiscardCause, Name};
+use ordu_core::{Blob, CallFailure, Name, WallTime};
 use serde::{Deserialize, Serialize};
 
+use crate::calls::error::NotRunCause;
+use crate::rollback::RollbackCause;
 use crate::store::CommitId;
-use crate::stored_calls::jobs::{AttemptId, JobReport};
-use crate::stored_calls::message::StoredCall;
+use crate::stored_calls::call::StoredCall;
+use crate::stored_calls::job::{JobAttempt, JobReport};
 
 /// The largest reply of an entity. It leaves room in a message for the [`Response`] around it.
 pub const REPLY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 64;
@@ -26,10 +28,18 @@ pub struct Request {
     /// What the entity must do.
     pub action: Action,
     /// The attempt of a job of this entity that makes the request. The entity refuses a former one.
-    pub attempt: Option<AttemptId>,
+    pub attempt: Option<JobAttempt>,
     /// The highest [confirmed](crate::Output::Confirmed) commit of the shard that the caller knows.
     /// A shard that lacks it halts.
     pub seen: CommitId,
+}
+
+impl Request {
+    /// Returns whether a correct caller can have chosen the id.
+    pub(crate) fn has_valid_id(&self, wall: WallTime) -> bool {
+        let is_follower = self.id == CallId::FOLLOWER && matches!(self.action, Action::Call { .. });
+        is_follower || self.id.number.max(self.id.oldest) <= CallId::ceiling(wall)
+    }
 }
 
 /// What a [`Request`] asks of an entity.
@@ -44,7 +54,8 @@ pub enum Action {
     },
     /// Tell whether the entity has a stored state. No code of the entity runs.
     Exists,
-    /// Like `Exists`, and then delete the state, the rows and the timers.
+    /// Wait for the messages that other senders have stored, and then delete the entity. Tell
+    /// whether it existed.
     Delete,
     /// Run an [edit](crate::Work::Edit) for an operator. Only the shell reads it.
     Edit(Blob),
@@ -56,31 +67,29 @@ pub enum Action {
         idempotency_key: Option<Name>,
     },
     /// Take news of an attempt of a job. The reply is a [`JobVerdict`](crate::JobVerdict).
-    Report(AttemptId, JobReport),
-    /// Cancel the jobs with this name, for an operator. [Tell](Response::Exists) whether there is
-    /// one.
-    CancelJob(String),
-    /// Like `CancelJob`, but end the pause of a job that waits.
-    RetryJob(String),
-    /// Retry or discard a [failed message](crate::FailedMessage), for an operator.
-    /// [Tell](Response::Exists) whether it still waits.
-    Repair {
-        /// The id of the message.
-        message: Blob,
-        /// Whether the message goes. Otherwise its pause ends.
-        discards: bool,
-    },
+    Report(JobAttempt, JobReport),
+    /// Repair the stored call with this [id](crate::CallView::id), for an operator.
+    /// [Tell](Response::Exists) whether there is such a call.
+    Repair(Blob, Repair),
+    /// Pause or resume the stored calls of the entity. [Tell](Response::Exists) whether that has
+    /// changed anything.
+    SetPaused(bool),
+}
+
+/// What an operator does to a timer, a message, a job or an open `ask`.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Repair {
+    /// Ends a backoff or a pause, and drops a running attempt of a job. The attempts count from
+    /// zero again. A job keeps its id, and a timer never fires early.
+    Restart,
+    /// Like `Restart`, with another encoded method and arguments.
+    Correct(Blob),
+    /// Removes the call. A job is cancelled instead, so that its entity learns the outcome. If a
+    /// message was an `ask`, that `ask` is paused on the entity that waits for the reply.
+    Discard,
 }
 
 impl Action {
-    /// Returns whether it needs only the record, so that it need not wait for a turn.
-    pub(crate) fn is_errand(&self) -> bool {
-        matches!(
-            self,
-            Self::Send { .. } | Self::Report(..) | Self::CancelJob(_) | Self::RetryJob(_)
-        )
-    }
-
     /// Returns the bytes of a user that it carries, with their idempotency key.
     pub(crate) fn message(&self) -> Option<(&Blob, Option<&Name>)> {
         match self {
@@ -88,13 +97,14 @@ impl Action {
             | Self::Send { call: StoredCall { message, .. }, idempotency_key } => {
                 Some((message, idempotency_key.as_ref()))
             }
-            Self::Edit(bytes) | Self::Report(_, JobReport::Finished(bytes)) => Some((bytes, None)),
+            Self::Edit(bytes)
+            | Self::Report(_, JobReport::Finished(bytes))
+            | Self::Repair(_, Repair::Correct(bytes)) => Some((bytes, None)),
             Self::Exists
             | Self::Delete
             | Self::Report(..)
-            | Self::CancelJob(_)
-            | Self::RetryJob(_)
-            | Self::Repair { .. } => None,
+            | Self::Repair(..)
+            | Self::SetPaused(_) => None,
         }
     }
 }
@@ -115,13 +125,21 @@ impl CallId {
     /// can wait for long, and holds back no low watermark.
     pub const FOLLOWER: Self = Self { origin: 0, number: u64::MAX, oldest: 0 };
 
-    /// Returns this id as if the caller of `running` still waited for it. A caller that times out
-    /// or is dropped closes its call, although the turn goes on and must commit with that id.
-    pub(crate) fn keeping_open(self, running: Self) -> Self {
-        if self.origin != running.origin {
-            return self;
-        }
-        Self { oldest: self.oldest.min(running.number), ..self }
+    /// Above the numbers that any wall clock gives, up to the year 4199.
+    const CLOCK_NUMBERS: u64 = 1 << 58;
+
+    /// Returns the first number for calls at the time `wall`.
+    pub(crate) fn number_at(wall: WallTime) -> u64 {
+        wall.as_millis().saturating_mul(1 << 12).min(Self::CLOCK_NUMBERS)
+    }
+
+    /// Returns the highest number that a shard accepts at the time `wall`.
+    ///
+    /// The number of a call ends up in a low watermark, which all later calls must pass. So one
+    /// faulty member could use up all numbers with a single request. The ceiling is far above
+    /// what a wrong clock causes, and it rises faster than callers use numbers.
+    pub(crate) fn ceiling(wall: WallTime) -> u64 {
+        Self::number_at(wall).saturating_add(2 * Self::CLOCK_NUMBERS)
     }
 }
 
@@ -130,10 +148,10 @@ impl CallId {
 pub enum Response {
     /// The method has replied this, and its turn is durable.
     Reply(Blob),
-    /// Whether the entity, the job or the message of the request exists.
+    /// Whether the entity or the stored call of the request exists.
     Exists(bool),
-    /// The turn was discarded.
-    Discarded(DiscardCause),
+    /// The turn was rolled back.
+    RolledBack(RollbackCause),
     /// The entity cannot read the message. Nothing has run.
     Refused(CallFailure),
     /// An earlier call had this idempotency key, and another message. Nothing has run.
@@ -160,4 +178,6 @@ pub enum Response {
     Superseded,
     /// The shard with this name is halted, because its store has lost commits. Nothing has run.
     WritesLost(String),
+    /// Nothing has run, for another reason.
+    NotRun(NotRunCause),
 }

@@ -134,6 +134,16 @@ impl<T> CommitQueue<T> {
         is_new
     }
 
+    /// Returns whether the announced batch only checks the epoch so far.
+    pub(crate) fn is_check(&self) -> bool {
+        self.batches[0].bytes == 0
+    }
+
+    /// Returns how many writes of the announced batch precede its new messages.
+    pub(crate) fn own_writes(&self) -> usize {
+        self.batches[0].writes.len()
+    }
+
     /// Seals the announced batch, and returns its sequence and its writes.
     pub(crate) fn send(&mut self, shard: &Shard) -> (u64, Vec<(RowId, Option<Row>)>) {
         let Progress::Announced(since) = self.first else {

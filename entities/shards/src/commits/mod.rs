@@ -2,5 +2,6 @@
 //! retries for the whole node.
 
 pub(crate) mod commit_queue;
+pub(crate) mod pinned_rows;
 pub(crate) mod request_queue;
 pub(crate) mod store_client;

@@ -162,6 +162,10 @@ impl<T: Batched> RequestQueue<T> {
         })
     }
 
+    pub(crate) fn has_sent(&self, id: u64) -> bool {
+        self.sent.contains_key(&id)
+    }
+
     /// Pairs the requests of the attempt `id` with their results.
     pub(crate) fn handle_answer<R>(&mut self, now: Time, id: u64, results: Vec<R>) -> Vec<(T, R)> {
         // The shell may have given the attempt up already.

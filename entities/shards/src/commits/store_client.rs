@@ -13,9 +13,9 @@ use crate::commits::request_queue::{Batched, Outgoing, RequestQueue};
 use crate::interface::{ShardId, TurnId};
 use crate::ownership::history;
 use crate::store::{
-    Answer, Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Operation, Page, Read, Shard,
+    Answer, Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Key, Operation, Page, Read, Shard,
 };
-use crate::stored_calls::due_index::Band;
+use crate::stored_calls::queue::Queue;
 
 /// How many reads of entities share an operation. Each can return megabytes.
 const READS_MAX: usize = 128;
@@ -43,7 +43,15 @@ pub(crate) enum Completion {
     Refused {
         is_in_doubt: bool,
     },
-    Due(Band, Vec<DueRow>),
+    Due(Scan, Vec<DueRow>),
+}
+
+/// What waits for a page of the due index.
+pub(crate) enum Scan {
+    /// The scanner of this queue.
+    Queue(Queue),
+    /// This entity, for the timers that it has skipped.
+    Backlog(Key),
 }
 
 /// A read, and what its epoch needs with the answer.
@@ -61,8 +69,10 @@ pub(crate) struct Query {
 pub(crate) enum Reader {
     Shard,
     Activation,
-    /// The request with this ticket, for its idempotency key.
-    Request(u64),
+    /// A pinned row, with the ticket of this read.
+    Pinned(u64),
+    /// The deletion with this ticket, for the messages that it must follow.
+    Deletion(u64),
     Turn {
         turn: TurnId,
         number: u64,
@@ -77,9 +87,12 @@ pub(crate) struct StoreClient {
     opens: RequestQueue<Pending<Open>>,
     reads: RequestQueue<Pending<Query>>,
     commits: RequestQueue<Pending<Commit>>,
-    due: RequestQueue<Pending<(Band, DueQuery)>>,
+    /// The commits without writes. Reads wait for these, and must not wait for the disk.
+    checks: RequestQueue<Pending<Commit>>,
+    due: RequestQueue<Pending<(Scan, DueQuery)>>,
     /// The epochs with a batch to commit. That batch grows until there is room for it.
     announced: VecDeque<EpochId>,
+    announced_checks: VecDeque<EpochId>,
     /// Draws the steps of the opens.
     random: Random,
 }
@@ -105,6 +118,8 @@ impl StoreClient {
             commits: RequestQueue::new(bounds.store_requests, &mut jitter),
             due: RequestQueue::new(bounds.store_requests, &mut jitter),
             announced: VecDeque::new(),
+            announced_checks: VecDeque::new(),
+            checks: RequestQueue::new(bounds.store_requests, &mut jitter),
             random: Random::new(seed),
         }
     }
@@ -117,12 +132,22 @@ impl StoreClient {
         self.reads.push(Pending::new(epoch, query));
     }
 
-    pub(crate) fn find_due(&mut self, epoch: EpochId, band: Band, query: DueQuery) {
-        self.due.push(Pending::new(epoch, (band, query)));
+    pub(crate) fn find_due(&mut self, epoch: EpochId, scan: Scan, query: DueQuery) {
+        self.due.push(Pending::new(epoch, (scan, query)));
     }
 
-    pub(crate) fn announce_commit(&mut self, epoch: EpochId) {
-        self.announced.push_back(epoch);
+    pub(crate) fn announce_commit(&mut self, epoch: EpochId, is_check: bool) {
+        if is_check {
+            self.announced_checks.push_back(epoch);
+        } else {
+            self.announced.push_back(epoch);
+        }
+    }
+
+    /// Moves the announced checks that have got writes meanwhile to the commits.
+    pub(crate) fn promote_checks(&mut self, is_check: impl Fn(EpochId) -> bool) {
+        self.announced.extend(self.announced_checks.iter().filter(|epoch| !is_check(**epoch)));
+        self.announced_checks.retain(|epoch| is_check(*epoch));
     }
 
     /// Drops the opens and the queries for due rows of ended epochs. Such an open would fence the
@@ -143,6 +168,7 @@ impl StoreClient {
             self.opens.ready_at(false),
             self.reads.ready_at(false),
             self.commits.ready_at(!self.announced.is_empty()),
+            self.checks.ready_at(!self.announced_checks.is_empty()),
             self.due.ready_at(false),
         ];
         times.into_iter().flatten()
@@ -155,8 +181,8 @@ impl StoreClient {
         id: u64,
         mut seal: impl FnMut(EpochId) -> Option<Commit>,
     ) -> Option<Attempt> {
-        let next_commit = || {
-            let mut announced = core::iter::from_fn(|| self.announced.pop_front());
+        let mut seal_next = |announced: &mut VecDeque<EpochId>| {
+            let mut announced = core::iter::from_fn(|| announced.pop_front());
             announced.find_map(|epoch| Some(Pending::new(epoch, seal(epoch)?)))
         };
         let open = |opens: Vec<Open>| {
@@ -164,8 +190,11 @@ impl StoreClient {
             Operation::Open(opens.into_iter().map(|open| open.shard).collect(), step)
         };
         let read = |query: &Query| query.read.clone();
-        let due = |(_, query): &(Band, DueQuery)| query.clone();
-        attempt(id, self.commits.send(now, id, next_commit), Clone::clone, Operation::Commit)
+        let due = |(_, query): &(Scan, DueQuery)| query.clone();
+        let commits = self.commits.send(now, id, || seal_next(&mut self.announced));
+        let commits =
+            commits.or_else(|| self.checks.send(now, id, || seal_next(&mut self.announced_checks)));
+        attempt(id, commits, Clone::clone, Operation::Commit)
             .or_else(|| attempt(id, self.opens.send(now, id, || None), Clone::clone, open))
             .or_else(|| attempt(id, self.reads.send(now, id, || None), read, Operation::Read))
             .or_else(|| attempt(id, self.due.send(now, id, || None), due, Operation::Due))
@@ -191,7 +220,9 @@ impl StoreClient {
                 })
             }
             Answer::Commit(results) => {
-                complete(self.commits.handle_answer(now, id, results), |commit, is_accepted| {
+                let queue =
+                    if self.checks.has_sent(id) { &mut self.checks } else { &mut self.commits };
+                complete(queue.handle_answer(now, id, results), |commit, is_accepted| {
                     if is_accepted {
                         Completion::Accepted(commit.request)
                     } else {
@@ -211,6 +242,7 @@ impl StoreClient {
         self.opens.handle_failure(now, id, failure);
         self.reads.handle_failure(now, id, failure);
         self.commits.handle_failure(now, id, failure);
+        self.checks.handle_failure(now, id, failure);
         self.due.handle_failure(now, id, failure);
     }
 
@@ -218,6 +250,7 @@ impl StoreClient {
     pub(crate) fn trouble(&self, now: Time) -> Option<String> {
         self.commits
             .trouble(now)
+            .or_else(|| self.checks.trouble(now))
             .or_else(|| self.opens.trouble(now))
             .or_else(|| self.reads.trouble(now))
             .or_else(|| self.due.trouble(now))
@@ -257,7 +290,7 @@ impl Batched for Pending<Open> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 }
 
-impl Batched for Pending<(Band, DueQuery)> {
+impl Batched for Pending<(Scan, DueQuery)> {
     const BATCH_WEIGHT: usize = SHARDS_MAX;
 }
 

@@ -2,32 +2,39 @@
 
 use alloc::boxed::Box;
 use alloc::format;
-use core::mem;
+use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
+use core::{mem, slice};
 
 use ordu_core::internal::hash64;
 use ordu_core::messages::shedding::latest_start;
-use ordu_core::{Blob, DiscardCause, Time};
+use ordu_core::{Blob, Time};
 
 use crate::calls::dedup::Recall;
-use crate::calls::idempotency::{IdempotencyKey, Lookup};
-use crate::calls::protocol::{Action, CallId, Response};
-use crate::commits::commit_queue::Changes;
+use crate::calls::error::NotRunCause;
+use crate::calls::idempotency::IdempotencyKey;
+use crate::calls::protocol::{Action, CallId, Request, Response};
 use crate::commits::store_client::Reader;
+use crate::epoch::row_work::{damaged, invalid, is_current, recall};
+use crate::epoch::transaction::{Draft, Screening};
 use crate::epoch::{OwnRecord, Purpose, Running, RunningCall, ShardEpoch};
 use crate::interface::event::{EventKind, Routine};
 use crate::interface::{Arrival, Output, Shell, Turn, TurnId, Work};
 use crate::ownership::release::{OldestTurn, Release};
-use crate::records::entity_record::Chore;
-use crate::rows::Rows;
-use crate::store::{Key, RowRange, Selection};
-use crate::stored_calls::inbox_scheduler::Repair;
-use crate::stored_calls::message::{FailedMessage, inbox_rows};
+use crate::rollback::RollbackCause;
+use crate::rows::{DEADLINES, Generation, JOBS, Rows, SEND_IDS, idempotency_rows, with_tag};
+use crate::store::{DueRow, Key, ROW_KEY_BYTES_MAX, RowRange, Selection};
+use crate::stored_calls::call::Identity;
+use crate::stored_calls::message::{Exchange, Lane, inbox_rows, is_message};
+use crate::stored_calls::row::{CallRow, Role};
+use crate::stored_calls::timer::Timer;
+use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::activation::Activation;
 use crate::turns::context::Context;
-use crate::turns::gate::Waiter;
+use crate::turns::gate::{Held, Waiter};
 use crate::turns::idle::IdleEntity;
-use crate::turns::waiting_requests::{Content, Mail, Queued, REQUEST_BYTES};
+use crate::turns::waiting_requests::{Content, Drain, Mail, Queued, REQUEST_BYTES};
 
 /// The reply that the dedup table keeps for the deletion of an entity that existed.
 const EXISTED: &[u8] = &[1];
@@ -40,8 +47,6 @@ enum Step {
     Dispatch { ticket: u64 },
     /// It handles the first message of its inbox.
     Deliver,
-    /// It must read the idempotency key of the mail with this ticket.
-    LookUp { ticket: u64 },
     /// It has no mail.
     Rest,
     /// It has mail, but the shard admits no such turn now.
@@ -61,56 +66,101 @@ impl<S: Shell> ShardEpoch<S> {
         if let Some(refusal) = self.refusal() {
             return cx.outputs.respond(arrival.caller, refusal);
         }
-        if let Action::Repair { message: row, discards } = arrival.request.action {
-            let ticket = cx.tickets.next();
-            let waiter = Waiter { caller: arrival.caller, deadline: arrival.deadline, ticket };
-            return self.queue_repair(cx, key, Repair { row, discards, waiter });
-        }
-        if !self.mailboxes.has_room(cx.budget, key, &arrival) {
+        let request = &arrival.request;
+        let idempotency_key = request
+            .action
+            .message()
+            .and_then(|(message, name)| Some(IdempotencyKey::new(name?, message)));
+        let rows = match rows_for(request, idempotency_key.as_ref()) {
+            Ok(rows) if request.has_valid_id(cx.wall) => rows,
+            Ok(_) => {
+                let reason = "the number of the call is out of range; restart its node".into();
+                return cx.outputs.respond(arrival.caller, invalid(reason));
+            }
+            Err(response) => return cx.outputs.respond(arrival.caller, response),
+        };
+        let queue = match request.action {
+            Action::Call { .. } | Action::Exists | Action::Edit(_) => &self.mailboxes,
+            Action::Delete => &self.deletions,
+            Action::Send { .. }
+            | Action::Report(..)
+            | Action::Repair(..)
+            | Action::SetPaused(_) => &self.row_work,
+        };
+        if !queue.has_room(cx.budget, key, &arrival) {
             return cx.outputs.respond(arrival.caller, Response::MailboxFull);
         }
-        let mut idempotency = None;
-        if let Some((message, Some(name))) = arrival.request.action.message() {
-            idempotency = Some((IdempotencyKey::new(name, message), Lookup::Unread));
-        }
+        self.pin(cx, key, &rows);
         let is_delayed = self.activations.get(key).is_some_and(|entity| entity.is_running())
             || self.mailboxes.first(key).is_some()
             || self.commits.is_congested(cx.now);
         let since = arrival.at;
-        let queued = Box::new(Queued { arrival, idempotency, is_delayed });
-        self.enqueue(cx, key, since, Content::Request(queued));
-    }
-
-    fn queue_repair(&mut self, cx: &mut Context<'_, S>, key: &Key, repair: Repair<Waiter<S>>) {
-        if !inbox_rows().contains(&repair.row) {
-            cx.outputs.respond(repair.waiter.caller, Response::Exists(false));
-        } else if let Some(refused) = self.inboxes.push_repair(key, repair) {
-            cx.outputs.respond(refused.waiter.caller, Response::MailboxFull);
+        let mut queued =
+            Box::new(Queued { arrival, idempotency_key, rows, drain: Drain::Done, is_delayed });
+        match queued.arrival.request.action {
+            Action::Call { .. } | Action::Exists | Action::Edit(_) => {
+                self.enqueue(cx, key, since, Content::Request(queued))
+            }
+            Action::Delete => {
+                queued.drain = Drain::Before(inbox_rows().end);
+                let mail =
+                    Mail { ticket: cx.tickets.next(), since, content: Content::Request(queued) };
+                self.deletions.push(cx.budget, key, mail);
+                self.advance_deletions(cx, key);
+            }
+            Action::Send { .. }
+            | Action::Report(..)
+            | Action::Repair(..)
+            | Action::SetPaused(_) => self.enqueue_row_work(cx, key, Content::Request(queued)),
         }
     }
 
-    /// A timer that could not run does not count, because it would take the room of other shards.
+    /// A timer that could not run does not count, because it would take the permit of other shards.
     pub(crate) fn has_due_timer(&self, cx: &mut Context<'_, S>) -> bool {
-        self.timers.next_due().is_some_and(|due| due <= cx.wall)
-            && self.admits(cx, Some(Routine::Timer), false)
+        self.due_timers.has_ready() && self.admits(cx, Some(Routine::Timer), false)
     }
 
     pub(crate) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
-        let key = self.timers.pop();
+        let (key, rows) = self.due_timers.begin(cx.config.bounds.read_ahead);
         cx.kind.timers().take();
+        self.pin(cx, &key, &rows);
         self.enqueue(cx, &key, cx.now, Content::Timer);
     }
 
     pub(crate) fn has_due_job(&self, cx: &mut Context<'_, S>) -> bool {
-        self.jobs.next_due().is_some_and(|due| due <= cx.wall)
+        self.jobs.has_due(cx.wall)
             && cx.outputs.attempts().may_begin()
             && self.admits(cx, None, true)
     }
 
     pub(crate) fn fire_job(&mut self, cx: &mut Context<'_, S>) {
-        let key = self.jobs.pop();
-        cx.kind.jobs().take();
-        self.enqueue(cx, &key, cx.now, Content::JobDue);
+        let DueRow { key, row, .. } = self.jobs.pop_due(cx.wall).expect("a job is due");
+        if CallRole::of(&row) == Some(CallRole::Job) && !self.own.is_paused(&key) {
+            cx.kind.jobs().take();
+            self.starting_jobs += 1;
+            self.pin(cx, &key, slice::from_ref(&row));
+            self.enqueue_row_work(cx, &key, Content::Job(row));
+        }
+    }
+
+    /// Takes the due rows that need no permit, as far as the shard has room for them.
+    pub(super) fn begin_maintenance(&mut self, cx: &mut Context<'_, S>) {
+        while self.maintained_rows < cx.config.bounds.read_ahead
+            && let Some(DueRow { key, mut row, .. }) =
+                self.watched.pop_due(cx.wall).or_else(|| self.maintenance.pop_due(cx.wall))
+        {
+            if row.first() == Some(&DEADLINES) {
+                row = with_tag(JOBS, &row);
+            }
+            if *row == [SEND_IDS] || CallRole::of(&row).is_some() {
+                self.maintained_rows += 1;
+                self.pin(cx, &key, slice::from_ref(&row));
+                self.enqueue_row_work(cx, &key, Content::Inspection(row));
+            } else if !self.activations.get(&key).is_some_and(|entity| entity.is_cleaning()) {
+                self.maintained_rows += 1;
+                self.enqueue(cx, &key, cx.now, Content::Cleanup);
+            }
+        }
     }
 
     pub(super) fn enqueue(
@@ -121,22 +171,30 @@ impl<S: Shell> ShardEpoch<S> {
         content: Content<S>,
     ) {
         let ticket = cx.tickets.next();
-        let has_key = content.lookup().is_some();
-        self.mailboxes.push(cx.budget, key, Mail { ticket, since, content });
-        if has_key {
-            self.look_up(cx, key, ticket);
-        }
         self.activate(cx, key, ticket);
+        if let Content::Cleanup = content {
+            self.activation(key).set_cleaning(true);
+        }
+        self.mailboxes.push(cx.budget, key, Mail { ticket, since, content });
+        self.advance(cx, key);
     }
 
-    /// Lets an entity look at work that has come with `ticket`.
+    fn enqueue_row_work(&mut self, cx: &mut Context<'_, S>, key: &Key, content: Content<S>) {
+        self.row_work.push(
+            cx.budget,
+            key,
+            Mail { ticket: cx.tickets.next(), since: cx.now, content },
+        );
+        self.advance(cx, key);
+    }
+
+    /// Keeps an entity in memory for work that has come with `ticket`.
     fn activate(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
         if let Some(entity) = self.activations.get_mut(key) {
-            entity.end_idle(cx.kind.idle_mut());
-            return self.advance(cx, key);
+            return entity.end_idle(cx.kind.idle_mut());
         }
         self.activations.insert(key.clone(), Box::new(Activation::new(ticket)));
-        if matches!(self.own, OwnRecord::Known(_) | OwnRecord::Damaged(_)) {
+        if self.own.is_read() {
             self.load(cx, key);
         }
     }
@@ -148,52 +206,36 @@ impl<S: Shell> ShardEpoch<S> {
         range: &RowRange,
         rows: &Rows,
     ) {
-        let clocks = (cx.now, cx.wall);
-        for failed in self.inboxes.handle_rows(key, clocks, (range, rows), cx.inbox_bytes) {
-            let id = self.shard.row_id(key.clone(), failed.row);
-            let message = FailedMessage::from_row(id, &failed.bytes, cx.wall, failed.cause);
-            self.inboxes.note_failure(message);
-        }
+        let entity = self.name_of(key);
+        let inspect = |row: &Blob, bytes: &Blob, message: Option<&CallRow>| match message {
+            Some(message) => self.stuck.update(&entity, row, message),
+            None => self.stuck.insert(CallView::decode(entity.clone(), row.clone(), bytes)),
+        };
+        self.inboxes.handle_rows(key, (cx.now, cx.wall), (range, rows), cx.inbox_bytes, inspect);
         if self.inboxes.first(key).is_some() {
             let ticket = cx.tickets.next();
             self.activate(cx, key, ticket);
         }
+        self.advance(cx, key);
     }
 
-    /// Reads the idempotency key of a request while that waits, so that no turn waits for it.
-    pub(super) fn look_up(&mut self, cx: &mut Context<'_, S>, key: &Key, mail: u64) {
-        let Some(entity) = self.activations.get(key).filter(|entity| !entity.is_loading()) else {
-            return;
-        };
-        let Some((own, lookup @ Lookup::Unread)) = self.mailboxes.idempotency(key, mail) else {
-            return;
-        };
-        if entity.sound_record().is_some_and(|record| record.cleanup().has_keys()) {
-            *lookup = Lookup::Reading;
-            let row = Selection::One(own.row().clone());
-            self.read(cx, key, row, Reader::Request(mail));
-        } else {
-            *lookup = Lookup::Known(None);
-        }
-    }
-
-    pub(super) fn handle_lookup(
+    pub(super) fn handle_pinned_row(
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
-        mail: u64,
+        row: &Blob,
         bytes: Option<Blob>,
     ) {
-        let is_next = self.mailboxes.is_next(key, mail);
-        // Otherwise a turn has written the row since the read began.
-        if let Some((_, lookup @ Lookup::Reading)) = self.mailboxes.idempotency(key, mail) {
-            // The budget of the mailboxes has no room for large replies, so these are read again.
-            let fits = is_next || bytes.as_ref().is_none_or(|bytes| bytes.len() <= REQUEST_BYTES);
-            *lookup = if fits { Lookup::Known(bytes) } else { Lookup::Unread };
+        let is_large_reply = bytes.as_ref().is_some_and(|bytes| REQUEST_BYTES < bytes.len())
+            && idempotency_rows().contains(row);
+        let next = [self.mailboxes.first(key), self.row_work.first(key)];
+        // The budget of the mailboxes has no room for large replies, so these are read again.
+        if is_large_reply && !next.iter().flatten().any(|mail| mail.content.rows().contains(row)) {
+            return self.pinned.forget(key, row);
         }
-        if is_next {
-            self.advance(cx, key);
-        }
+        self.pinned.set(key, row, bytes.as_ref());
+        self.resume_finishing(cx, key);
+        self.advance(cx, key);
     }
 
     /// Puts an entity to sleep after its running turn.
@@ -206,18 +248,33 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Answers the requests that can no longer be handled in time, also those of a stuck entity.
     pub(super) fn refuse_expired(&mut self, cx: &mut Context<'_, S>) {
-        while self.mailboxes.next_expiry().is_some_and(|expiry| expiry <= cx.now)
-            && let Some((key, queued)) = self.mailboxes.pop_request(cx.budget)
-        {
-            let is_reading = matches!(queued.idempotency, Some((_, Lookup::Reading)));
-            let waits_for_store = is_reading
-                || self.activation(&key).is_loading()
+        while let Some((key, queued)) = self.pop_request(cx, Some(cx.now)) {
+            let waits_for_store = queued.rows.iter().any(|row| !self.pinned.is_known(&key, row))
+                || !matches!(queued.drain, Drain::Done)
+                || self.activations.get(&key).is_none_or(|entity| entity.is_loading())
+                || self.finishing.contains_key(&key)
                 || self.commits.is_congested(cx.now);
             let trouble = if waits_for_store { cx.store.trouble(cx.now) } else { None };
-            let response = trouble.map_or(Response::TooLate, Response::StoreUnavailable);
+            let response = match (trouble, &queued.drain) {
+                (Some(trouble), _) => Response::StoreUnavailable(trouble),
+                (None, Drain::Awaiting(message)) => self.blocked_deletion(&key, message),
+                (None, _) => Response::TooLate,
+            };
+            self.unpin(&key, &queued.rows);
             cx.outputs.respond(queued.arrival.caller, response);
             self.advance(cx, &key);
         }
+    }
+
+    /// Removes a waiting request that has expired by the time `expired_by`, or any one without it.
+    pub(super) fn pop_request(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        expired_by: Option<Time>,
+    ) -> Option<(Key, Box<Queued<S>>)> {
+        let is_selected = |expiry| expired_by.is_none_or(|time| expiry <= time);
+        let mut queues = [&mut self.mailboxes, &mut self.row_work, &mut self.deletions].into_iter();
+        queues.find(|queue| queue.next_expiry().is_some_and(is_selected))?.pop_request(cx.budget)
     }
 
     pub(super) fn advance_blocked(&mut self, cx: &mut Context<'_, S>) {
@@ -230,42 +287,278 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Lets an entity do all that it can, until it runs a turn or has to wait.
     pub(super) fn advance(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        self.advance_row_work(cx, key);
+        self.advance_turns(cx, key);
+        // Those steps can write a row that other work is reading, and that read then never counts.
+        while let Some(&Mail { ticket, .. }) = self.row_work.first(key) {
+            self.advance_row_work(cx, key);
+            if self.row_work.contains(key, ticket) {
+                break;
+            }
+            self.advance_turns(cx, key);
+        }
+        self.advance_deletions(cx, key);
+    }
+
+    fn advance_turns(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         loop {
             match self.next_step(cx, key) {
                 Step::Sleep => self.sleep(cx, key),
-                Step::Dispatch { ticket } => self.dispatch(cx, key, ticket),
+                Step::Dispatch { ticket } if self.load_first_mail(cx, key) => {
+                    self.dispatch(cx, key, ticket)
+                }
                 Step::Deliver => self.deliver(cx, key),
-                Step::LookUp { ticket } => self.look_up(cx, key, ticket),
                 Step::Rest => return self.rest(cx, key),
                 Step::Block => {
                     self.blocked.insert(key.clone());
                     return;
                 }
-                Step::Wait => return,
+                Step::Dispatch { .. } | Step::Wait => return,
             }
         }
     }
 
-    fn next_step(&self, cx: &mut Context<'_, S>, key: &Key) -> Step {
-        let Some(entity) = self.activations.get(key) else { return Step::Wait };
-        let errand = self.mailboxes.first_errand(key).filter(|_| !entity.is_loading());
-        if let Some(errand) = errand.filter(|errand| !self.must_wait_for_turn(cx, key, errand)) {
-            match (self.admits(cx, None, true), step_of(errand)) {
-                (false, _) if entity.is_running() => return Step::Block,
-                (false, _) | (true, Step::Wait) => (),
-                (true, step) => return step,
+    /// Returns whether the rows for the first mail of an entity are known.
+    fn load_first_mail(&mut self, cx: &mut Context<'_, S>, key: &Key) -> bool {
+        let content = &self.mailboxes.first(key).expect("the entity has mail").content;
+        if let Content::Timer = content {
+            return self.pinned.is_known(key, self.due_timers.first(key));
+        }
+        let rows = content.rows().to_vec();
+        self.load_rows(cx, key, &rows)
+    }
+
+    fn advance_row_work(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        while let Some(mail) = self.row_work.first(key) {
+            let ticket = mail.ticket;
+            let rows = mail.content.rows().to_vec();
+            if !self.own.is_read()
+                || self.conflicts_with_turn(key, &mail.content)
+                || !self.load_rows(cx, key, &rows)
+            {
+                return;
+            }
+            if !self.admits(cx, None, true) {
+                self.blocked.insert(key.clone());
+                return;
+            }
+            match self.row_work.remove(cx.budget, key, ticket) {
+                Some(Content::Request(queued)) => self.handle_row_request(cx, key, ticket, *queued),
+                Some(Content::Job(row)) => self.begin_due_job(cx, key, &row),
+                Some(Content::Inspection(row)) => self.inspect(cx, key, &row),
+                Some(Content::Timer | Content::Cleanup | Content::CleanupPage(_)) | None => {
+                    unreachable!("this work needs the record")
+                }
+            }
+            self.unpin(key, &rows);
+        }
+    }
+
+    /// Returns whether the running turn will write the row that `work` depends on: the same
+    /// idempotency key (rule 4), or the stored call that an operator repairs.
+    fn conflicts_with_turn(&self, key: &Key, work: &Content<S>) -> bool {
+        let Content::Request(queued) = work else { return false };
+        if let Action::Repair(row, _) = &queued.arrival.request.action {
+            return self.running_row(key) == Some(row);
+        }
+        let Some(own) = &queued.idempotency_key else { return false };
+        let Some(Purpose::Call(running)) = self.purpose_of(key) else { return false };
+        running.idempotency_key.as_ref().is_some_and(|other| other.row() == own.row())
+    }
+
+    fn purpose_of(&self, key: &Key) -> Option<&Purpose<S>> {
+        self.activations.get(key).filter(|entity| entity.is_running())?;
+        self.running.values().find(|turn| turn.key == *key).map(|turn| &turn.purpose)
+    }
+
+    /// Returns the row of the timer or the message for which the entity runs a turn.
+    pub(super) fn running_row(&self, key: &Key) -> Option<&Blob> {
+        match self.purpose_of(key)? {
+            Purpose::Timer(..) => Some(self.due_timers.first(key)),
+            Purpose::Message | Purpose::Start { mail: None } => {
+                self.inboxes.first(key).map(|(row, _)| row)
+            }
+            Purpose::Start { mail: Some(_) } | Purpose::Call(_) | Purpose::Stop => None,
+        }
+    }
+
+    fn handle_row_request(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        ticket: u64,
+        queued: Queued<S>,
+    ) {
+        let Arrival { request, deadline, caller, .. } = queued.arrival;
+        if let OwnRecord::Damaged(reason) = &self.own {
+            return cx.outputs.respond(caller, damaged(reason));
+        }
+        let identity = Identity::draw(cx.random, self.epoch());
+        let mut transaction = self.transaction(cx, key);
+        let response = match &request.action {
+            Action::Send { call, .. } => transaction.store_message(
+                &request,
+                call.clone(),
+                queued.idempotency_key.as_ref(),
+                identity,
+            ),
+            Action::Report(attempt, report) => transaction.handle_report(attempt, report.clone()),
+            Action::Repair(row, repair) => transaction.repair(row, repair.clone()),
+            Action::SetPaused(is_paused) => Ok(transaction.set_paused(*is_paused)),
+            Action::Call { .. } | Action::Exists | Action::Delete | Action::Edit(_) => {
+                unreachable!("this request needs the record")
+            }
+        };
+        let response = response.unwrap_or_else(|reason| damaged(&reason));
+        transaction.hold(Held::Response(Waiter { caller, deadline, ticket }, response));
+        transaction.stage();
+
+        if matches!(request.action, Action::Send { .. }) && self.activations.contains_key(key) {
+            // Further sends to an awake entity then need no read.
+            self.pinned.cache(key, &[SEND_IDS].into());
+        } else if matches!(&request.action, Action::Repair(row, _) if is_message(row)) {
+            let is_running = self.running_row(key).is_some_and(|row| is_message(row));
+            self.inboxes.reread(key, is_running, cx.inbox_bytes);
+        } else if request.action == Action::SetPaused(false) {
+            self.rescan();
+        }
+    }
+
+    /// Gives the permit of a due job to its attempt.
+    fn begin_due_job(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) {
+        self.starting_jobs -= 1;
+        cx.kind.jobs().give_back(1);
+        let mut transaction = self.transaction(cx, key);
+        let later = transaction.begin_due_job(row);
+        transaction.stage();
+        match later {
+            Ok(later) => self.jobs.set(key, row, later),
+            Err(_) => self.rescan_later(cx),
+        }
+    }
+
+    fn inspect(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) {
+        self.maintained_rows -= 1;
+        let mut transaction = self.transaction(cx, key);
+        let (listed_row, later) = if **row == [SEND_IDS] {
+            (row.clone(), transaction.expire_send_ids())
+        } else {
+            (with_tag(DEADLINES, row), transaction.inspect(row))
+        };
+        transaction.stage();
+        match later {
+            Ok(None) => (),
+            Ok(later) => self.maintenance.set(key, &listed_row, later),
+            Err(_) => self.rescan_later(cx),
+        }
+    }
+
+    /// Lets the deletions of an entity join its mailbox, once the earlier messages have run.
+    fn advance_deletions(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        while let Some(&Mail { ticket, since, .. }) = self.deletions.first(key)
+            && self.own.is_read()
+            && self.refusal().is_none()
+        {
+            match self.deletion(key).drain.clone() {
+                Drain::Reading => return,
+                Drain::Before(end) => {
+                    self.deletion(key).drain = Drain::Reading;
+                    let range = RowRange { end, ..inbox_rows() };
+                    let rows = Selection::Range {
+                        range,
+                        is_reversed: true,
+                        limit: cx.config.bounds.inbox_page,
+                    };
+                    self.read(cx, key, rows, Reader::Deletion(ticket));
+                }
+                Drain::Awaiting(message) if !self.load_row(cx, key, &message) => return,
+                Drain::Awaiting(message) if self.pinned.get(key, &message).is_none() => {
+                    let deletion = self.deletion(key);
+                    deletion.rows.pop();
+                    deletion.drain = Drain::Before(Lane::of(&message).start());
+                    self.pinned.unpin(key, &message);
+                }
+                Drain::Awaiting(message) => {
+                    if !self.own.is_paused(key) && self.stuck.blocker_of(key, &message).is_none() {
+                        return;
+                    }
+                    let response = self.blocked_deletion(key, &message);
+                    if let Some(Content::Request(queued)) =
+                        self.deletions.remove(cx.budget, key, ticket)
+                    {
+                        self.unpin(key, &queued.rows);
+                        cx.outputs.respond(queued.arrival.caller, response);
+                    }
+                }
+                Drain::Done => {
+                    let deletion = self.deletions.remove(cx.budget, key, ticket).expect("it waits");
+                    self.enqueue(cx, key, since, deletion);
+                }
             }
         }
+    }
+
+    /// Takes a page of the inbox, from its end, for the first deletion of an entity.
+    pub(super) fn handle_last_messages(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Rows) {
+        let own = Some(self.name_of(key));
+        let mut drain = rows.rest.map_or(Drain::Done, |rest| Drain::Before(rest.end));
+        for (row, bytes) in rows.found {
+            // Own messages and replies go with the deletion.
+            match CallRow::decode(&row, &bytes).as_ref().map(CallRow::envelope) {
+                Ok(envelope) if envelope.sender == own => {
+                    drain = Drain::Before(Lane::of(&row).start())
+                }
+                Ok(envelope) if envelope.generation.is_some() => continue,
+                Ok(_) | Err(_) => {
+                    self.pinned.pin(key, &row);
+                    self.deletion(key).rows.push(row.clone());
+                    self.inboxes.hint(key);
+                    drain = Drain::Awaiting(row);
+                }
+            }
+            break;
+        }
+        self.deletion(key).drain = drain;
+        self.advance_deletions(cx, key);
+    }
+
+    fn deletion(&mut self, key: &Key) -> &mut Queued<S> {
+        self.deletions.first_request(key).expect("a deletion waits")
+    }
+
+    /// Tells the caller of a deletion which message keeps `awaited` from running.
+    fn blocked_deletion(&self, key: &Key, awaited: &Blob) -> Response {
+        let itself = || {
+            let bytes =
+                self.pinned.is_known(key, awaited).then(|| self.pinned.get(key, awaited))??;
+            Some(CallView::decode(self.name_of(key), awaited.clone(), bytes))
+        };
+        let Some(blocker) = self.stuck.blocker_of(key, awaited).cloned().or_else(itself) else {
+            return Response::TooLate;
+        };
+        let reason =
+            if self.own.is_paused(key) { "an operator has paused it" } else { blocker.reason() };
+        Response::NotRun(NotRunCause::DeletionBlocked {
+            id: blocker.id_text(),
+            reason: format!("{blocker}: {reason}"),
+        })
+    }
+
+    fn next_step(&self, cx: &mut Context<'_, S>, key: &Key) -> Step {
+        let Some(entity) = self.activations.get(key) else { return Step::Wait };
         if entity.is_running() {
             return Step::Wait;
         }
         if entity.wants_to_sleep() {
             return Step::Sleep;
         }
+        if !self.commits.is_confirmed(entity.recorded_in()) {
+            return Step::Block;
+        }
         let has_message = self.inboxes.first(key).is_some();
         let mail = self.mailboxes.first(key).filter(|_| !(has_message && entity.prefers_message()));
         let next = match mail {
-            Some(mail) => Some((mail.content.method(), step_of(mail))),
+            Some(mail) => Some((mail.content.method(), Step::Dispatch { ticket: mail.ticket })),
             None => has_message.then_some((Some(Routine::Message), Step::Deliver)),
         };
         let is_closed = self.release.as_ref().is_some_and(Release::is_closed);
@@ -276,38 +569,6 @@ impl<S: Shell> ShardEpoch<S> {
             _ if is_closed && owes_stop_hook => Step::Sleep,
             Some(_) => Step::Block,
             None => Step::Rest,
-        }
-    }
-
-    /// Returns whether `errand` is a send that must not overtake the running call (rule 4): either
-    /// both have the same idempotency key, or the dedup table could only make room for the send by
-    /// raising a watermark above that call.
-    fn must_wait_for_turn(&self, cx: &Context<'_, S>, key: &Key, errand: &Mail<S>) -> bool {
-        let Content::Request(queued) = &errand.content else { return false };
-        let request = &queued.arrival.request;
-        let Action::Send { .. } = request.action else { return false };
-        let Some(running) = self.running_call(key) else { return false };
-        let running_key = running.idempotency_key.as_ref().map(IdempotencyKey::row);
-        if running_key.is_some() && running_key == errand.content.idempotency_row() {
-            return true;
-        }
-        let calls = self.activations[key].record().calls();
-        calls.would_pass(
-            cx.wall,
-            request.id.keeping_open(running.id),
-            running.id,
-            &cx.config.bounds,
-        )
-    }
-
-    /// Returns the call for which the entity `key` is running a turn.
-    pub(super) fn running_call(&self, key: &Key) -> Option<&RunningCall<S>> {
-        if !self.activations[key].is_running() {
-            return None;
-        }
-        match &self.running.values().find(|turn| turn.key == *key)?.purpose {
-            Purpose::Call(call) => Some(call),
-            Purpose::Start { .. } | Purpose::Timer | Purpose::Message | Purpose::Stop => None,
         }
     }
 
@@ -329,7 +590,9 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Keeps an entity without mail in memory, or removes it.
     fn rest(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        self.blocked.remove(key);
+        if self.row_work.first(key).is_none() {
+            self.blocked.remove(key);
+        }
         let shard = self.id.shard;
         let entity = self.activation(key);
         if !entity.is_awake() {
@@ -337,6 +600,7 @@ impl<S: Shell> ShardEpoch<S> {
             let last_write = entity.last_write();
             if !entity.is_cleaning() && self.commits.is_confirmed(last_write) {
                 self.activations.remove(key);
+                self.pinned.uncache(key, &[SEND_IDS].into());
             }
         } else if !entity.is_idle() {
             let entry =
@@ -360,33 +624,45 @@ impl<S: Shell> ShardEpoch<S> {
     /// Handles the mail with `ticket`, or wakes the entity for it.
     fn dispatch(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
         let entity = &self.activations[key];
-        let content = &self.mailboxes.get(key, ticket).expect("the entity has that mail").content;
+        let content = &self.mailboxes.first(key).expect("the entity has that mail").content;
         let queued = match content {
             Content::Request(queued) => queued,
             Content::Timer => return self.dispatch_timer(cx, key, ticket),
-            Content::JobDue => {
-                self.mailboxes.remove(cx.budget, key, ticket);
-                return self.begin_due_jobs(cx, key);
+            Content::Cleanup | Content::CleanupPage(_) => {
+                let Some(Content::CleanupPage(page)) =
+                    self.mailboxes.remove(cx.budget, key, ticket)
+                else {
+                    return self.begin_cleanup(cx, key);
+                };
+                return self.handle_cleanup_rows(cx, key, &page.0, page.1);
             }
-            Content::JobLost => {
-                self.mailboxes.remove(cx.budget, key, ticket);
-                return self.recover_jobs(cx, key);
-            }
+            Content::Job(_) | Content::Inspection(_) => unreachable!("this work needs no record"),
         };
+        if let Some(Recall::HandledWithRow(row)) =
+            entity.sound_record().map(|record| record.calls().recall(queued.arrival.request.id))
+            && !queued.rows.contains(&row)
+        {
+            self.pinned.pin(key, &row);
+            return self.mailboxes.first_request(key).expect("it waits").rows.push(row);
+        }
         let latest_start = self.latest_start(entity, queued);
         let is_late = latest_start <= cx.now;
-        let known = known_response(entity, queued);
+        let known = self.known_response(key, queued);
         if known.is_none() && !is_late && content.method().is_some() && !entity.is_awake() {
             return self.wake(cx, key, Some(ticket), Some(queued.arrival.context.clone()));
         }
         let Some(Content::Request(queued)) = self.mailboxes.remove(cx.budget, key, ticket) else {
             panic!("the mail is that request");
         };
-        let Queued { arrival, idempotency, .. } = *queued;
-        let idempotency_key = idempotency.map(|(own, _)| own);
+        let Queued { arrival, idempotency_key, rows, .. } = *queued;
+        self.unpin(key, &rows);
         let Arrival { request, method, deadline, caller, context, .. } = arrival;
         let waiter = Waiter { caller, deadline, ticket };
         if let Some(response) = known {
+            // A fresh record proves nothing about rows that were written without a turn (rule 3).
+            if !rows.is_empty() && self.commits.has_work() {
+                return self.commits.hold(Held::Response(waiter, response));
+            }
             return self.answer(cx, key, waiter, response);
         }
         if is_late {
@@ -409,46 +685,83 @@ impl<S: Shell> ShardEpoch<S> {
                 let work = Work::Call { id, message, latest_start };
                 self.begin_turn(cx, key, Purpose::Call(call), work)
             }
-            Action::Send { call, .. } => {
-                // The outcome of a job follows what the job has sent, so both have one sender.
-                let sender = request.attempt.map(|_| self.name_of(key));
-                let request = RunningCall { waiter, routine, id, idempotency_key };
-                return self.store_message(cx, key, request, sender, call);
-            }
-            Action::Report(attempt, report) => {
-                return self.handle_job_report(cx, key, waiter, attempt, report);
-            }
-            Action::CancelJob(name) => {
-                return self.repair_job(cx, key, waiter, |jobs| jobs.cancel(&name));
-            }
-            Action::RetryJob(name) => {
-                let now = cx.wall;
-                return self.repair_job(cx, key, waiter, |jobs| jobs.end_pause(&name, now));
-            }
-            Action::Repair { .. } => unreachable!("a repair waits in the inbox"),
+            Action::Send { .. }
+            | Action::Report(..)
+            | Action::Repair(..)
+            | Action::SetPaused(_) => unreachable!("this request needs no record"),
         };
         turn.context = Some(context);
         cx.outputs.push(Output::Run(turn));
     }
 
+    /// Returns the response to a request that must not run, such as a retry (rule 4).
+    fn known_response(&self, key: &Key, queued: &Queued<S>) -> Option<Response> {
+        let entity = &self.activations[key];
+        if let Some(reason) = entity.damage().cloned() {
+            return Some(Response::RolledBack(RollbackCause::Undecodable { reason }));
+        }
+        let record = entity.record();
+        let request = &queued.arrival.request;
+        let reply = match recall(
+            record.calls(),
+            &self.pinned,
+            key,
+            request,
+            queued.idempotency_key.as_ref(),
+        ) {
+            Ok(Recall::New) => {
+                let attempt = request.attempt.as_ref()?;
+                return (!is_current(attempt, record, &self.pinned, key))
+                    .then_some(Response::Superseded);
+            }
+            Ok(Recall::Handled(reply)) => reply,
+            Ok(Recall::HandledWithRow(row)) => self.pinned.get(key, &row).cloned(),
+            Ok(Recall::BelowWatermark(min)) => return Some(Response::BelowWatermark(min)),
+            Ok(Recall::KeyReused) => return Some(Response::KeyReused),
+            Err(reason) => return Some(damaged(&reason)),
+        };
+        Some(match reply {
+            Some(reply) if request.action == Action::Delete => Response::Exists(*reply == *EXISTED),
+            Some(reply) => Response::Reply(reply),
+            None => {
+                Response::ReplyLost("the entity has handled it, but has not kept the reply".into())
+            }
+        })
+    }
+
     /// Handles the first message of an entity, or wakes the entity for it.
     fn deliver(&mut self, cx: &mut Context<'_, S>, key: &Key) {
         let entity = &self.activations[key];
-        let (row, envelope) = self.inboxes.first(key).expect("the entity has a message");
+        let (row, message) = self.inboxes.first(key).expect("the entity has a message");
+        let envelope = message.envelope();
+        let runs_no_code = entity.sound_record().is_some_and(|record| {
+            envelope.is_stale(record.generation())
+                || matches!(envelope.exchange, Exchange::NoReply { .. })
+        });
+        if runs_no_code {
+            return self.drop_message(cx, key);
+        }
+        if !message.is_ready(cx.wall) || self.own.is_paused(key) {
+            return drop(self.inboxes.pop(key, false, cx.inbox_bytes));
+        }
         if let Some(reason) = entity.damage().cloned() {
-            return self.postpone_message(cx, key, &DiscardCause::Undecodable { reason });
+            return self.fail_message(cx, key, &RollbackCause::Undecodable { reason });
         }
-        if envelope.is_stale(entity.record().life()) {
-            let (row, _) = self.inboxes.pop(key, true, cx.inbox_bytes);
-            self.commits.write([(key.clone(), row, None)]);
-            return;
+        let row = row.clone();
+        let mut message = message.clone();
+        match self.transaction(cx, key).screen(&row, &mut message) {
+            Screening::Skip => drop(self.inboxes.pop(key, false, cx.inbox_bytes)),
+            Screening::After(sequence) => {
+                *self.inboxes.first_mut(key) = message;
+                self.activation(key).set_recorded_in(sequence);
+            }
+            Screening::Now if !self.activation(key).is_awake() => self.wake(cx, key, None, None),
+            Screening::Now => {
+                let work = Work::Message(Box::new(message.delivery(row)));
+                let turn = self.begin_turn(cx, key, Purpose::Message, work);
+                cx.outputs.push(Output::Run(turn));
+            }
         }
-        if !entity.is_awake() {
-            return self.wake(cx, key, None, None);
-        }
-        let work = Work::Message(Box::new(envelope.delivery(row.clone())));
-        let turn = self.begin_turn(cx, key, Purpose::Message, work);
-        cx.outputs.push(Output::Run(turn));
     }
 
     /// A request that nothing has delayed gets its chance, however slow the last turns were. So the
@@ -471,7 +784,7 @@ impl<S: Shell> ShardEpoch<S> {
         let reply = if existed { Blob::from(EXISTED) } else { Blob::default() };
         record.calls_mut().insert(cx.wall, call, generation, Some(reply), &cx.config.bounds);
         record.plan_reply_removal(cx.wall);
-        let sequence = self.write(cx, key, Changes::default());
+        let sequence = self.write_record(cx, key, Draft::default());
         for reply in self.followers.handle_change(key, |_| true) {
             self.commits.hold(reply);
         }
@@ -481,36 +794,54 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     fn dispatch_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, ticket: u64) {
+        let row = self.due_timers.first(key).clone();
+        let mut timer = self.due_timer(cx, key, &row);
+        let screening = timer.as_mut().map(|timer| self.transaction(cx, key).screen(&row, timer));
+        match (timer, screening) {
+            (_, Some(Screening::After(sequence))) => self.activation(key).set_recorded_in(sequence),
+            (_, Some(Screening::Now)) if !self.activation(key).is_awake() => {
+                self.wake(cx, key, Some(ticket), None)
+            }
+            (Some(timer), Some(Screening::Now)) => {
+                self.mailboxes.remove(cx.budget, key, ticket);
+                let Role::Timer { due, repeat } = timer.role.clone() else {
+                    unreachable!("the row is a timer")
+                };
+                assert!(due <= cx.wall, "no timer fires early");
+                let name = String::from_utf8_lossy(Generation::split(&row).1).into();
+                let work = Work::Timer(
+                    Box::new(Timer { name, call: timer.call.clone(), due, repeat }),
+                    cx.wall,
+                );
+                let turn = self.begin_turn(cx, key, Purpose::Timer(Box::new(timer), cx.wall), work);
+                cx.outputs.push(Output::Run(turn));
+            }
+            _ => {
+                self.mailboxes.remove(cx.budget, key, ticket);
+                self.finish_timer(cx, key);
+            }
+        }
+    }
+
+    /// Returns the timer in `row` if it must fire now. The scanner's entry may have been outdated.
+    fn due_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) -> Option<CallRow> {
+        let Ok(timer) = self.transaction(cx, key).get(row) else {
+            self.rescan_later(cx);
+            return None;
+        };
+        let timer = timer
+            .filter(|timer| matches!(timer.role, Role::Timer { .. }) && !self.own.is_paused(key))?;
+        if !timer.is_ready(cx.wall) {
+            self.timers.set(key, row, timer.due());
+            return None;
+        }
         let entity = &self.activations[key];
         if let Some(reason) = entity.damage().cloned() {
-            self.mailboxes.remove(cx.budget, key, ticket);
-            return self.skip_timer(cx, key, reason);
+            self.fail_timer(cx, key, &RollbackCause::Undecodable { reason });
+            return None;
         }
-        let record = entity.record();
-        let chore = record.next_chore().filter(|(due, _)| *due <= cx.wall).map(|(_, chore)| chore);
-        if chore == Some(Chore::Timer) && !entity.is_awake() {
-            return self.wake(cx, key, Some(ticket), None);
-        }
-        self.mailboxes.remove(cx.budget, key, ticket);
-        match chore {
-            Some(Chore::Timer) => (),
-            Some(Chore::Cleanup) => return self.begin_cleanup(cx, key),
-            Some(Chore::Deadline) => {
-                self.write(cx, key, Changes::default());
-                return self.finish_timer(cx, key);
-            }
-            Some(Chore::Removal) => {
-                self.remove_record(cx, key, Changes::default());
-                return self.finish_timer(cx, key);
-            }
-            None => return self.finish_timer(cx, key),
-        }
-        // The record keeps the timer until its turn has succeeded.
-        let mut timers = record.timers().clone();
-        let work = Work::Timer(timers.fire_first(cx.wall));
-        let mut turn = self.begin_turn(cx, key, Purpose::Timer, work);
-        turn.timers = timers;
-        cx.outputs.push(Output::Run(turn));
+        // The cleanup removes the timers of a deleted entity.
+        (Generation::split(row).0 == entity.record().generation()).then_some(timer)
     }
 
     fn wake(
@@ -539,11 +870,12 @@ impl<S: Shell> ShardEpoch<S> {
             let method = cx.kind.method_name(routine);
             self.report(cx, Some(key), EventKind::TurnBegan { turn: id.number, routine, method });
         }
-        let running = Running { key: key.clone(), began: cx.now, purpose, has_called: false };
+        let running = Running { key: key.clone(), began: cx.now, purpose, must_run_once: false };
         self.running.insert(id, running);
         let entity = self.entity_id(key);
         // Two runs of a node can have one seed, but never one epoch.
         let seed = cx.random.draw() ^ hash64(&self.epoch().to_be_bytes());
+        let epoch = self.epoch();
         let activation = self.activation(key);
         Box::new(Turn {
             id,
@@ -551,7 +883,7 @@ impl<S: Shell> ShardEpoch<S> {
             work,
             value: activation.begin_turn(),
             state: activation.record().state().cloned(),
-            timers: activation.record().timers().clone(),
+            epoch,
             generation: activation.record().generation(),
             seed,
             context: None,
@@ -560,48 +892,35 @@ impl<S: Shell> ShardEpoch<S> {
     }
 }
 
-/// Returns the next step for `mail`, once its entity may handle it.
-fn step_of<S: Shell>(mail: &Mail<S>) -> Step {
-    match mail.content.lookup() {
-        Some(Lookup::Unread) => Step::LookUp { ticket: mail.ticket },
-        Some(Lookup::Reading) => Step::Wait,
-        Some(Lookup::Known(_)) | None => Step::Dispatch { ticket: mail.ticket },
-    }
-}
-
-/// Returns the response to a request that must not run, such as a repeated one (rule 4).
-fn known_response<S: Shell>(entity: &Activation<S::Value>, queued: &Queued<S>) -> Option<Response> {
-    if let Some(reason) = entity.damage().cloned() {
-        return Some(Response::Discarded(DiscardCause::Undecodable { reason }));
-    }
-    let request = &queued.arrival.request;
-    let mut recall = entity.record().calls().recall(request.id);
-    // The row of a key can have a reply that the table has dropped.
-    if let (Recall::New | Recall::Handled(None), Some((key, Lookup::Known(Some(bytes))))) =
-        (&recall, &queued.idempotency)
-    {
-        recall = match key.recall(bytes) {
-            Ok(recall) => recall,
-            Err(reason) => {
-                let reason = format!("the row of the idempotency key: {reason}");
-                return Some(Response::Discarded(DiscardCause::Undecodable { reason }));
-            }
-        };
-    }
-    let is_superseded = |attempt| !entity.record().jobs().admits(attempt);
-    match recall {
-        Recall::New => request.attempt.is_some_and(is_superseded).then_some(Response::Superseded),
-        Recall::Handled(_) if matches!(request.action, Action::Send { .. }) => {
-            Some(Response::Reply(Blob::default()))
+/// Returns the rows that `request` depends on, or its response if it names an impossible one.
+fn rows_for(
+    request: &Request,
+    idempotency_key: Option<&IdempotencyKey>,
+) -> Result<Vec<Blob>, Response> {
+    let role_of = |row: &Blob| CallRole::of(row).filter(|_| row.len() <= ROW_KEY_BYTES_MAX);
+    let mut rows = Vec::from_iter(idempotency_key.map(|key| key.row().clone()));
+    let mut attempt = request.attempt.as_ref();
+    match &request.action {
+        Action::Send { .. } => {
+            rows.push([SEND_IDS].into());
+            // The record tells whether the entity of a job was deleted.
+            rows.extend(attempt.map(|_| Blob::default()));
         }
-        Recall::Handled(Some(reply)) if request.action == Action::Delete => {
-            Some(Response::Exists(*reply == *EXISTED))
-        }
-        Recall::Handled(Some(reply)) => Some(Response::Reply(reply)),
-        Recall::Handled(None) => Some(Response::ReplyLost(
-            "the entity has handled it, but has not kept the reply".into(),
-        )),
-        Recall::BelowWatermark(low_watermark) => Some(Response::BelowWatermark(low_watermark)),
-        Recall::KeyReused => Some(Response::KeyReused),
+        Action::Report(reporter, _) => attempt = Some(reporter),
+        Action::Repair(row, _) if role_of(row).is_some() => rows.push(row.clone()),
+        Action::Repair(..) => return Err(Response::Exists(false)),
+        Action::Call { .. }
+        | Action::Exists
+        | Action::Delete
+        | Action::Edit(_)
+        | Action::SetPaused(_) => (),
     }
+    match attempt {
+        Some(attempt) if role_of(&attempt.job) == Some(CallRole::Job) => {
+            rows.push(attempt.job.clone())
+        }
+        Some(_) => return Err(Response::Superseded),
+        None => (),
+    }
+    Ok(rows)
 }

@@ -1,10 +1,14 @@
 //! One epoch of one shard on this node. All its entities end with it.
 //!
 //! This file has the life of the epoch, and the answers of the store. `dispatch` begins turns, and
-//! `staging` ends them.
+//! `staging` ends them. `orders` works out what a turn does to stored calls. All writes pass
+//! through a `transaction`, and `row_work` has those that need no turn.
 
 mod dispatch;
+mod orders;
+mod row_work;
 mod staging;
+mod transaction;
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -13,30 +17,37 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use ordu_core::internal::{Map, Set};
+use ordu_core::internal::{Map, Set, hash64};
 use ordu_core::{Blob, Time, WallTime};
 
 use crate::bounds::Bounds;
 use crate::calls::idempotency::IdempotencyKey;
 use crate::calls::protocol::{CallId, Response};
 use crate::commits::commit_queue::CommitQueue;
-use crate::commits::store_client::{Completion, EpochId, Query, Reader};
+use crate::commits::pinned_rows::PinnedRows;
+use crate::commits::store_client::{Completion, EpochId, Query, Reader, Scan};
+use crate::epoch::transaction::{Draft, Transaction};
 use crate::interface::event::{
     EventKind, KindReport, LargeEntity, Loss, MailboxView, Presence, Report, Routine,
 };
-use crate::interface::{EntityId, Output, Shell, TurnId};
-use crate::ownership::history::{Evidence, Finding, History};
+use crate::interface::{Control, EntityId, Finished, Output, Shell, TurnId};
+use crate::ownership::history::{Evidence, Finding};
 use crate::ownership::release::Release;
 use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
 use crate::records::largest::Largest;
 use crate::records::shard_record::{LiveShardRecord, ShardRecord};
-use crate::rows::{Rows, WAITING_JOBS};
+use crate::rows::{DEADLINES, JOBS, MESSAGES, Rows, SEND_IDS, TIMERS};
 use crate::store::{Commit, CommitId, DueRow, Key, Page, Read, Selection, Shard};
-use crate::stored_calls::crash_scan::CrashScan;
-use crate::stored_calls::due_index::{Band, is_entity_of};
+use crate::stored_calls::due_timers::DueTimers;
 use crate::stored_calls::inbox_scheduler::Inboxes;
-use crate::stored_calls::message::{EntityName, inbox_rows};
-use crate::stored_calls::timer_queue::TimerQueue;
+use crate::stored_calls::job::BACKOFF;
+use crate::stored_calls::message::{EntityName, is_message};
+use crate::stored_calls::queue::{Queue, is_entity_of};
+use crate::stored_calls::row::CallRow;
+use crate::stored_calls::scanner::Scanner;
+use crate::stored_calls::stuck::{LATE, LISTED_MAX, StuckCalls};
+use crate::stored_calls::suspects::{Failover, Suspects};
+use crate::stored_calls::view::{CallRole, CallView};
 use crate::turns::activation::Activation;
 use crate::turns::context::Context;
 use crate::turns::followers::Followers;
@@ -62,7 +73,15 @@ pub(crate) struct ShardEpoch<S: Shell> {
     last: CommitId,
     evidence: Evidence,
     activations: Map<Key, Box<Activation<S::Value>>>,
+    /// The work that can write the record of its entity, and so runs one piece at a time.
     mailboxes: Mailboxes<S>,
+    /// The work that writes only rows, and so waits for no turn.
+    row_work: Mailboxes<S>,
+    /// The deletions that wait for earlier messages, before they join their mailboxes.
+    deletions: Mailboxes<S>,
+    pinned: PinnedRows,
+    /// The turns whose code has returned, and whose orders wait for rows.
+    finishing: Map<Key, Finishing<S>>,
     /// The oldest turn is first.
     running: Map<TurnId, Running<S>>,
     /// The finished turns that reply later.
@@ -71,11 +90,19 @@ pub(crate) struct ShardEpoch<S: Shell> {
     /// The entities with mail that wait for the commit queue, or because of the release.
     blocked: Set<Key>,
     commits: CommitQueue<Held<S>>,
-    timers: TimerQueue,
-    /// The entities with a job that waits to begin.
-    jobs: TimerQueue,
-    crashes: CrashScan,
-    inboxes: Inboxes<Waiter<S>>,
+    timers: Scanner,
+    jobs: Scanner,
+    maintenance: Scanner,
+    watched: Scanner,
+    due_timers: DueTimers,
+    inboxes: Inboxes,
+    /// How many jobs have a permit, and wait for their rows.
+    starting_jobs: usize,
+    /// How many rows from `maintenance` and `watched` are being handled.
+    maintained_rows: usize,
+    stuck: StuckCalls,
+    suspects: Suspects,
+    opened_at: Time,
     release: Option<Release>,
     /// The entities that a closing shard has not yet asked to run their stop hooks.
     unstopped: Vec<Key>,
@@ -105,12 +132,43 @@ enum OwnRecord {
     Damaged(String),
 }
 
+impl OwnRecord {
+    fn is_read(&self) -> bool {
+        matches!(self, Self::Known(_) | Self::Damaged(_))
+    }
+
+    fn known(&mut self) -> &mut LiveShardRecord {
+        let Self::Known(own) = self else {
+            panic!("rule 4: the record of the shard precedes all others");
+        };
+        own
+    }
+
+    fn is_paused(&self, key: &Key) -> bool {
+        matches!(self, Self::Known(own) if own.pauses().contains(key))
+    }
+
+    fn are_all_paused(&self) -> bool {
+        matches!(self, Self::Known(own) if own.pauses().all)
+    }
+}
+
 /// A turn that the shell runs.
 struct Running<S: Shell> {
     key: Key,
     began: Time,
     purpose: Purpose<S>,
-    has_called: bool,
+    /// Whether its call commits even without a change: it has called out, or was rolled back.
+    must_run_once: bool,
+}
+
+struct Finishing<S: Shell> {
+    turn: TurnId,
+    value: Option<S::Value>,
+    finished: Finished<S>,
+    /// The rows that it has pinned, and how many of the first ones are known.
+    rows: Vec<Blob>,
+    known: usize,
 }
 
 enum Purpose<S: Shell> {
@@ -120,7 +178,8 @@ enum Purpose<S: Shell> {
         mail: Option<u64>,
     },
     Call(RunningCall<S>),
-    Timer,
+    /// Handles this timer, which has fired at this time.
+    Timer(Box<CallRow>, WallTime),
     /// Handles the first message of the inbox, which stays there meanwhile.
     Message,
     Stop,
@@ -138,7 +197,7 @@ impl<S: Shell> Purpose<S> {
         match self {
             Self::Start { .. } => Routine::Start,
             Self::Call(call) => call.routine,
-            Self::Timer => Routine::Timer,
+            Self::Timer(..) => Routine::Timer,
             Self::Message => Routine::Message,
             Self::Stop => Routine::Stop,
         }
@@ -147,7 +206,7 @@ impl<S: Shell> Purpose<S> {
     fn into_waiter(self) -> Option<Waiter<S>> {
         match self {
             Self::Call(RunningCall { waiter, .. }) => Some(waiter),
-            Self::Start { .. } | Self::Timer | Self::Message | Self::Stop => None,
+            Self::Start { .. } | Self::Timer(..) | Self::Message | Self::Stop => None,
         }
     }
 }
@@ -158,6 +217,7 @@ impl<S: Shell> ShardEpoch<S> {
         shard: Shard,
         opens_at: Time,
         evidence: Evidence,
+        failover: Failover,
         bounds: Bounds,
     ) -> Self {
         Self {
@@ -169,15 +229,26 @@ impl<S: Shell> ShardEpoch<S> {
             evidence,
             activations: Map::new(),
             mailboxes: Mailboxes::new(),
+            row_work: Mailboxes::new(),
+            deletions: Mailboxes::new(),
+            pinned: PinnedRows::default(),
+            finishing: Map::new(),
             running: Map::new(),
             replying: Map::new(),
             followers: Followers::new(),
             blocked: Set::new(),
             commits: CommitQueue::new(bounds),
-            timers: TimerQueue::new(Band::Timers, Blob::default(), bounds.due_page),
-            jobs: TimerQueue::new(Band::Jobs, [WAITING_JOBS].into(), bounds.due_page),
-            crashes: CrashScan::new(bounds.due_page),
+            timers: Scanner::new(Queue::Timers, bounds.due_page),
+            jobs: Scanner::new(Queue::Jobs, bounds.due_page),
+            maintenance: Scanner::new(Queue::Maintenance, bounds.due_page),
+            watched: Scanner::new(Queue::Watched, bounds.due_page),
+            due_timers: DueTimers::new(bounds.due_page),
             inboxes: Inboxes::new(bounds),
+            starting_jobs: 0,
+            maintained_rows: 0,
+            stuck: StuckCalls::default(),
+            suspects: Suspects::new(failover),
+            opened_at: opens_at,
             release: None,
             unstopped: Vec::new(),
             largest: Largest::default(),
@@ -206,31 +277,123 @@ impl<S: Shell> ShardEpoch<S> {
             self.read(cx, &self.shard.own_key(), Selection::One(Blob::default()), Reader::Shard);
         }
         // No work may precede the check of the history (rule 12).
-        if !matches!(self.own, OwnRecord::Reading) && !self.is_halted() {
+        if matches!(self.own, OwnRecord::Known(_)) && !self.is_halted() && cx.kind.config().has_code
+        {
             self.find_work(cx);
         }
         if self.commits.announce(cx.now) {
-            cx.store.announce_commit(self.id);
+            cx.store.announce_commit(self.id, self.commits.is_check());
         }
     }
 
     fn find_work(&mut self, cx: &mut Context<'_, S>) {
-        let knows_members = cx.outputs.attempts().knows_members();
-        let crashes = knows_members.then(|| self.crashes.poll_query(cx.now, &self.shard)).flatten();
-        let queries = [
-            (Band::Timers, self.timers.poll_query(cx.wall, &self.shard)),
-            (Band::Jobs, self.jobs.poll_query(cx.wall, &self.shard)),
-            (Band::Attempts, crashes),
-            (Band::Messages, self.inboxes.poll_query(&self.shard)),
-        ];
-        for (band, query) in queries {
+        self.begin_maintenance(cx);
+        let mut scan = |scan, query| {
             if let Some(query) = query {
-                cx.store.find_due(self.id, band, query);
+                cx.store.find_due(self.id, scan, query);
+            }
+        };
+        let shard = &self.shard;
+        scan(Scan::Queue(Queue::Maintenance), self.maintenance.poll_query(cx.wall, shard));
+        scan(Scan::Queue(Queue::Watched), self.watched.poll_query(cx.wall, shard));
+        if self.own.are_all_paused() {
+            return;
+        }
+        while self.due_timers.has_room()
+            && let Some(timer) = self.timers.pop_due(cx.wall)
+        {
+            if CallRole::of(&timer.row) == Some(CallRole::Timer) && !self.own.is_paused(&timer.key)
+            {
+                self.due_timers.add(timer);
             }
         }
-        while let Some((key, rows)) = self.inboxes.poll_read() {
+        scan(Scan::Queue(Queue::Timers), self.timers.poll_query(cx.wall, shard));
+        scan(Scan::Queue(Queue::Jobs), self.jobs.poll_query(cx.wall, shard));
+        scan(Scan::Queue(Queue::Messages), self.inboxes.poll_query(cx.wall, shard));
+        while let Some((key, query)) = self.due_timers.poll_query(shard) {
+            scan(Scan::Backlog(key), Some(query));
+        }
+        while let Some((key, rows)) = self.inboxes.poll_read(|key| self.own.is_paused(key)) {
             self.read(cx, &key, rows, Reader::Inbox);
         }
+    }
+
+    /// Looks again for the stored calls that the shard has skipped.
+    fn rescan(&mut self) {
+        self.timers.rescan(WallTime::default());
+        self.jobs.rescan(WallTime::default());
+        self.inboxes.rescan();
+    }
+
+    /// Comes back later for a damaged row, which another release or an operator may fix.
+    fn rescan_later(&mut self, cx: &Context<'_, S>) {
+        for scanner in [&mut self.timers, &mut self.jobs, &mut self.maintenance, &mut self.watched]
+        {
+            scanner.rescan(cx.wall.saturating_add(BACKOFF.max));
+        }
+    }
+
+    pub(crate) fn handle_trial_end(&mut self) {
+        if self.suspects.take_deferred() {
+            self.rescan();
+        }
+    }
+
+    /// Returns whether a pinned row is known. Otherwise makes sure that it is being read.
+    fn load_row(&mut self, cx: &mut Context<'_, S>, key: &Key, row: &Blob) -> bool {
+        if self.pinned.is_unread(key, row) && self.is_open() && self.own.is_read() {
+            let selection = Selection::One(row.clone());
+            if let Some((_, bytes)) = self.commits.unconfirmed(key, &selection).pop() {
+                self.pinned.set(key, row, bytes.as_ref());
+            } else {
+                let ticket = cx.tickets.next();
+                self.pinned.begin_read(key, row, ticket);
+                self.read(cx, key, selection, Reader::Pinned(ticket));
+            }
+        }
+        self.pinned.is_known(key, row)
+    }
+
+    fn load_rows(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: &[Blob]) -> bool {
+        rows.iter().filter(|row| !self.load_row(cx, key, row)).count() == 0
+    }
+
+    /// Pins rows, and begins to read them.
+    fn pin(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: &[Blob]) {
+        for row in rows {
+            self.pinned.pin(key, row);
+            self.load_row(cx, key, row);
+        }
+    }
+
+    fn unpin(&mut self, key: &Key, rows: &[Blob]) {
+        for row in rows {
+            self.pinned.unpin(key, row);
+        }
+    }
+
+    fn transaction<'a, 'c>(
+        &'a mut self,
+        cx: &'a mut Context<'c, S>,
+        key: &Key,
+    ) -> Transaction<'a, 'c, S> {
+        Transaction {
+            cx,
+            entity: self.name_of(key),
+            shard: &self.shard,
+            epoch: self.id,
+            own: self.own.known(),
+            commits: &mut self.commits,
+            pinned: &mut self.pinned,
+            stuck: &mut self.stuck,
+            suspects: &mut self.suspects,
+            draft: Draft::default(),
+        }
+    }
+
+    fn write_own_record(&mut self) {
+        let record = self.own.known().encode();
+        self.commits.write([(self.shard.own_key(), Blob::default(), Some(record))]);
     }
 
     fn load(&mut self, cx: &mut Context<'_, S>, key: &Key) {
@@ -242,8 +405,8 @@ impl<S: Shell> ShardEpoch<S> {
     fn read(&mut self, cx: &mut Context<'_, S>, key: &Key, rows: Selection, reader: Reader) {
         assert!(self.is_open(), "rule 1: a read follows the open");
         let unconfirmed = match reader {
-            Reader::Shard | Reader::Activation => Vec::new(),
-            Reader::Request(_)
+            Reader::Shard | Reader::Activation | Reader::Pinned(_) => Vec::new(),
+            Reader::Deletion(_)
             | Reader::Turn { .. }
             | Reader::Follower(_)
             | Reader::Cleanup
@@ -279,15 +442,28 @@ impl<S: Shell> ShardEpoch<S> {
             Reader::Activation => {
                 self.activations.get(key).is_some_and(|entity| entity.is_loading())
             }
-            Reader::Request(ticket) => self.mailboxes.contains(key, ticket),
+            Reader::Pinned(ticket) => {
+                let Selection::One(row) = &query.read.rows else { return false };
+                self.pinned.awaits(key, row, ticket)
+            }
+            Reader::Deletion(ticket) => self.deletions.contains(key, ticket),
             Reader::Turn { turn, .. } => self.is_running(turn),
             Reader::Follower(turn) => self.followers.is_reading(turn),
         }
     }
 
+    /// Returns whether the batch that was announced has no writes.
+    pub(crate) fn only_checks(&self) -> bool {
+        self.commits.is_check()
+    }
+
     /// Seals the batch that was announced.
     pub(crate) fn take_commit(&mut self) -> Commit {
+        let own_writes = self.commits.own_writes();
         let (sequence, mut writes) = self.commits.send(&self.shard);
+        // The epoch of this shard does not cover the commits that have sent these messages (rule
+        // 6).
+        let expected = (0..own_writes).filter(|index| is_message(&writes[*index].0.row)).collect();
         // The first write takes the history along (rule 12).
         if let (1, [_, ..], OwnRecord::Known(own)) = (sequence, &writes[..], &self.own) {
             let own_id = self.shard.record_id(self.shard.own_key());
@@ -295,7 +471,7 @@ impl<S: Shell> ShardEpoch<S> {
                 writes.push((own_id, Some(own.encode())));
             }
         }
-        Commit { shard: self.shard.clone(), epoch: self.epoch(), sequence, writes }
+        Commit { shard: self.shard.clone(), epoch: self.epoch(), sequence, writes, expected }
     }
 
     pub(crate) fn handle_completion(&mut self, cx: &mut Context<'_, S>, completion: Completion) {
@@ -326,21 +502,18 @@ impl<S: Shell> ShardEpoch<S> {
                 let refused = self.commits.take_sent();
                 self.abandon(cx, refused, Loss::Fenced, is_in_doubt);
             }
-            Completion::Due(band, page) => self.handle_due(cx, band, page),
+            Completion::Due(scan, page) => self.handle_due(scan, page),
         }
     }
 
-    fn handle_due(&mut self, cx: &mut Context<'_, S>, band: Band, page: Vec<DueRow>) {
-        match band {
-            Band::Timers => self.timers.handle_page(page, &self.shard),
-            Band::Jobs => self.jobs.handle_page(page, &self.shard),
-            Band::Attempts => {
-                let is_gone = |runner| cx.outputs.attempts().is_gone(runner);
-                for key in self.crashes.handle_page(page, &self.shard, is_gone) {
-                    self.enqueue(cx, &key, cx.now, Content::JobLost);
-                }
-            }
-            Band::Messages => self.inboxes.handle_page(page, &self.shard),
+    fn handle_due(&mut self, scan: Scan, page: Vec<DueRow>) {
+        match scan {
+            Scan::Queue(Queue::Timers) => self.timers.handle_page(page, &self.shard),
+            Scan::Queue(Queue::Jobs) => self.jobs.handle_page(page, &self.shard),
+            Scan::Queue(Queue::Maintenance) => self.maintenance.handle_page(page, &self.shard),
+            Scan::Queue(Queue::Watched) => self.watched.handle_page(page, &self.shard),
+            Scan::Queue(Queue::Messages) => self.inboxes.handle_page(page, &self.shard),
+            Scan::Backlog(key) => self.due_timers.handle_page(&key, page),
         }
     }
 
@@ -351,7 +524,7 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     pub(crate) fn handle_lost_member(&mut self) {
-        self.crashes.repeat();
+        self.watched.rescan(WallTime::default());
     }
 
     /// Takes what the store has `found` for the read with `ticket`.
@@ -371,7 +544,11 @@ impl<S: Shell> ShardEpoch<S> {
         match reader {
             Reader::Shard => self.handle_own_record(cx, only(rows)),
             Reader::Activation => self.handle_record(cx, &key, ticket, only(rows)),
-            Reader::Request(mail) => self.handle_lookup(cx, &key, mail, only(rows)),
+            Reader::Pinned(_) => {
+                let Selection::One(row) = selection else { panic!("a pinned row is one row") };
+                self.handle_pinned_row(cx, &key, &row, only(rows));
+            }
+            Reader::Deletion(_) => self.handle_last_messages(cx, &key, rows),
             Reader::Turn { turn, number } => cx.outputs.push(Output::Rows { turn, number, rows }),
             Reader::Follower(turn) => {
                 let reply = self.followers.handle_rows(turn, rows.found);
@@ -381,19 +558,25 @@ impl<S: Shell> ShardEpoch<S> {
                 let Selection::Range { range, .. } = selection else {
                     panic!("a cleanup reads a range");
                 };
-                self.handle_cleanup_rows(cx, &key, &range, rows);
+                self.enqueue(cx, &key, cx.now, Content::CleanupPage(Box::new((range, rows))));
             }
-            Reader::Inbox => match selection {
-                Selection::Range { range, .. } => self.handle_inbox_rows(cx, &key, &range, &rows),
-                Selection::One(_) => self.repair_message(cx, &key, only(rows)),
-            },
+            Reader::Inbox => {
+                let Selection::Range { range, .. } = selection else {
+                    panic!("an inbox reads a range")
+                };
+                self.handle_inbox_rows(cx, &key, &range, &rows);
+            }
         }
     }
 
     fn handle_own_record(&mut self, cx: &mut Context<'_, S>, bytes: Option<Blob>) {
         let record = bytes.as_deref().map_or(Ok(ShardRecord::default()), ShardRecord::decode);
         self.own = match record {
-            Ok(record) => OwnRecord::Known(LiveShardRecord::new(cx.now, record)),
+            Ok(record) => OwnRecord::Known(LiveShardRecord::new(
+                cx.now,
+                record,
+                hash64(&self.epoch().to_be_bytes()),
+            )),
             Err(reason) => OwnRecord::Damaged(format!("the record of its shard: {reason}")),
         };
         self.check_history(&cx.config.bounds);
@@ -404,8 +587,29 @@ impl<S: Shell> ShardEpoch<S> {
             self.report(cx, None, EventKind::Halted);
             self.refuse_waiting(cx);
         }
+        self.opened_at = cx.now;
+        self.suspects.open(cx.wall);
+        match &mut self.own {
+            OwnRecord::Known(own) => {
+                let pauses = own.pauses_mut();
+                // A copy into another number of shards gives each shard the entities of several.
+                pauses.entities.retain(|key| is_entity_of(&self.shard, key));
+                if !pauses.all && pauses.resumed_at < cx.config.paused_since {
+                    pauses.all = true;
+                    self.write_own_record();
+                }
+            }
+            OwnRecord::Damaged(reason) => {
+                let damage = EventKind::RecordDamaged(reason.clone());
+                self.report(cx, None, damage);
+            }
+            OwnRecord::Unread | OwnRecord::Reading => unreachable!("it was just read"),
+        }
         for key in Vec::from_iter(self.activations.keys().cloned()) {
             self.load(cx, &key);
+        }
+        for key in Vec::from_iter(self.row_work.keys().chain(self.deletions.keys()).cloned()) {
+            self.advance(cx, &key);
         }
     }
 
@@ -419,19 +623,17 @@ impl<S: Shell> ShardEpoch<S> {
             Finding::Doubtful => self.phase = Phase::Fenced,
             Finding::Lost => {
                 own.history_mut().halt();
-                self.commits.write([(self.shard.own_key(), Blob::default(), Some(own.encode()))]);
+                self.write_own_record();
             }
         }
     }
 
     fn refuse_waiting(&mut self, cx: &mut Context<'_, S>) {
         let refusal = self.refusal().expect("the shard is halted");
-        while let Some((key, queued)) = self.mailboxes.pop_request(cx.budget) {
+        while let Some((key, queued)) = self.pop_request(cx, None) {
+            self.unpin(&key, &queued.rows);
             cx.outputs.respond(queued.arrival.caller, refusal.clone());
             self.advance(cx, &key);
-        }
-        for waiter in self.inboxes.take_repairs() {
-            cx.outputs.respond(waiter.caller, refusal.clone());
         }
     }
 
@@ -445,20 +647,35 @@ impl<S: Shell> ShardEpoch<S> {
     }
 
     /// The response passes the gate, so a loss that the shard has not noticed yet interrupts it.
-    pub(crate) fn accept_loss(&mut self, cx: &mut Context<'_, S>, waiter: Waiter<S>) {
-        if matches!(self.own, OwnRecord::Unread | OwnRecord::Reading) {
-            let trouble = cx.store.trouble(cx.now);
-            let response = trouble.map_or(Response::NotOwner, Response::StoreUnavailable);
-            return cx.outputs.respond(waiter.caller, response);
-        }
-        let was_halted = self.is_halted();
-        if was_halted {
-            *self.own_record().history_mut() = History::default();
-            let row = self.own_record().encode();
-            self.commits.write([(self.shard.own_key(), Blob::default(), Some(row))]);
-            self.report(cx, None, EventKind::LossAccepted);
-        }
-        self.commits.hold(Held::Response(waiter, Response::Exists(was_halted)));
+    pub(crate) fn control(&mut self, cx: &mut Context<'_, S>, control: Control, waiter: Waiter<S>) {
+        let has_changed = match (&mut self.own, control) {
+            (OwnRecord::Unread | OwnRecord::Reading, _) => {
+                let trouble = cx.store.trouble(cx.now);
+                let response = trouble.map_or(Response::NotOwner, Response::StoreUnavailable);
+                return cx.outputs.respond(waiter.caller, response);
+            }
+            (OwnRecord::Known(own), Control::AcceptLoss) if own.history().is_halted() => {
+                own.accept_loss();
+                self.write_own_record();
+                self.report(cx, None, EventKind::LossAccepted);
+                true
+            }
+            (_, Control::AcceptLoss) => false,
+            (OwnRecord::Damaged(reason), Control::SetPaused(_)) => {
+                return cx.outputs.respond(waiter.caller, row_work::damaged(reason));
+            }
+            (OwnRecord::Known(own), Control::SetPaused(is_paused)) => {
+                let pauses = own.pauses_mut();
+                let was_paused = mem::replace(&mut pauses.all, is_paused);
+                if !is_paused {
+                    pauses.resumed_at = cx.config.paused_since.max(Some(cx.wall));
+                }
+                self.write_own_record();
+                self.rescan();
+                was_paused != is_paused
+            }
+        };
+        self.commits.hold(Held::Response(waiter, Response::Exists(has_changed)));
     }
 
     /// Returns the commits that the next epoch must find.
@@ -494,7 +711,7 @@ impl<S: Shell> ShardEpoch<S> {
             return;
         }
         let record = match (&self.own, &bytes) {
-            (OwnRecord::Known(own), None) => Ok(EntityRecord::empty(own.low_watermark())),
+            (OwnRecord::Known(own), None) => Ok(own.empty_record()),
             (OwnRecord::Known(_), Some(bytes)) => {
                 EntityRecord::decode(bytes).map_err(|reason| format!("its record: {reason}"))
             }
@@ -507,9 +724,6 @@ impl<S: Shell> ShardEpoch<S> {
             Err(reason) => self.report(cx, Some(key), EventKind::RecordDamaged(reason.clone())),
         }
         self.activation(key).load(ticket, record, bytes.map_or(0, |bytes| bytes.len()));
-        for mail in self.mailboxes.tickets(key) {
-            self.look_up(cx, key, mail);
-        }
         self.advance(cx, key);
     }
 
@@ -523,20 +737,21 @@ impl<S: Shell> ShardEpoch<S> {
         for held in self.commits.confirm(cx.now, sequence) {
             held.pass(&self.shard, cx.outputs);
         }
-        let inbox = inbox_rows();
         for (id, row) in writes {
-            // Only a message can belong to another shard.
-            if inbox.contains(&id.row) {
-                let handled = &mut cx.totals.handled_messages;
-                *handled = handled.saturating_add(row.is_none().into());
-                continue;
-            }
-            let due = row.and_then(|row| row.due);
-            self.timers.handle_write(&id.key, &id.row, due);
-            self.jobs.handle_write(&id.key, &id.row, due);
-            if id.is_record() {
-                // An entity that sleeps has stayed only for this write.
-                self.advance(cx, &id.key);
+            let due = row.as_ref().and_then(|row| row.due);
+            match id.row.first() {
+                None => {
+                    self.maintenance.set(&id.key, &id.row, due);
+                    // An entity that sleeps has stayed only for this write.
+                    self.advance(cx, &id.key);
+                }
+                Some(&(DEADLINES | SEND_IDS)) => self.maintenance.set(&id.key, &id.row, due),
+                Some(&TIMERS) => self.timers.set(&id.key, &id.row, due),
+                Some(&JOBS) => self.jobs.set(&id.key, &id.row, due),
+                Some(&MESSAGES) if row.is_none() => {
+                    cx.totals.handled_messages = cx.totals.handled_messages.saturating_add(1)
+                }
+                Some(_) => (),
             }
         }
         self.advance_blocked(cx);
@@ -545,10 +760,14 @@ impl<S: Shell> ShardEpoch<S> {
     /// Returns when [`handle_timeout`](Self::handle_timeout) has work, or the next timer falls due.
     pub(crate) fn poll_timeout(&self, now: Time, wall: WallTime) -> Option<Time> {
         let open = if let Phase::Waiting { until } = self.phase { Some(until) } else { None };
-        let due = [self.timers.next_due(), self.jobs.next_due()].into_iter().flatten();
+        let due = [self.timers.next_due(), self.jobs.next_due(), self.maintenance.next_due()]
+            .into_iter()
+            .flatten();
         let timer = due.filter(|due| wall < *due).min().map(|due| now + due.since(wall));
         let release = self.release.as_ref().map(|release| release.next_check(now));
-        [open, timer, release, self.mailboxes.next_expiry()].into_iter().flatten().min()
+        let expiries =
+            [&self.mailboxes, &self.row_work, &self.deletions].map(Mailboxes::next_expiry);
+        [open, timer, release].into_iter().chain(expiries).flatten().min()
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context<'_, S>) {
@@ -570,6 +789,22 @@ impl<S: Shell> ShardEpoch<S> {
         let is_running =
             |key: &_| self.activations.get(key).is_some_and(|found| found.is_running());
         self.inboxes.keep_house(cx.now, is_running);
+        if self.stuck.keep_house(cx.wall) {
+            self.watched.rescan(WallTime::default());
+        }
+        for (key, row) in self.suspects.survivors(cx.now) {
+            // The trial of a timer or a message lasts as long as its turn.
+            if CallRole::of(&row) == Some(CallRole::Job) || !self.is_busy(&key) {
+                let mut transaction = self.transaction(cx, &key);
+                transaction.end_long_trial(&row);
+                transaction.stage();
+            }
+        }
+        // A deadly call would have run by now.
+        if BACKOFF.max.saturating_add(cx.kind.config().turn_timeout) <= cx.now.since(self.opened_at)
+        {
+            self.forget_failovers();
+        }
         for reply in self.followers.take_quiet(cx.now) {
             self.commits.hold(reply);
         }
@@ -579,6 +814,22 @@ impl<S: Shell> ShardEpoch<S> {
                 .respond(caller, trouble.map_or(Response::TooLate, Response::StoreUnavailable));
         }
         self.tell_store_trouble(cx);
+    }
+
+    /// Returns whether an entity runs a turn, or waits for the commit that records its next one.
+    fn is_busy(&self, key: &Key) -> bool {
+        self.activations.get(key).is_some_and(|entity| {
+            entity.is_running() || !self.commits.is_confirmed(entity.recorded_in())
+        })
+    }
+
+    fn forget_failovers(&mut self) {
+        if let OwnRecord::Known(own) = &mut self.own
+            && 0 < own.failovers()
+        {
+            own.set_failovers(0);
+            self.write_own_record();
+        }
     }
 
     /// Tells callers what is wrong with the store, shortly before they would give up.
@@ -646,6 +897,10 @@ impl<S: Shell> ShardEpoch<S> {
     /// Drops all entities, and sends their callers to the next owner. Returns what still waits for
     /// the commit that is on its way.
     pub(crate) fn end(mut self, cx: &mut Context<'_, S>, loss: Loss) -> Vec<Held<S>> {
+        for (_, finishing) in mem::take(&mut self.finishing) {
+            cx.outputs.drop_value(finishing.value);
+            cx.outputs.drop_effects(finishing.finished.effects);
+        }
         for (turn, running) in mem::take(&mut self.running) {
             cx.kind.end_turn(running.purpose.routine());
             cx.outputs.push(Output::Cancel(turn));
@@ -665,7 +920,7 @@ impl<S: Shell> ShardEpoch<S> {
             self.report(cx, Some(&key), EventKind::ReplyLost(loss));
             cx.outputs.respond(waiter.caller, Response::Interrupted);
         }
-        while let Some((_, queued)) = self.mailboxes.pop_request(cx.budget) {
+        while let Some((_, queued)) = self.pop_request(cx, None) {
             cx.outputs.respond(queued.arrival.caller, Response::NotOwner);
         }
         for caller in self.followers.take_callers() {
@@ -675,11 +930,10 @@ impl<S: Shell> ShardEpoch<S> {
             entity.end_idle(cx.kind.idle_mut());
             cx.outputs.drop_value(entity.take_value());
         }
-        for waiter in self.inboxes.end(cx.inbox_bytes) {
-            cx.outputs.respond(waiter.caller, Response::NotOwner);
-        }
-        cx.kind.timers().give_back(self.timers.firing());
-        cx.kind.jobs().give_back(self.jobs.firing());
+        self.inboxes.end(cx.inbox_bytes);
+        cx.kind.timers().give_back(self.due_timers.firing());
+        cx.kind.jobs().give_back(self.starting_jobs);
+        cx.outputs.trials().end(self.suspects.shares());
         let sent = self.commits.take_sent();
         let (unsettled, mut abandoned): (_, Vec<_>) =
             sent.into_iter().partition(Held::outlives_epoch);
@@ -717,19 +971,14 @@ impl<S: Shell> ShardEpoch<S> {
     pub(crate) fn add_to(&self, report: &mut Report, wall: WallTime) {
         report.halted.extend(self.is_halted().then(|| self.shard.clone()));
         report.awake += self.activations.len();
-        if let Some((count, reason)) = self.timers.overdue(wall, self.shard.kind()) {
-            report.overdue_timers += count;
-            report.overdue_reason = Some(reason);
-        }
-        if let Some((count, reason)) = self.jobs.failures(self.shard.kind()) {
-            report.failing_jobs += count;
-            report.failing_job_reason = Some(reason);
-        }
-        report.failed_messages.extend(self.inboxes.failed().cloned());
-        let delay = self.inboxes.oldest().map_or(Duration::ZERO, |sent_at| wall.since(sent_at));
-        report.message_delay = report.message_delay.max(delay);
+        report.pinned_rows += self.pinned.len();
+        report.stuck.extend(self.stuck_calls(wall));
+        report.message_delay = report.message_delay.max(self.message_delay(wall));
         if let OwnRecord::Known(own) = &self.own {
             report.receivers.extend_from_slice(own.receivers());
+            let entities = own.pauses().entities.iter().map(|key| Some(key.bytes().clone()));
+            let paused = entities.chain(own.pauses().all.then_some(None));
+            report.paused.extend(paused.map(|key| (self.shard.shared_kind(), key)));
         }
         for (key, bytes) in self.largest.iter().filter(|(_, bytes)| LARGE_BYTES < *bytes) {
             if report.largest.as_ref().is_none_or(|largest| largest.bytes < bytes) {
@@ -743,16 +992,41 @@ impl<S: Shell> ShardEpoch<S> {
         report.shards += 1;
         report.awake += self.activations.len();
         report.waiting += self.mailboxes.lengths().map(|(_, length, _)| length).sum::<usize>();
-        let delay = self.inboxes.oldest().map_or(Duration::ZERO, |sent_at| wall.since(sent_at));
-        report.message_delay = report.message_delay.max(delay);
+        report.message_delay = report.message_delay.max(self.message_delay(wall));
         report.largest.extend(self.largest.iter().map(|(key, bytes)| (key.bytes().clone(), bytes)));
-        for (key, reason) in self.jobs.reasons().iter().chain(self.timers.reasons()) {
-            report.failing.push((key.bytes().clone(), reason.clone()));
+        for call in self.stuck_calls(wall) {
+            report
+                .failing
+                .push((call.entity.key.bytes().clone(), format!("{call}: {}", call.reason())));
         }
-        for message in self.inboxes.failed() {
-            let reason = format!("message {:?}: {}", message.method, message.cause);
-            report.failing.push((message.to.key.bytes().clone(), reason));
-        }
+    }
+
+    /// Returns the calls that have failed or are paused, and then those that are late.
+    fn stuck_calls(&self, wall: WallTime) -> impl Iterator<Item = CallView> {
+        let is_late = move |key: &Key, row: &Blob, due: WallTime| {
+            LATE < wall.since(due) && !self.own.is_paused(key) && !self.stuck.contains(key, row)
+        };
+        let listed = self.due_timers.firsts().chain(self.jobs.entries());
+        let listed = listed
+            .filter(move |found| {
+                is_late(&found.key, &found.row, found.due.at) && CallRole::of(&found.row).is_some()
+            })
+            .map(|found| {
+                CallView::unread(self.name_of(&found.key), found.row.clone(), found.due.at)
+            });
+        let messages = self
+            .inboxes
+            .firsts()
+            .filter(move |(key, (row, message))| is_late(key, row, message.created))
+            .map(|(key, (row, message))| {
+                CallView::new(self.name_of(key), row.clone(), message).without_arguments()
+            });
+        self.stuck.iter().cloned().chain(messages).chain(listed).take(LISTED_MAX)
+    }
+
+    fn message_delay(&self, wall: WallTime) -> Duration {
+        let sound = self.inboxes.firsts().filter(|(_, (_, message))| message.last_error.is_none());
+        sound.map(|(_, (_, message))| wall.since(message.created)).max().unwrap_or_default()
     }
 
     pub(crate) fn presence(&self, now: Time, kind: &KindState, key: &Key) -> Presence {
@@ -766,7 +1040,8 @@ impl<S: Shell> ShardEpoch<S> {
             is_awake: turn.is_some() || self.activations.get(key).is_some_and(|own| own.is_awake()),
             turn,
             waiting: mailbox.map_or(0, |(_, length, _)| length),
-            timer_failure: self.timers.reasons().get(key).cloned(),
+            running_call: self.running_row(key).cloned(),
+            is_paused: self.own.is_paused(key),
         }
     }
 
@@ -777,13 +1052,6 @@ impl<S: Shell> ShardEpoch<S> {
     fn epoch(&self) -> u64 {
         let Phase::Open { epoch } = self.phase else { panic!("rule 1: work follows the open") };
         epoch
-    }
-
-    fn own_record(&mut self) -> &mut LiveShardRecord {
-        let OwnRecord::Known(own) = &mut self.own else {
-            panic!("rule 4: the record of the shard precedes all others");
-        };
-        own
     }
 
     fn activation(&mut self, key: &Key) -> &mut Activation<S::Value> {

@@ -1,32 +1,32 @@
-//! The way from a turn or an errand to the commit queue. It stages its record, its rows and its
-//! outputs, or nothing.
+//! The way from a turn to the commit queue. A turn stages its record, its rows, its stored calls
+//! and its outputs together, or is rolled back.
 
-use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::mem;
 
-use ordu_core::internal::hash64;
-use ordu_core::wire::encode;
-use ordu_core::{Blob, DiscardCause};
+use ordu_core::internal::counted_bytes;
+use ordu_core::{Blob, WallTime};
 
 use crate::bounds::Bounds;
-use crate::calls::idempotency::IdempotencyKey;
 use crate::calls::protocol::{CallId, REPLY_BYTES_MAX, Response};
-use crate::commits::commit_queue::{Changes, Write};
 use crate::commits::store_client::Reader;
-use crate::epoch::{HOUSEKEEPING_PERIOD, Purpose, Running, RunningCall, ShardEpoch};
+use crate::epoch::orders::{self, Plan, Planner};
+use crate::epoch::transaction::Draft;
+use crate::epoch::{Finishing, Purpose, Running, RunningCall, ShardEpoch};
 use crate::interface::event::{EventKind, Routine};
-use crate::interface::{Arrival, Change, Feed, Finished, Outcome, Output, Reply, Shell, TurnId};
+use crate::interface::{
+    Arrival, Change, Feed, Finished, Order, Outcome, Output, Reply, Shell, TurnId,
+};
 use crate::records::cleanup::Clocks;
-use crate::records::entity_record::EntityRecord;
-use crate::rows::{Generation, RowChanges, Rows, TURN_BYTES_MAX};
+use crate::records::entity_record::{ENTITY_BYTES_MAX, EntityRecord};
+use crate::rollback::RollbackCause;
+use crate::rows::{RowChanges, Rows, TURN_BYTES_MAX};
 use crate::store::{Key, Row, RowRange};
-use crate::stored_calls::inbox_scheduler::Repair;
-use crate::stored_calls::job_outcome::JobId;
-use crate::stored_calls::jobs::{AttemptId, JobReport, Jobs};
-use crate::stored_calls::message::{EntityName, Envelope, Message, Role, Stamp, StoredCall};
+use crate::stored_calls::call::Identity;
+use crate::stored_calls::message::Exchange;
+use crate::stored_calls::row::Role;
 use crate::turns::context::Context;
 use crate::turns::followers::Follower;
 use crate::turns::gate::{Held, Waiter};
@@ -40,7 +40,7 @@ impl<S: Shell> ShardEpoch<S> {
     /// A call of a turn must not reveal an earlier turn that can still be lost (rule 3).
     pub(crate) fn handle_ask_to_call(&mut self, turn: TurnId) {
         if let Some(running) = self.running.get_mut(&turn) {
-            running.has_called = true;
+            running.must_run_once = true;
             self.commits.hold(Held::Calls(turn));
         }
     }
@@ -56,7 +56,49 @@ impl<S: Shell> ShardEpoch<S> {
         value: Option<S::Value>,
         outcome: Outcome<S>,
     ) {
-        let running = self.running.remove(&turn).expect("the turn runs");
+        let Outcome::Finished(finished) = outcome else {
+            return self.end_turn(cx, turn, value, outcome);
+        };
+        let running = &self.running[&turn];
+        let routine = running.purpose.routine();
+        let record = self.activations[&running.key].record();
+        let rows = Vec::from_iter(
+            finished.orders.iter().filter_map(|order| orders::row_to_read(order, record, routine)),
+        );
+        if rows.is_empty()
+            || check_size(record, &running.key, &finished, &cx.config.bounds).is_err()
+        {
+            return self.end_turn(cx, turn, value, Outcome::Finished(finished));
+        }
+        let key = running.key.clone();
+        self.pin(cx, &key, &rows);
+        self.finishing.insert(key.clone(), Finishing { turn, value, finished, rows, known: 0 });
+        self.resume_finishing(cx, &key);
+    }
+
+    /// Ends the turn of an entity once the rows for its orders are known.
+    pub(super) fn resume_finishing(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        let Some(finishing) = self.finishing.get_mut(key) else { return };
+        while let Some(row) = finishing.rows.get(finishing.known) {
+            if !self.pinned.is_known(key, row) {
+                return;
+            }
+            finishing.known += 1;
+        }
+        let Finishing { turn, value, finished, rows, .. } =
+            self.finishing.remove(key).expect("it waits");
+        self.end_turn(cx, turn, value, Outcome::Finished(finished));
+        self.unpin(key, &rows);
+    }
+
+    fn end_turn(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        turn: TurnId,
+        value: Option<S::Value>,
+        outcome: Outcome<S>,
+    ) {
+        let mut running = self.running.remove(&turn).expect("the turn runs");
         let key = running.key.clone();
         let routine = running.purpose.routine();
         cx.kind.end_turn(routine);
@@ -77,18 +119,29 @@ impl<S: Shell> ShardEpoch<S> {
         }
         match outcome {
             Outcome::Finished(finished) => self.finish(cx, turn, running, finished),
-            Outcome::Failed(cause) => self.discard(cx, running, cause),
+            Outcome::Erred { reply, only_reads, .. } if self.is_answered_by_error(&running) => {
+                if !only_reads {
+                    cx.outputs.drop_value(self.activation(&key).take_value());
+                    // A duplicate of the call must not succeed later (rule 4).
+                    running.must_run_once = true;
+                }
+                self.finish(cx, turn, running, Finished::replying(reply));
+            }
+            Outcome::Erred { error, .. } => {
+                self.roll_back(cx, running, RollbackCause::Returned { error })
+            }
+            Outcome::Failed(cause) => self.roll_back(cx, running, cause),
             Outcome::TimedOut => {
                 let limit = cx.kind.config().turn_timeout;
-                self.discard(cx, running, DiscardCause::TimedOut { limit });
+                self.roll_back(cx, running, RollbackCause::TimedOut { limit });
             }
             Outcome::Refused(failure) => match running.purpose {
                 Purpose::Call(call) => {
                     self.answer(cx, &key, call.waiter, Response::Refused(failure))
                 }
-                Purpose::Start { .. } | Purpose::Timer | Purpose::Message | Purpose::Stop => {
+                Purpose::Start { .. } | Purpose::Timer(..) | Purpose::Message | Purpose::Stop => {
                     let reason = format!("a stored message, because the entity {failure}");
-                    self.discard(cx, running, DiscardCause::Undecodable { reason });
+                    self.roll_back(cx, running, RollbackCause::Undecodable { reason });
                 }
             },
             Outcome::TooLate => {
@@ -97,6 +150,21 @@ impl<S: Shell> ShardEpoch<S> {
             }
         }
         self.advance(cx, &key);
+    }
+
+    /// Returns whether an `Err` of the method ends its call. Otherwise nobody would see the error,
+    /// so it counts as a failure.
+    fn is_answered_by_error(&self, running: &Running<S>) -> bool {
+        match &running.purpose {
+            Purpose::Call(_) => true,
+            Purpose::Timer(timer, _) => timer.call.ignores_error,
+            Purpose::Message => {
+                let (_, message) = self.inboxes.first(&running.key).expect("its message stays");
+                message.call.ignores_error
+                    || matches!(message.envelope().exchange, Exchange::Question { .. })
+            }
+            Purpose::Start { .. } | Purpose::Stop => false,
+        }
     }
 
     fn finish(
@@ -109,34 +177,26 @@ impl<S: Shell> ShardEpoch<S> {
         if finished.change == Change::Delete {
             finished.rows = RowChanges::default();
         }
-        let changes = match self.update_record(cx, &running, &mut finished) {
-            Ok(changes) => changes,
-            Err(cause) => {
-                cx.outputs.drop_effects(finished.effects);
-                cx.outputs.push(Output::Cancel(turn));
-                return self.discard(cx, running, cause);
-            }
-        };
-        let is_written = changes.is_some();
-        if is_written && finished.change == Change::Delete {
-            self.activation(&running.key).record_mut().plan_reply_removal(cx.wall);
-        }
+        let checked = self.check_turn(cx, &running, &finished);
+        let plan =
+            match checked.and_then(|()| self.plan(cx, &running, mem::take(&mut finished.orders))) {
+                Ok(plan) => plan,
+                Err(cause) => {
+                    cx.outputs.drop_effects(finished.effects);
+                    cx.outputs.push(Output::Cancel(turn));
+                    return self.roll_back(cx, running, cause);
+                }
+            };
+        let sequence = self.stage_turn(cx, &running, &mut finished, plan);
+        let is_written = sequence.is_some();
         let Running { key, purpose, .. } = running;
-        let mut step = EventKind::TurnEnded { turn: turn.number };
-        if let Some(changes) = changes {
-            let woken = self.followers.handle_change(&key, |rows| {
-                finished.change == Change::Delete
-                    || finished.rows.garbage.iter().any(|garbage| garbage.overlaps(rows))
-                    || changes.writes.iter().any(|(_, row, _)| rows.contains(row))
-            });
-            let sequence = self.write(cx, &key, changes);
-            for reply in woken {
-                self.commits.hold(reply);
+        let step = match sequence {
+            Some(sequence) => {
+                let exists = self.activation(&key).record().exists();
+                EventKind::TurnStaged { turn: turn.number, epoch: self.epoch(), sequence, exists }
             }
-            let exists = self.activation(&key).record().exists();
-            step =
-                EventKind::TurnStaged { turn: turn.number, epoch: self.epoch(), sequence, exists };
-        }
+            None => EventKind::TurnEnded { turn: turn.number },
+        };
         self.report_step(cx, Some(&key), step);
         if is_written || !finished.effects.is_empty() {
             self.commits.hold(Held::Turn(key.clone()));
@@ -152,7 +212,7 @@ impl<S: Shell> ShardEpoch<S> {
             Purpose::Call(RunningCall { waiter, .. }) => {
                 self.reply(cx, turn, &key, waiter, finished.reply);
             }
-            Purpose::Timer => self.finish_timer(cx, &key),
+            Purpose::Timer(..) => self.finish_timer(cx, &key),
             // The mail that has woken the entity runs before any sleep.
             Purpose::Start { .. } => self.advance(cx, &key),
             Purpose::Message | Purpose::Stop => (),
@@ -162,119 +222,151 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Lets the record in memory follow a turn. If it must be written, returns the rows that commit
-    /// with it. A failure changes nothing (rule 5).
-    fn update_record(
-        &mut self,
+    /// Fails if a turn cannot commit.
+    fn check_turn(
+        &self,
         cx: &mut Context<'_, S>,
         running: &Running<S>,
-        finished: &mut Finished<S>,
-    ) -> Result<Option<Changes>, DiscardCause> {
-        let reply = match &finished.reply {
-            Reply::Now(reply) => Some(check_reply(reply.clone())?),
-            Reply::Later | Reply::Feed(..) => None,
-        };
-        let has_effects = !finished.effects.is_empty();
-        if has_effects {
+        finished: &Finished<S>,
+    ) -> Result<(), RollbackCause> {
+        if let Reply::Now(reply) = &finished.reply {
+            check_reply(reply.clone())?;
+        }
+        if !finished.effects.is_empty() {
             self.check_backlog(cx, running)?;
         }
-        let key = &running.key;
-        // Two runs of a node can have one seed, but never one epoch.
-        let salt = hash64(&self.epoch().to_be_bytes());
-        let entity = self.activation(key);
-        check_size(entity.record(), key, finished, &cx.config.bounds)?;
-        let orders = mem::take(&mut finished.jobs);
-        let has_orders = orders.iter().any(|order| entity.record().jobs().is_changed_by(order));
-        let new_id = || JobId::new(cx.random.draw() ^ salt, cx.random.draw());
-        let jobs = has_orders.then(|| entity.record().jobs().after(cx.wall, orders, new_id));
-        let jobs = jobs.transpose()?;
-        let mut timers = finished.timers.clone();
+        let entity = &self.activations[&running.key];
         if let Purpose::Start { .. } = running.purpose {
             assert!(entity.is_awake(), "a start returns the value");
             if finished.change == Change::Delete {
                 let reason = "its start hook cannot delete it".into();
-                return Err(DiscardCause::StartFailed { reason });
+                return Err(RollbackCause::StartFailed { reason });
             }
-            // The hook must not postpone the timer that has woken the entity.
-            timers.keep_due(entity.record().timers(), cx.wall);
         }
-        let record = entity.record_mut();
-        let initial_state = &cx.kind.config().initial_state;
-        let generation = record.generation();
-        let change = finished.change.clone();
-        let has_changed = record.apply(cx.wall, change, timers, jobs, initial_state)?
-            || !finished.rows.is_empty()
-            || !finished.messages.is_empty();
-        record.apply_rows(cx.wall, &finished.rows, initial_state);
-        let rows = mem::take(&mut finished.rows.writes).into_iter();
-        let writes = rows.map(|(row, bytes)| (key.clone(), row, bytes.map(Row::plain)));
-        let mut changes = Changes { writes: writes.collect(), messages: Vec::new() };
-        let asks = has_orders || finished.messages.iter().any(|sent| sent.reply_to.is_some());
-        if asks && finished.change != Change::Delete {
-            self.begin_life(cx, key);
-        }
-        for message in mem::take(&mut finished.messages) {
-            self.send(cx, key, message, &mut changes);
-        }
-        if let Purpose::Message = running.purpose {
-            self.finish_message(cx, key, reply.unwrap_or_default(), &mut changes);
-            return Ok(Some(changes));
-        }
-        let Purpose::Call(call) = &running.purpose else {
-            return Ok(has_changed.then_some(changes));
+        check_size(entity.record(), &running.key, finished, &cx.config.bounds)
+    }
+
+    fn plan(
+        &self,
+        cx: &mut Context<'_, S>,
+        running: &Running<S>,
+        orders: Vec<Order>,
+    ) -> Result<Plan, RollbackCause> {
+        let key = &running.key;
+        let record = self.activations[key].record();
+        let mut next_due = None;
+        let identity = match &running.purpose {
+            Purpose::Timer(timer, fired_at) => {
+                let Role::Timer { due, repeat } = &timer.role else {
+                    unreachable!("the row is a timer")
+                };
+                next_due = repeat.next(*due, *fired_at, S::next_moment);
+                // Each period of a timer is a call of its own.
+                timer.identity.derive(next_due.map(|_| *due))
+            }
+            _ if orders.is_empty() => return Ok(Plan { used: record.used(), ..Plan::default() }),
+            Purpose::Message => self.inboxes.first(key).expect("its message stays").1.identity,
+            Purpose::Call(_) | Purpose::Start { .. } | Purpose::Stop => {
+                Identity::draw(cx.random, self.epoch())
+            }
         };
+        let entity = self.name_of(key);
+        let mut planner = Planner::new(
+            &self.pinned,
+            &entity,
+            record,
+            running.purpose.routine(),
+            cx.wall,
+            identity,
+        );
+        if let Purpose::Timer(timer, _) = &running.purpose {
+            planner.advance_timer(self.due_timers.first(key).clone(), timer, next_due);
+        }
+        planner.finish(orders)
+    }
+
+    /// Stages all that a turn has done, and returns the sequence of its commit; `None` if the turn
+    /// needs no write.
+    fn stage_turn(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        running: &Running<S>,
+        finished: &mut Finished<S>,
+        plan: Plan,
+    ) -> Option<u64> {
+        let key = &running.key;
+        let deletes = finished.change == Change::Delete;
+        let reply =
+            if let Reply::Now(reply) = &finished.reply { Some(reply.clone()) } else { None };
+        let record = self.activation(key).record_mut();
+        let generation = record.generation();
+        let existed = record.exists();
+        let has_changed = update_record(cx, record, running, finished, &plan);
         let must_run_once = has_changed
             || finished.change != Change::None
-            || has_effects
-            || running.has_called
-            || call.idempotency_key.is_some();
-        if !must_run_once || call.id == CallId::FOLLOWER {
-            return Ok(has_changed.then_some(changes));
+            || !finished.effects.is_empty()
+            || running.must_run_once;
+        let call = if let Purpose::Call(call) = &running.purpose { Some(call) } else { None };
+        let call = call.filter(|call| {
+            call.id != CallId::FOLLOWER && (must_run_once || call.idempotency_key.is_some())
+        });
+        let is_message = matches!(running.purpose, Purpose::Message);
+        if !has_changed && call.is_none() && !is_message {
+            return None;
         }
-        self.remember_call(cx, key, call, generation, reply, &mut changes);
-        Ok(Some(changes))
-    }
 
-    /// Lets a call commit with its id, and with its idempotency key (rule 4).
-    fn remember_call(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        call: &RunningCall<S>,
-        generation: Generation,
-        reply: Option<Blob>,
-        changes: &mut Changes,
-    ) {
-        let calls = self.activation(key).record_mut().calls_mut();
-        calls.insert(cx.wall, call.id, generation, reply.clone(), &cx.config.bounds);
-        if let Some(own) = &call.idempotency_key {
-            changes.writes.push(self.keep_key(cx, key, own, generation, reply));
+        // The call commits with its id and its idempotency key (rule 4).
+        let large_reply = call.and_then(|call| {
+            record.calls_mut().insert(
+                cx.wall,
+                call.id,
+                generation,
+                reply.clone(),
+                &cx.config.bounds,
+            )
+        });
+        // A follower cannot know the generation of an entity that does not exist yet.
+        let wakes_all = deletes || existed != record.exists();
+        let RowChanges { writes, garbage } = mem::take(&mut finished.rows);
+        let woken = self.followers.handle_change(key, |rows| {
+            wakes_all
+                || garbage.iter().any(|garbage| garbage.overlaps(rows))
+                || writes.iter().any(|(row, _)| rows.contains(row))
+        });
+        let message = is_message.then(|| self.inboxes.pop(key, true, cx.inbox_bytes));
+
+        let mut transaction = self.transaction(cx, key);
+        for (row, bytes) in writes {
+            transaction.write(row, bytes.map(Row::plain));
         }
+        if let Some((row, reply)) = large_reply {
+            transaction.write(row, Some(Row::plain(reply)));
+        }
+        transaction.apply(plan, generation, deletes);
+        let key_expiry = if let Some((row, message)) = message {
+            let key_expiry = message.envelope().key_expiry;
+            transaction.remove_message(row, message, Some(reply.unwrap_or_default()));
+            key_expiry
+        } else {
+            let idempotency_key = call.and_then(|call| call.idempotency_key.as_ref());
+            idempotency_key.map(|own| transaction.keep_key(own, generation, reply))
+        };
+        for reply in woken {
+            transaction.hold(reply);
+        }
+        let draft = transaction.draft;
+        self.plan_key_removal(cx, key, key_expiry);
+        if deletes {
+            self.activation(key).record_mut().plan_reply_removal(cx.wall);
+        }
+        Some(self.write_record(cx, key, draft))
     }
 
-    /// Returns the write that remembers the idempotency key `own` of a call.
-    fn keep_key(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        own: &IdempotencyKey,
-        generation: Generation,
-        reply: Option<Blob>,
-    ) -> Write {
-        let retention = cx.kind.config().idempotency_retention;
-        let (expiry, shard_record) = self.own_record().add_key(cx.now, cx.wall, retention);
-        self.write_own_record(shard_record);
-        let now = self.clocks(cx);
-        self.activation(key).record_mut().cleanup_mut().add_key(now, expiry);
-        let row = own.handled(expiry, generation, reply);
-        self.mailboxes.handle_keyed_call(key, own.row(), &row.bytes);
-        (key.clone(), own.row().clone(), Some(row))
-    }
-
-    /// Stages a new version of the record of the shard at once, so that it replaces no later one.
-    fn write_own_record(&mut self, row: Option<Row>) {
-        if let Some(row) = row {
-            self.commits.write([(self.shard.own_key(), Blob::default(), Some(row))]);
+    /// Tells the cleanup of an entity about a new idempotency key.
+    fn plan_key_removal(&mut self, cx: &Context<'_, S>, key: &Key, expiry: Option<WallTime>) {
+        if let Some(expiry) = expiry {
+            let now = self.clocks(cx);
+            self.activation(key).record_mut().cleanup_mut().add_key(now, expiry);
         }
     }
 
@@ -283,40 +375,47 @@ impl<S: Shell> ShardEpoch<S> {
         &self,
         cx: &mut Context<'_, S>,
         running: &Running<S>,
-    ) -> Result<(), DiscardCause> {
+    ) -> Result<(), RollbackCause> {
         let multiple = match running.purpose {
-            Purpose::Call(_) | Purpose::Timer | Purpose::Message => 1,
+            Purpose::Call(_) | Purpose::Timer(..) | Purpose::Message => 1,
             Purpose::Start { .. } | Purpose::Stop => BACKLOG_FOR_HOOKS,
         };
         let unsent = cx.outputs.outboxes().unsent(&self.entity_id(&running.key));
         if cx.config.mailbox_capacity.saturating_mul(multiple) <= unsent {
-            return Err(DiscardCause::Backlog { unsent });
+            return Err(RollbackCause::Backlog { unsent });
         }
         Ok(())
     }
 
     /// Drops the value, which may differ from the record now (rule 5).
-    fn discard(&mut self, cx: &mut Context<'_, S>, running: Running<S>, cause: DiscardCause) {
+    fn roll_back(&mut self, cx: &mut Context<'_, S>, running: Running<S>, cause: RollbackCause) {
         let key = &running.key;
         cx.outputs.drop_value(self.activation(key).take_value());
-        self.report(cx, Some(key), EventKind::TurnDiscarded(cause.clone()));
+        self.report(cx, Some(key), EventKind::TurnRolledBack(cause.clone()));
         match running.purpose {
             Purpose::Call(RunningCall { waiter, .. }) => {
-                self.answer(cx, key, waiter, Response::Discarded(cause));
+                self.answer(cx, key, waiter, Response::RolledBack(cause));
             }
-            Purpose::Timer => self.postpone_timer(cx, key, &cause),
+            Purpose::Timer(..) => {
+                self.fail_timer(cx, key, &cause);
+                self.finish_timer(cx, key);
+            }
             Purpose::Message | Purpose::Start { mail: None } => {
-                self.postpone_message(cx, key, &cause);
+                self.fail_message(cx, key, &cause);
             }
             Purpose::Start { mail: Some(mail) } => {
                 match self.mailboxes.remove(cx.budget, key, mail) {
                     Some(Content::Request(queued)) => {
+                        self.unpin(key, &queued.rows);
                         let Arrival { caller, deadline, .. } = queued.arrival;
                         let waiter = Waiter { caller, deadline, ticket: mail };
-                        self.answer(cx, key, waiter, Response::Discarded(cause));
+                        self.answer(cx, key, waiter, Response::RolledBack(cause));
                     }
-                    Some(Content::Timer) => self.postpone_timer(cx, key, &cause),
-                    Some(Content::JobDue | Content::JobLost) => unreachable!("no errand wakes it"),
+                    Some(Content::Timer) => {
+                        self.fail_timer(cx, key, &cause);
+                        self.finish_timer(cx, key);
+                    }
+                    Some(_) => unreachable!("only a method needs the value"),
                     None => (),
                 }
             }
@@ -374,297 +473,122 @@ impl<S: Shell> ShardEpoch<S> {
         }
     }
 
-    /// Returns the next stamp of the shard, for a message to the kind of `to` (rule 10).
-    fn stamp(&mut self, cx: &Context<'_, S>, to: &EntityName) -> Stamp {
-        let (stamp, own) = self.own_record().stamp(cx.now, &to.kind);
-        self.write_own_record(own);
-        stamp
+    /// Removes the first message of an entity without a turn: it was meant for an earlier life, or
+    /// only says that an `ask` gets no reply.
+    pub(super) fn drop_message(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        let (row, message) = self.inboxes.pop(key, true, cx.inbox_bytes);
+        let envelope = message.envelope();
+        let is_stale = envelope.is_stale(self.activation(key).record().generation());
+        let mut transaction = self.transaction(cx, key);
+        transaction.write(row, None);
+        if !is_stale {
+            transaction.pause_ask(&message);
+        }
+        if envelope.key_expiry.is_none() {
+            transaction.stage();
+            return;
+        }
+        let draft = transaction.draft;
+        self.plan_key_removal(cx, key, envelope.key_expiry);
+        self.write_record(cx, key, draft);
     }
 
-    /// Adds the row of a message to `changes` (rule 6).
-    fn post(
+    /// Keeps the first message of an entity for a later attempt. Its row has the backoff, so a
+    /// failed message takes no memory.
+    pub(super) fn fail_message(
         &mut self,
         cx: &mut Context<'_, S>,
-        to: EntityName,
-        envelope: &Envelope,
-        changes: &mut Changes,
+        key: &Key,
+        cause: &RollbackCause,
     ) {
-        let stamp = self.stamp(cx, &to);
-        changes.messages.push(envelope.address(to, stamp));
-        cx.totals.sent_messages = cx.totals.sent_messages.saturating_add(1);
+        let (row, mut message) = self.inboxes.pop(key, false, cx.inbox_bytes);
+        message.fail_turn(cx.wall, cx.random, cause.to_string());
+        let mut transaction = self.transaction(cx, key);
+        transaction.put(&row, &message);
+        transaction.stage();
     }
 
-    /// Gives an entity the name under which it gets replies, unless it has one.
-    fn begin_life(&mut self, cx: &Context<'_, S>, key: &Key) {
-        if self.activation(key).record().life().is_none() {
-            let life = self.stamp(cx, &self.name_of(key));
-            self.activation(key).record_mut().begin_life(life, &cx.kind.config().initial_state);
-        }
-    }
-
-    fn send(
+    /// Stages the record of an entity together with `draft`, and returns the sequence of their
+    /// commit. A record that has become needless is removed instead.
+    pub(super) fn write_record(
         &mut self,
         cx: &mut Context<'_, S>,
         key: &Key,
-        message: Message,
-        changes: &mut Changes,
-    ) {
-        let Message { to, call, reply_to } = message;
-        // A turn that deletes its entity has ended its life, and gets no reply.
-        let ask = self.activation(key).record().life().zip(reply_to);
-        let role = ask.map_or(Role::Send, |(life, reply_to)| Role::Ask { life, reply_to });
-        let envelope = Envelope::new(Some(self.name_of(key)), cx.wall, call, role);
-        self.post(cx, to, &envelope, changes);
-    }
-
-    /// Stores a message from outside, as the errand of its `request`.
-    pub(super) fn store_message(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        mut request: RunningCall<S>,
-        sender: Option<EntityName>,
-        call: StoredCall,
-    ) {
-        if let Some(running) = self.running_call(key) {
-            request.id = request.id.keeping_open(running.id);
-        }
-        let mut changes = Changes::default();
-        let envelope = Envelope::new(sender, cx.wall, call, Role::Send);
-        self.post(cx, self.name_of(key), &envelope, &mut changes);
-        let generation = self.activation(key).record().generation();
-        self.remember_call(cx, key, &request, generation, None, &mut changes);
-        self.write(cx, key, changes);
-        self.answer(cx, key, request.waiter, Response::Reply(Blob::default()));
-    }
-
-    /// Removes the message that a turn has handled, and sends its `reply` (rule 6).
-    fn finish_message(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        reply: Blob,
-        changes: &mut Changes,
-    ) {
-        let (row, envelope) = self.inboxes.pop(key, true, cx.inbox_bytes);
-        changes.writes.push((key.clone(), row, None));
-        if let Some((to, reply)) = envelope.into_reply(self.name_of(key), cx.wall, reply) {
-            self.post(cx, to, &reply, changes);
-        }
-    }
-
-    /// Keeps the first message of an entity for a later attempt. Its row has the pause, so a failed
-    /// message takes no memory.
-    pub(super) fn postpone_message(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        cause: &DiscardCause,
-    ) {
-        let (row, mut envelope) = self.inboxes.pop(key, false, cx.inbox_bytes);
-        envelope.postpone(cx.wall, cx.random, cause.to_string());
-        self.commits.write([(key.clone(), row.clone(), Some(envelope.encode()))]);
-        self.inboxes.note_failure(envelope.describe(self.name_of(key), row, cause.to_string()));
-    }
-
-    /// Carries out the first repair of an inbox. `bytes` are those of its row.
-    pub(super) fn repair_message(&mut self, cx: &Context<'_, S>, key: &Key, bytes: Option<Blob>) {
-        let Repair { row, discards, waiter } = self.inboxes.pop_repair(key);
-        let mut exists = true;
-        match bytes.as_deref().map(Envelope::decode) {
-            None => exists = false,
-            Some(_) if discards => {
-                self.inboxes.forget_failure(key, &row);
-                self.commits.write([(key.clone(), row, None)]);
-            }
-            Some(Ok(mut envelope)) => {
-                envelope.end_pause(cx.wall);
-                self.commits.write([(key.clone(), row, Some(envelope.encode()))]);
-            }
-            // Each sweep tries to decode it.
-            Some(Err(_)) => (),
-        }
-        self.commits.hold(Held::Response(waiter, Response::Exists(exists)));
-    }
-
-    /// Gives the place of a due job to its attempt.
-    pub(super) fn begin_due_jobs(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        cx.kind.jobs().give_back(1);
-        let Some(record) = self.activations[key].sound_record() else {
-            self.jobs.skip(cx.wall);
-            return self.jobs.finish(key, None);
-        };
-        if record.jobs().next_start().is_some_and(|at| at <= cx.wall) {
-            self.write(cx, key, Changes::default());
-        }
-        let next = self.activation(key).record().jobs().next_start();
-        self.jobs.finish(key, next);
-    }
-
-    /// Lets the jobs of an entity begin again that have lost their nodes.
-    pub(super) fn recover_jobs(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        self.crashes.finish();
-        if self.activation(key).damage().is_some() {
-            return self.crashes.repeat_later(cx.now);
-        }
-        let jobs = self.activation(key).record_mut().jobs_mut();
-        if jobs.handle_crashes(cx.wall, cx.random, |runner| cx.outputs.attempts().is_gone(runner)) {
-            self.write(cx, key, Changes::default());
-        }
-    }
-
-    pub(super) fn handle_job_report(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        waiter: Waiter<S>,
-        attempt: AttemptId,
-        report: JobReport,
-    ) {
-        let jobs = self.activation(key).record_mut().jobs_mut();
-        let verdict = jobs.verdict(attempt);
-        if jobs.handle_report(cx.wall, cx.random, attempt, report) {
-            self.write(cx, key, Changes::default());
-        }
-        self.answer(cx, key, waiter, Response::Reply(encode(&verdict).into()));
-    }
-
-    /// `repair` returns whether it has found its job.
-    pub(super) fn repair_job(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        waiter: Waiter<S>,
-        repair: impl FnOnce(&mut Jobs) -> bool,
-    ) {
-        let exists = repair(self.activation(key).record_mut().jobs_mut());
-        if exists {
-            self.write(cx, key, Changes::default());
-        }
-        self.answer(cx, key, waiter, Response::Exists(exists));
-    }
-
-    /// Does all that the jobs of an entity allow: it posts outcomes, and begins attempts while the
-    /// node has room. Returns what must wait for the commit of `changes`.
-    fn settle_jobs(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        changes: &mut Changes,
-    ) -> Vec<Held<S>> {
-        let epoch = self.id;
-        let record = self.activation(key).record_mut();
-        let life = record.life();
-        let jobs = record.jobs_mut();
-        let outcomes = jobs.take_outcomes(cx.wall);
-        let mut held = Vec::from_iter(jobs.take_stops().into_iter().map(Held::Stop));
-        while let Some(job) = jobs.next_to_begin(cx.wall)
-            && cx.outputs.attempts().may_begin()
-            && cx.kind.jobs().has_room()
-        {
-            cx.kind.jobs().take();
-            let id = cx.outputs.attempts_mut().claim(cx.tickets.next(), cx.kind_index, epoch);
-            held.push(Held::Attempt(id, key.clone(), Box::new(job.begin(id))));
-        }
-        match jobs.trouble() {
-            Some(reason) => self.jobs.record_failure(key, reason),
-            None => self.jobs.clear_failure(key),
-        }
-        for (call, argument) in outcomes {
-            let life = life.expect("a deletion detaches all jobs");
-            let own = self.name_of(key);
-            let role = Role::Reply { life, argument };
-            self.post(cx, own.clone(), &Envelope::new(Some(own), cx.wall, call, role), changes);
-        }
-        let row = |due| Row { bytes: Blob::default(), due: Some(due), is_listed: false };
-        let index = self.activation(key).update_job_index().into_iter();
-        changes.writes.extend(index.map(|(id, due)| (key.clone(), id, due.map(row))));
-        held
-    }
-
-    /// Stages the record of an entity with `changes`, and returns the sequence of their commit.
-    pub(super) fn write(
-        &mut self,
-        cx: &mut Context<'_, S>,
-        key: &Key,
-        mut changes: Changes,
+        draft: Draft<S>,
     ) -> u64 {
-        let mut held = Vec::new();
-        if !self.activation(key).record().jobs().is_empty() {
-            held = self.settle_jobs(cx, key, &mut changes);
-        }
-        let sequence = self.write_record(cx, key, changes);
-        for output in held {
-            self.commits.hold(output);
-        }
-        sequence
-    }
-
-    /// A record that has become needless is [removed](Self::remove_record) instead.
-    fn write_record(&mut self, cx: &Context<'_, S>, key: &Key, mut changes: Changes) -> u64 {
-        let entity = self.activation(key);
-        // The record must not go under a turn, which has its generation and its watermark.
-        if entity.is_running() && entity.record().is_needless() {
-            let soon = cx.wall.saturating_add(HOUSEKEEPING_PERIOD);
-            entity.record_mut().cleanup_mut().be_due_by(soon);
-        }
         let record = self.activations[key].record();
-        if !record.timers().has_failed() {
-            self.timers.clear_failure(key);
+        self.largest.note(key, record.size());
+        if record.is_needless() {
+            return self.remove_record(cx, key, draft);
         }
         let encoded = record.encode();
-        let is_needless = record.is_needless();
-        self.largest.note(key, record.size());
-        if is_needless {
-            return self.remove_record(cx, key, changes);
+        self.stage_record(cx, key, draft, Some(encoded))
+    }
+
+    /// Removes a record that has no state, and no row to clean up. The record of the shard then
+    /// stands for its calls and its generation, so it changes first (rule 4).
+    fn remove_record(&mut self, cx: &mut Context<'_, S>, key: &Key, draft: Draft<S>) -> u64 {
+        let record = self.activations[key].record();
+        assert!(!record.exists(), "only a deletion removes a state");
+        assert_eq!(
+            record.cleanup().due(),
+            None,
+            "the record outlasts the rows that it must remove"
+        );
+        let own = self.own.known().cover(cx.now, record);
+        self.transaction(cx, key).write_own(own);
+        *self.activation(key).record_mut() = self.own.known().empty_record();
+        self.stage_record(cx, key, draft, None)
+    }
+
+    fn stage_record(
+        &mut self,
+        cx: &mut Context<'_, S>,
+        key: &Key,
+        draft: Draft<S>,
+        record: Option<Row>,
+    ) -> u64 {
+        let entity = self.activation(key);
+        assert!(!entity.is_running(), "rule 4: nothing writes the record while a turn runs");
+        let forgotten = entity.take_forgotten_replies();
+        let bytes = record.as_ref().map_or(0, |record| record.bytes.len());
+        let mut transaction = self.transaction(cx, key);
+        transaction.draft = draft;
+        for row in forgotten {
+            transaction.write(row, None);
         }
-        let bytes = encoded.bytes.len();
-        changes.writes.push((key.clone(), Blob::default(), Some(encoded)));
-        let sequence = self.commits.write(changes);
+        transaction.write(Blob::default(), record);
+        let sequence = transaction.stage();
         self.activation(key).note_write(sequence, bytes);
         sequence
     }
 
-    /// Removes a record that has no state and no other row. The watermark of the shard then stands
-    /// for its calls, so it rises in the same commit (rule 4).
-    pub(super) fn remove_record(
-        &mut self,
-        cx: &Context<'_, S>,
-        key: &Key,
-        mut changes: Changes,
-    ) -> u64 {
-        let record = self.activations[key].record();
-        assert!(!self.activations[key].is_running(), "rule 1: a turn keeps its record");
-        assert!(!record.exists(), "only a deletion removes a state");
-        assert!(record.jobs().is_empty(), "a job runs until it has an outcome");
-        assert_eq!(record.cleanup().due(), None, "the record outlasts the other rows");
-        let high_watermark = record.calls().high_watermark();
-        let own = self.own_record().raise_watermark(cx.now, high_watermark);
-        let own = (self.shard.own_key(), Blob::default(), Some(own));
-        let removal = (key.clone(), Blob::default(), None);
-        changes.writes.extend([own, removal]);
-        let sequence = self.commits.write(changes);
-        let empty = EntityRecord::empty(self.own_record().low_watermark());
-        let entity = self.activation(key);
-        *entity.record_mut() = empty;
-        entity.note_write(sequence, 0);
-        sequence
-    }
-
-    /// Begins a step of the cleanup. It counts as a timer, and the entity runs turns meanwhile.
+    /// Begins a step of the cleanup. The entity runs turns while the step reads its page.
     pub(super) fn begin_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key) {
+        let Some(record) = self.activations[key].sound_record() else {
+            self.rescan_later(cx);
+            return self.end_maintenance(key);
+        };
+        if record.due().is_none_or(|due| cx.wall < due.at) {
+            self.maintenance.set(key, &Blob::default(), record.due());
+            return self.end_maintenance(key);
+        }
+        if record.cleanup().due().is_none() {
+            self.remove_record(cx, key, Draft::default());
+            return self.end_maintenance(key);
+        }
         let now = self.clocks(cx);
-        let entity = self.activation(key);
-        let record = entity.record_mut();
+        let record = self.activation(key).record_mut();
         let current = record.generation();
         let retention = cx.kind.config().idempotency_retention;
         let rows =
             record.cleanup_mut().begin_step(now, current, retention, cx.config.bounds.cleanup_page);
         let first_kept = record.cleanup().first_kept();
         record.calls_mut().forget_replies(first_kept);
-        let Some(rows) = rows else { return self.end_cleanup(cx, key, Vec::new()) };
-        entity.set_cleaning(true);
-        self.read(cx, key, rows, Reader::Cleanup);
+        match rows {
+            Some(rows) => self.read(cx, key, rows, Reader::Cleanup),
+            None => self.end_cleanup(cx, key, Draft::default()),
+        }
     }
 
     pub(super) fn handle_cleanup_rows(
@@ -675,71 +599,108 @@ impl<S: Shell> ShardEpoch<S> {
         rows: Rows,
     ) {
         let now = self.clocks(cx);
-        let entity = self.activation(key);
-        entity.set_cleaning(false);
-        let writes = entity.record_mut().cleanup_mut().handle_rows(now, range, rows);
-        let writes = writes.into_iter().map(|(row, content)| (key.clone(), row, content));
-        self.end_cleanup(cx, key, writes.collect());
+        let writes = self.activation(key).record_mut().cleanup_mut().handle_rows(now, range, rows);
+        let mut transaction = self.transaction(cx, key);
+        for (row, content) in writes {
+            transaction.write(row, content);
+        }
+        let draft = transaction.draft;
+        self.end_cleanup(cx, key, draft);
     }
 
     /// The commit of this step makes the record due again, so a cleanup has the pace of the store.
-    fn end_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key, writes: Vec<Write>) {
+    fn end_cleanup(&mut self, cx: &mut Context<'_, S>, key: &Key, draft: Draft<S>) {
         let now = self.clocks(cx);
         self.activation(key).record_mut().cleanup_mut().end_step(now);
-        self.write(cx, key, Changes { writes, messages: Vec::new() });
-        self.timers.finish(key, None);
-        cx.kind.timers().give_back(1);
+        self.write_record(cx, key, draft);
+        self.end_maintenance(key);
+    }
+
+    fn end_maintenance(&mut self, key: &Key) {
+        self.activation(key).set_cleaning(false);
+        self.maintained_rows -= 1;
     }
 
     fn clocks(&mut self, cx: &Context<'_, S>) -> Clocks {
-        Clocks { wall: cx.wall, shard: self.own_record().clock(cx.now) }
+        Clocks { wall: cx.wall, shard: self.own.known().clock(cx.now) }
     }
 
     pub(super) fn finish_timer(&mut self, cx: &mut Context<'_, S>, key: &Key) {
-        let due = self.activation(key).record().due();
-        self.timers.finish(key, due);
+        let row = self.due_timers.finish(key);
+        self.pinned.unpin(key, &row);
         cx.kind.timers().give_back(1);
     }
 
-    fn postpone_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, cause: &DiscardCause) {
-        let name =
-            self.activation(key).record_mut().timers_mut().postpone_first(cx.wall, cx.random);
-        self.write(cx, key, Changes::default());
-        self.timers.record_failure(key, format!("timer {name:?}: {cause}"));
-        self.finish_timer(cx, key);
-    }
-
-    /// Leaves a damaged record as it is, for a version that can read it.
-    pub(super) fn skip_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, reason: String) {
-        self.timers.record_failure(key, DiscardCause::Undecodable { reason }.to_string());
-        self.timers.skip(cx.wall);
-        self.timers.finish(key, None);
-        cx.kind.timers().give_back(1);
+    /// Keeps the timer that an entity fires for a later attempt.
+    pub(super) fn fail_timer(&mut self, cx: &mut Context<'_, S>, key: &Key, cause: &RollbackCause) {
+        let row = self.due_timers.first(key).clone();
+        let mut transaction = self.transaction(cx, key);
+        // An operator can have discarded it during the start hook.
+        if let Ok(Some(mut timer)) = transaction.get(&row) {
+            timer.fail_turn(transaction.cx.wall, transaction.cx.random, cause.to_string());
+            transaction.put(&row, &timer);
+        }
+        transaction.stage();
     }
 }
 
-/// Fails if one commit cannot take the rows and the messages of a turn of the entity `key`.
+/// Lets the record in memory follow a turn. Returns whether the turn has changed anything.
+fn update_record<S: Shell>(
+    cx: &Context<'_, S>,
+    record: &mut EntityRecord,
+    running: &Running<S>,
+    finished: &Finished<S>,
+    plan: &Plan,
+) -> bool {
+    let initial_state = &cx.kind.config().initial_state;
+    // A hook also runs for a read, which must create nothing.
+    let is_hook = matches!(running.purpose, Purpose::Start { .. } | Purpose::Stop);
+    let old_state = record.state().or(is_hook.then_some(initial_state));
+    let has_new_state =
+        matches!(&finished.change, Change::State(state) if Some(state) != old_state);
+    let has_rows = !plan.is_empty() || !finished.rows.is_empty();
+    record.set_used(plan.used);
+    record.apply_rows(cx.wall, &finished.rows);
+    let needs_entity = plan.needs_entity || !finished.rows.writes.is_empty();
+    match &finished.change {
+        Change::Delete => return record.delete(cx.wall) || has_rows,
+        Change::State(state) if has_new_state => record.set_state(state.clone()),
+        _ if needs_entity && !record.exists() => record.set_state(initial_state.clone()),
+        Change::State(_) | Change::None => (),
+    }
+    has_new_state || has_rows
+}
+
+/// Fails if one commit cannot take all that a turn of the entity `key` writes.
 fn check_size<S: Shell>(
     record: &EntityRecord,
     key: &Key,
-    Finished { rows, messages, .. }: &Finished<S>,
+    Finished { change, rows, orders, .. }: &Finished<S>,
     bounds: &Bounds,
-) -> Result<(), DiscardCause> {
+) -> Result<(), RollbackCause> {
+    if let Change::State(state) = change
+        && ENTITY_BYTES_MAX < counted_bytes(state)
+    {
+        return Err(RollbackCause::StateTooLarge {
+            bytes: counted_bytes(state),
+            limit: ENTITY_BYTES_MAX,
+        });
+    }
     let ranges = record.cleanup().garbage_ranges();
     if bounds.garbage_ranges <= ranges && !rows.garbage.is_empty() {
-        return Err(DiscardCause::CleanupBehind { ranges });
+        return Err(RollbackCause::CleanupBehind { ranges });
     }
     let written = if rows.is_empty() { 0 } else { rows.check(record.generation())? };
-    let bytes = written + messages.iter().map(|message| message.bytes(key)).sum::<usize>();
+    let bytes = written + orders.iter().map(|order| orders::bytes_of(order, key)).sum::<usize>();
     if TURN_BYTES_MAX < bytes {
-        return Err(DiscardCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
+        return Err(RollbackCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
     }
     Ok(())
 }
 
-fn check_reply(reply: Blob) -> Result<Blob, DiscardCause> {
+fn check_reply(reply: Blob) -> Result<Blob, RollbackCause> {
     if REPLY_BYTES_MAX < reply.len() {
-        return Err(DiscardCause::ReplyTooLarge { bytes: reply.len(), limit: REPLY_BYTES_MAX });
+        return Err(RollbackCause::ReplyTooLarge { bytes: reply.len(), limit: REPLY_BYTES_MAX });
     }
     Ok(reply)
 }

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
 
-use ordu_core::{Blob, DiscardCause, Time};
+use ordu_core::{Blob, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::protocol::CallId;
+use crate::rollback::RollbackCause;
 use crate::store::Shard;
-use crate::stored_calls::message::FailedMessage;
+use crate::stored_calls::view::CallView;
 
 /// Something that has happened in a shard.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -80,7 +81,7 @@ pub enum EventKind {
     /// Another owner has opened the shard, or the store has gone back.
     Fenced,
     /// A turn has failed.
-    TurnDiscarded(DiscardCause),
+    TurnRolledBack(RollbackCause),
     /// A turn was running, or its commit was not confirmed. It may run again on the next owner.
     TurnLost(Loss),
     /// The work on a later reply was dropped.
@@ -155,7 +156,7 @@ impl fmt::Display for EventKind {
             }
             Self::Released => f.write_str("released"),
             Self::Fenced => f.write_str("fenced by another owner"),
-            Self::TurnDiscarded(cause) => write!(f, "a turn is discarded: {cause}"),
+            Self::TurnRolledBack(cause) => write!(f, "a turn is rolled back: {cause}"),
             Self::TurnLost(loss) => write!(f, "a turn is cut off: {loss}"),
             Self::ReplyLost(loss) => write!(f, "a later reply is dropped: {loss}"),
             Self::EffectLost(loss) => write!(f, "a message is dropped: {loss}"),
@@ -191,27 +192,22 @@ pub struct Report {
     pub awake: usize,
     /// The estimated memory of those that wait for a message.
     pub idle_bytes: usize,
-    /// The entities with a timer that has failed, or is more than 10 s late. A shard counts only
-    /// those that it has in memory, which are some hundreds.
-    pub overdue_timers: usize,
-    /// What holds up one of these timers.
-    pub overdue_reason: Option<String>,
+    /// The rows that are in memory for waiting work, running jobs and awake entities.
+    pub pinned_rows: usize,
+    /// The stored calls that have failed, are paused for a reason of their own, or have been due
+    /// for more than 10 s: up to 64 of each shard. A job counts from its third failure.
+    pub stuck: Vec<CallView>,
+    /// What operators have paused: a kind, with the key if it is only one entity. Sorted.
+    pub paused: Vec<(Arc<str>, Option<Blob>)>,
     /// The largest entity with more than three quarters of [the limit](crate::ENTITY_BYTES_MAX). A
     /// shard knows only those that it has read or written in its epoch.
     pub largest: Option<LargeEntity>,
-    /// The messages that have failed, and wait for their next attempt: up to 64 of each shard.
-    pub failed_messages: Vec<FailedMessage>,
     /// The age of the oldest message that is next in its inbox, without the failed ones.
     pub message_delay: Duration,
     /// The kinds to which these shards have ever sent a message, in their order.
     pub receivers: Vec<Arc<str>>,
     /// The attempts of jobs on this node.
     pub running_jobs: usize,
-    /// The entities with a job that has failed three times in a row, of those that a shard has
-    /// written in its epoch. A shard counts some hundreds.
-    pub failing_jobs: usize,
-    /// Describes one of these jobs.
-    pub failing_job_reason: Option<String>,
     /// What has happened since the start of the node.
     pub totals: Totals,
 }
@@ -234,7 +230,7 @@ pub struct LargeEntity {
     pub shard: Shard,
     /// The key of the entity.
     pub key: Blob,
-    /// The size of its state and its timers.
+    /// The size of its state.
     pub bytes: usize,
 }
 
@@ -266,7 +262,7 @@ pub struct KindReport {
     pub message_delay: Duration,
     /// The keys and the sizes of the largest entities that each shard has used in its epoch.
     pub largest: Vec<(Blob, usize)>,
-    /// The keys of entities with a failing timer, job or message, each with the reason.
+    /// The keys of entities with a [stuck call](Report::stuck), each with the reason.
     pub failing: Vec<(Blob, String)>,
 }
 
@@ -280,6 +276,8 @@ pub struct Presence {
     pub turn: Option<(String, Duration)>,
     /// The requests and the timers in its mailbox.
     pub waiting: usize,
-    /// Why a timer of it has failed in this epoch.
-    pub timer_failure: Option<String>,
+    /// The [id](CallView::id) of the timer or the message that its turn runs.
+    pub running_call: Option<Blob>,
+    /// Whether an operator has paused its stored calls, or those of its kind.
+    pub is_paused: bool,
 }

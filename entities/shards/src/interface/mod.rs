@@ -8,16 +8,18 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use ordu_core::{Blob, CallFailure, DiscardCause, Time};
+use ordu_core::{Blob, CallFailure, Time, WallTime};
+use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
 use crate::calls::protocol::{CallId, Request, Response};
 use crate::interface::event::Event;
+use crate::rollback::RollbackCause;
 use crate::rows::{Generation, RowChanges, Rows};
 use crate::store::{Answer, Attempt, CommitId, Failure, Key, RowRange, Selection, Shard};
-use crate::stored_calls::entity_timers::{Firing, Timers};
-use crate::stored_calls::jobs::{AttemptId, JobOrder, JobRun};
+use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
+use crate::stored_calls::timer::Timer;
 
 /// The types of a shell that the machine keeps for it, and never looks into. Each caller, value and
 /// effect returns in an [`Output`], so no destructor of a user runs within the machine.
@@ -34,6 +36,12 @@ pub trait Shell {
     /// Returns where an effect goes. By default, all have one receiver.
     fn receiver(_effect: &Self::Effect) -> Receiver {
         Receiver(0)
+    }
+
+    /// Returns the first moment of a [schedule](crate::Repeat::Schedule) after a time. With `None`,
+    /// the default, the timer ends.
+    fn next_moment(_rule: &str, _after: WallTime) -> Option<WallTime> {
+        None
     }
 }
 
@@ -60,9 +68,10 @@ pub struct Config {
     pub max_inbox_bytes: usize,
     /// Whether each open, turn and commit is an [`Event`]. Default: only what goes wrong is.
     pub reports_steps: bool,
-    /// Not a part of the stable API.
-    #[doc(hidden)]
-    pub bounds: Bounds,
+    /// Pauses the stored calls of each shard that this node opens, unless an operator has
+    /// [resumed](Control::SetPaused) that shard since this time. Default: `None`.
+    pub paused_since: Option<WallTime>,
+    pub(crate) bounds: Bounds,
 }
 
 impl Config {
@@ -75,6 +84,7 @@ impl Config {
             max_awake_bytes: 256 << 20,
             max_inbox_bytes: 64 << 20,
             reports_steps: false,
+            paused_since: None,
             bounds: Bounds::default(),
         }
     }
@@ -86,13 +96,15 @@ impl Config {
 pub struct KindConfig {
     /// The name of the kind.
     pub name: String,
-    /// The encoded state of a new entity. It does not exist until a turn leaves another state, or
-    /// a timer.
+    /// The encoded state of a new entity. A hook that leaves this state does not create the entity.
     pub initial_state: Blob,
     /// The names of the [methods](Arrival::method), for events. Default: none.
     pub methods: Vec<Arc<str>>,
     /// Whether [`Work::Stop`] precedes each sleep and each release. Default: `false`.
     pub has_stop_hook: bool,
+    /// Whether this node runs the stored calls of the kind. A node that lacks the code can still
+    /// own a shard, to repair its rows. Default: `true`.
+    pub has_code: bool,
     /// How long an idle entity stays in memory. Default: 60 s.
     pub sleep_after: Duration,
     /// How long a turn may take. Default: 60 s.
@@ -113,6 +125,7 @@ impl KindConfig {
             initial_state,
             methods: Vec::new(),
             has_stop_hook: false,
+            has_code: true,
             sleep_after: Duration::from_secs(60),
             turn_timeout: Duration::from_secs(60),
             max_concurrent_timers: 1_024,
@@ -155,6 +168,9 @@ pub enum Input<S: Shell> {
         shard: Shard,
         /// The id that each [`Request`] must name.
         store_id: u64,
+        /// Whether the previous owner is known to have released the shard. Otherwise a stored call
+        /// may have killed it, which costs one write if such a call is due.
+        is_planned_move: bool,
     },
     /// This node should give a shard up, once its turns and stop hooks have committed. It serves on
     /// while it waits for a slow turn. A further release can only bring the end nearer.
@@ -171,11 +187,13 @@ pub enum Input<S: Shell> {
     /// An [`Output::Confirmed`] of any node has reached a shard. A shard that lacks the commit
     /// halts. Pass the highest one that this node knows right after [`Input::Own`].
     Seen(ShardId, CommitId),
-    /// An operator lets a halted shard serve again, from what the store has. The caller gets one
-    /// [`Output::Respond`], which [tells](Response::Exists) whether the shard was halted.
-    AcceptLoss {
+    /// An operator changes a whole shard. The caller gets one [`Output::Respond`], which
+    /// [tells](Response::Exists) whether anything has changed.
+    Control {
         /// The shard.
         id: ShardId,
+        /// The change.
+        control: Control,
         /// Returns in the response.
         caller: S::Caller,
         /// When the caller stops waiting.
@@ -237,6 +255,15 @@ pub enum Input<S: Shell> {
     Tick,
     /// The node has stopped. The machine releases all shards at once, and reports what is lost.
     Stop,
+}
+
+/// What an operator does to a whole shard.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Control {
+    /// Lets a halted shard serve again, from what the store has.
+    AcceptLoss,
+    /// Pauses or resumes all stored calls. Attempts that are running finish, and calls still work.
+    SetPaused(bool),
 }
 
 /// A [`Request`] as it reaches its shard.
@@ -305,10 +332,11 @@ pub enum Output<S: Shell> {
 /// entity, and repeats the last one until it has an answer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum JobStep {
-    /// Run the job, report its end, and then pass [`Input::JobEnded`].
-    Run(EntityId, Box<JobRun>),
-    /// Report that the attempt is withdrawn, and then pass [`Input::JobEnded`].
-    Withdraw(EntityId),
+    /// Run the job with this [id](crate::JobAttempt::job), report its end, and then pass
+    /// [`Input::JobEnded`].
+    Run(EntityId, Blob, Box<JobRun>),
+    /// Report that the attempt of that job is withdrawn, and then pass [`Input::JobEnded`].
+    Withdraw(EntityId, Blob),
     /// Ask the code to stop, and drop it after its grace.
     Stop,
     /// Report that the attempt runs, and follow the [verdict](crate::JobVerdict).
@@ -327,8 +355,9 @@ pub struct Turn<S: Shell> {
     pub value: Option<S::Value>,
     /// The encoded state after the previous turn; `None` if the entity does not exist.
     pub state: Option<Blob>,
-    /// The timers, which the turn can change.
-    pub timers: Timers,
+    /// The epoch of the shard. A store that goes back never continues an epoch, so this number
+    /// tells new entries of a log from lost ones.
+    pub epoch: u64,
     /// Has the collections of the entity.
     pub generation: Generation,
     /// A random number, from which the shell derives the ids of new collections.
@@ -353,8 +382,8 @@ pub enum Work {
         /// A shell that is too busy to begin before this time reports [`Outcome::TooLate`].
         latest_start: Time,
     },
-    /// Run a method for a timer.
-    Timer(Firing),
+    /// Run a method for a timer, which fires at this time. If the turn fails, the timer stays.
+    Timer(Box<Timer>, WallTime),
     /// Run a method for a stored message. If the turn fails, the message stays.
     Message(Box<Delivery>),
     /// Run the stop hook. The value is dropped afterwards.
@@ -368,8 +397,19 @@ pub enum Work {
 pub enum Outcome<S: Shell> {
     /// The code has returned.
     Finished(Finished<S>),
+    /// The method has returned an `Err`, so the turn is rolled back. If a caller or an `ask` waits
+    /// for the reply, that answer commits. Otherwise the stored call has failed.
+    Erred {
+        /// The encoded reply.
+        reply: Blob,
+        /// The text of the error.
+        error: String,
+        /// Whether the method cannot change the value. The entity then stays awake, and the call
+        /// may run again.
+        only_reads: bool,
+    },
     /// The code has failed.
-    Failed(DiscardCause),
+    Failed(RollbackCause),
     /// The code has not returned by the deadline.
     TimedOut,
     /// No code has run, because the entity cannot read the message.
@@ -384,12 +424,8 @@ pub struct Finished<S: Shell> {
     pub change: Change,
     /// What becomes of the collections. A deletion drops them all.
     pub rows: RowChanges,
-    /// The timers after the turn.
-    pub timers: Timers,
-    /// These commit with the turn, and take effect once. Each receiver gets them in their order.
-    pub messages: Vec<Message>,
-    /// What becomes of the jobs, in this order.
-    pub jobs: Vec<JobOrder>,
+    /// What becomes of the stored calls, in this order.
+    pub orders: Vec<Order>,
     /// Counts for a call, for an edit, and for a message that wants a reply. That one must
     /// get [`Reply::Now`].
     pub reply: Reply,
@@ -399,14 +435,48 @@ pub struct Finished<S: Shell> {
     pub sleeps: bool,
 }
 
+impl<S: Shell> Finished<S> {
+    /// Returns a turn that only replies.
+    pub fn replying(reply: Blob) -> Self {
+        Self {
+            change: Change::None,
+            rows: RowChanges::default(),
+            orders: Vec::new(),
+            reply: Reply::Now(reply),
+            effects: Vec::new(),
+            sleeps: false,
+        }
+    }
+}
+
+/// What a turn does to stored calls. It commits with the turn.
+///
+/// An order that depends on an earlier call of the same name delays the end of the turn by one read
+/// of the store. That applies to jobs, to repeating timers, and to the timers of hooks.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Order {
+    /// Sends a message, which takes effect once. Each receiver gets them in their order.
+    Send(Message),
+    /// Sets or replaces a timer. If it already repeats in the same way, it keeps its due time.
+    SetTimer(Timer),
+    /// Removes the timer with this name, if there is one.
+    CancelTimer(String),
+    /// Starts a job. The turn is rolled back if a job of this name has not ended. If that job is
+    /// cancelled, the new one waits for its end instead.
+    StartJob(NewJob),
+    /// Cancels the job with this name, if there is one.
+    CancelJob(String),
+}
+
 /// What a turn does to the state of its entity.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Change {
     /// The turn has only read. A call that does nothing else writes nothing, and can run again.
     None,
-    /// The turn leaves this encoded state, which may equal the old one.
+    /// The turn leaves this encoded state, which may equal the old one. A method creates its
+    /// entity even if this is the initial state.
     State(Blob),
-    /// The turn deletes the state, the rows and the timers.
+    /// The turn deletes the state, the rows, the timers, and the entity's messages to itself.
     Delete,
 }
 

@@ -3,8 +3,8 @@
 //! The record has this plan, and a due time for its next step. So the work continues on any owner,
 //! and runs no code of the entity. A step reads one page, and commits its removals with the record.
 //!
-//! The steps remove garbage, expired idempotency keys, and the replies of deleted entities. The
-//! timer queue runs them.
+//! The steps remove garbage, expired idempotency keys, and the replies of deleted entities. A
+//! step writes the record, so it waits in the mailbox like a turn.
 
 use alloc::vec::Vec;
 use core::time::Duration;

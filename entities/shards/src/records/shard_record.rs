@@ -1,4 +1,5 @@
-//! The record that a shard keeps for itself: its low watermark, its clock, its era, its history.
+//! The record that a shard keeps for itself: its low watermark, its clock, its era, its history,
+//! and what operators have paused.
 //!
 //! Idempotency keys expire by the **clock of the shard**. While a key is kept, that clock advances
 //! only by time that an owner has measured on its monotonic clock. So no wall clock shortens the
@@ -14,13 +15,17 @@ use ordu_core::{Time, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::ownership::history::History;
-use crate::rows::{decode_row, encode_row};
-use crate::store::Row;
+use crate::records::entity_record::EntityRecord;
+use crate::rows::{Generation, decode_row, encode_row};
+use crate::store::{Key, Row};
 use crate::stored_calls::message::Stamp;
 
 /// The range of the time between two saves of a running clock.
 const SAVE_PERIOD_MIN: Duration = Duration::from_secs(1);
 const SAVE_PERIOD_MAX: Duration = Duration::from_secs(60);
+
+/// How many entities of a shard an operator can pause one by one.
+pub(crate) const PAUSED_ENTITIES_MAX: usize = 256;
 
 /// The content of the record of the [shard itself](crate::store::Shard::own_key).
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -35,6 +40,36 @@ pub struct ShardRecord {
     /// The kinds to which its entities have sent messages, in their order.
     receivers: Vec<Arc<str>>,
     history: History,
+    /// That of each entity without a record. No removed record has used it.
+    generation: Generation,
+    /// How often an operator has accepted the loss of commits.
+    losses: u32,
+    /// How many owners in a row may have been killed by a stored call.
+    failovers: u32,
+    pauses: Pauses,
+}
+
+/// The stored calls that operators have paused.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Pauses {
+    pub(crate) all: bool,
+    /// When an operator last resumed the whole shard.
+    pub(crate) resumed_at: Option<WallTime>,
+    /// Sorted.
+    pub(crate) entities: Vec<Key>,
+}
+
+impl Pauses {
+    pub(crate) fn contains(&self, key: &Key) -> bool {
+        self.all || self.entities.binary_search(key).is_ok()
+    }
+
+    fn merge(&self, other: &Self) -> Self {
+        let mut entities = [&self.entities[..], &other.entities].concat();
+        entities.order();
+        entities.dedup();
+        Self { all: self.all || other.all, resumed_at: None, entities }
+    }
 }
 
 impl ShardRecord {
@@ -68,6 +103,10 @@ impl ShardRecord {
             era: self.era.max(other.era),
             receivers,
             history: self.history.merge(&other.history),
+            generation: self.generation.max(other.generation),
+            losses: self.losses.max(other.losses),
+            failovers: 0,
+            pauses: self.pauses.merge(&other.pauses),
         }
     }
 
@@ -82,13 +121,51 @@ pub(crate) struct LiveShardRecord {
     saved: ShardRecord,
     /// When the clock has shown the saved time.
     saved_at: Time,
-    /// How many stamps this epoch has used.
-    stamps: u64,
+    /// The number in the last stamp. It begins at random, because a store that goes back repeats
+    /// an era, and a new message must not get the key of a lost one.
+    stamp_number: u64,
+    has_own_era: bool,
 }
 
 impl LiveShardRecord {
-    pub(crate) fn new(now: Time, saved: ShardRecord) -> Self {
-        Self { saved, saved_at: now, stamps: 0 }
+    pub(crate) fn new(now: Time, saved: ShardRecord, random: u64) -> Self {
+        Self { saved, saved_at: now, stamp_number: random >> 1, has_own_era: false }
+    }
+
+    /// Returns what stands for the record of an entity that has none.
+    pub(crate) fn empty_record(&self) -> EntityRecord {
+        EntityRecord::empty(self.saved.low_watermark, self.saved.generation)
+    }
+
+    /// Covers a record that goes. The result must commit with that removal.
+    pub(crate) fn cover(&mut self, now: Time, record: &EntityRecord) -> Row {
+        self.saved.generation = self.saved.generation.max(record.generation());
+        self.raise_watermark(now, record.calls().high_watermark())
+    }
+
+    pub(crate) fn pauses(&self) -> &Pauses {
+        &self.saved.pauses
+    }
+
+    pub(crate) fn pauses_mut(&mut self) -> &mut Pauses {
+        &mut self.saved.pauses
+    }
+
+    pub(crate) fn failovers(&self) -> u32 {
+        self.saved.failovers
+    }
+
+    pub(crate) fn set_failovers(&mut self, failovers: u32) {
+        self.saved.failovers = failovers;
+    }
+
+    pub(crate) fn losses(&self) -> u32 {
+        self.saved.losses
+    }
+
+    pub(crate) fn accept_loss(&mut self) {
+        self.saved.history = History::default();
+        self.saved.losses = self.saved.losses.saturating_add(1);
     }
 
     pub(crate) fn history(&self) -> &History {
@@ -111,7 +188,7 @@ impl LiveShardRecord {
         self.saved.clock.saturating_add(now.since(self.saved_at))
     }
 
-    /// Covers the calls of a record that goes. The result must commit with that removal.
+    /// Covers the calls of a dedup table that goes. The result must commit with that removal.
     pub(crate) fn raise_watermark(&mut self, now: Time, high_watermark: u64) -> Row {
         self.saved.low_watermark = self.saved.low_watermark.max(high_watermark);
         self.save(now)
@@ -120,7 +197,7 @@ impl LiveShardRecord {
     /// Returns the next stamp, for a message to the kind `receiver`. A returned row must commit no
     /// later than that stamp.
     pub(crate) fn stamp(&mut self, now: Time, receiver: &Arc<str>) -> (Stamp, Option<Row>) {
-        let mut has_changed = self.stamps == 0;
+        let mut has_changed = !core::mem::replace(&mut self.has_own_era, true);
         if has_changed {
             self.saved.era = self.saved.era.saturating_add(1);
         }
@@ -128,8 +205,8 @@ impl LiveShardRecord {
             self.saved.receivers.insert(index, Arc::clone(receiver));
             has_changed = true;
         }
-        self.stamps = self.stamps.saturating_add(1);
-        let stamp = Stamp { era: self.saved.era, number: self.stamps };
+        self.stamp_number = self.stamp_number.saturating_add(1);
+        let stamp = Stamp { era: self.saved.era, number: self.stamp_number };
         (stamp, has_changed.then(|| self.save(now)))
     }
 

@@ -6,8 +6,6 @@
 //! begins, so that read knows all rows that were handled.
 
 use alloc::collections::VecDeque;
-use alloc::string::String;
-use alloc::vec::Vec;
 use core::mem;
 use core::ops::Bound::{Excluded, Unbounded};
 use core::time::Duration;
@@ -18,7 +16,8 @@ use ordu_core::{Blob, Time, WallTime};
 use crate::bounds::Bounds;
 use crate::rows::Rows;
 use crate::store::{RowRange, Selection};
-use crate::stored_calls::message::{Envelope, Lane, inbox_rows};
+use crate::stored_calls::message::{Lane, inbox_rows};
+use crate::stored_calls::row::{CallRow, Stage};
 
 /// The number of rows in a read. It adapts, so that its turns take about [`PAGE_TIME`].
 const LIMIT_MIN: usize = 2;
@@ -40,20 +39,13 @@ pub(crate) struct Inbox {
     limit_max: usize,
     cursors_max: usize,
     /// The messages of the last read that may run, with the keys of their rows.
-    page: VecDeque<(Blob, Envelope)>,
+    page: VecDeque<(Blob, CallRow)>,
     page_bytes: usize,
     /// How many messages the page has had. A short one tells nothing about the limit.
     page_length: usize,
     page_began: Time,
     /// How long the turns for this page have taken. The calls between them do not count.
     page_work: Duration,
-}
-
-/// A message that has failed before, or why its row cannot be decoded.
-pub(crate) struct Obstacle {
-    pub(crate) row: Blob,
-    pub(crate) bytes: Blob,
-    pub(crate) cause: String,
 }
 
 impl Inbox {
@@ -107,19 +99,19 @@ impl Inbox {
     }
 
     /// Takes the `rows` of `range`, as far as they fit into half of the `free_bytes` of the node.
-    /// Returns the failed messages among them.
+    /// Shows each one to `inspect`, with its key and its bytes. Returns whether any has fitted.
     pub(crate) fn handle_rows(
         &mut self,
         (now, wall): (Time, WallTime),
         range: &RowRange,
         rows: &Rows,
         free_bytes: &mut usize,
-    ) -> Vec<Obstacle> {
+        mut inspect: impl FnMut(&Blob, &Blob, Option<&CallRow>),
+    ) -> bool {
         // Each cursor adds a read to each sweep, so it goes once its lane is empty.
         if rows.found.first().is_none_or(|(row, _)| !row.starts_with(&self.position)) {
             self.cursors.remove(&self.position);
         }
-        let mut obstacles = Vec::new();
         let mut rest = rows.rest.as_ref().map(|rest| &rest.start);
         let mut last_lane = None;
         let mut held_lane = None;
@@ -134,21 +126,23 @@ impl Inbox {
                 break;
             }
             last_lane = Some(lane);
-            let decoded = Envelope::decode(bytes);
-            let cause = match &decoded {
-                Ok(envelope) => envelope.failure().map(String::from),
-                Err(reason) => Some(alloc::format!("cannot decode its row: {reason}")),
-            };
-            if let Some(cause) = cause {
-                obstacles.push(Obstacle { row: row.clone(), bytes: bytes.clone(), cause });
+            let message = CallRow::decode(row, bytes).ok();
+            inspect(row, bytes, message.as_ref());
+            // A message with crashes may have to wait for a trial.
+            if !message
+                .as_ref()
+                .is_some_and(|message| message.is_ready(wall) && message.crashes.count() == 0)
+            {
+                held_lane = Some(lane);
             }
-            match decoded.ok().filter(|envelope| envelope.is_due(wall)) {
-                Some(envelope) => {
-                    *free_bytes -= size;
-                    self.page_bytes += size;
-                    self.page.push_back((row.clone(), envelope));
-                }
-                None => held_lane = Some(lane),
+            // A deletion also ends the wait of a message for one life, and only the record tells
+            // that.
+            if let Some(message) = message
+                && (message.is_ready(wall) || message.envelope().generation.is_some())
+            {
+                *free_bytes -= size;
+                self.page_bytes += size;
+                self.page.push_back((row.clone(), message));
             }
         }
         self.page_length = self.page.len();
@@ -163,7 +157,17 @@ impl Inbox {
             }
             (Some(rest), Some(_) | None) => rest.clone(),
         };
-        obstacles
+        last_lane.is_some()
+    }
+
+    /// Forgets what it has read, except for the first `kept` messages, and begins a new sweep.
+    pub(crate) fn restart(&mut self, kept: usize) {
+        self.page.truncate(kept);
+        self.position = inbox_rows().start;
+    }
+
+    pub(crate) fn first_mut(&mut self) -> &mut CallRow {
+        &mut self.page.front_mut().expect("the inbox has a message").1
     }
 
     /// Leaves the rest of `lane` to the next sweep.
@@ -176,7 +180,7 @@ impl Inbox {
     }
 
     /// Returns the next message that may run, with the key of its row.
-    pub(crate) fn first(&self) -> Option<&(Blob, Envelope)> {
+    pub(crate) fn first(&self) -> Option<&(Blob, CallRow)> {
         self.page.front()
     }
 
@@ -189,21 +193,23 @@ impl Inbox {
     }
 
     /// Takes the first message. The next commit must remove its row.
-    pub(crate) fn pop_handled(&mut self) -> (Blob, Envelope) {
-        let (row, envelope) = self.page.pop_front().expect("a message has run");
+    pub(crate) fn pop_handled(&mut self) -> (Blob, CallRow) {
+        let (row, message) = self.page.pop_front().expect("a message has run");
+        // The read may have left out the messages behind this one.
+        self.has_more |= message.stage != Stage::Waiting || 0 < message.crashes.count();
         if !self.cursors.is_empty()
             && let Some(cursor) = self.cursors.get_mut(&Lane::of(&row).start())
         {
             *cursor = [&row, &[0][..]].concat().into();
         }
-        (row, envelope)
+        (row, message)
     }
 
     /// Takes the first message, which stays in the store. The later ones of its lane must wait.
-    pub(crate) fn pop_failed(&mut self) -> (Blob, Envelope) {
-        let (row, envelope) = self.page.pop_front().expect("a message has failed");
+    pub(crate) fn pop_failed(&mut self) -> (Blob, CallRow) {
+        let (row, message) = self.page.pop_front().expect("a message has failed");
         self.page.retain(|(other, _)| Lane::of(other) != Lane::of(&row));
-        (row, envelope)
+        (row, message)
     }
 
     /// Ends the page, and returns its memory.

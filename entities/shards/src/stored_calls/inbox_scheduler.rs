@@ -15,39 +15,38 @@ use ordu_core::{Blob, Time, WallTime};
 use crate::bounds::Bounds;
 use crate::rows::Rows;
 use crate::store::{DueQuery, DueRow, Key, RowRange, Selection, Shard};
-use crate::stored_calls::due_index::{Band, is_entity_of};
-use crate::stored_calls::inbox::{Inbox, Obstacle};
-use crate::stored_calls::message::{Envelope, FailedMessage, inbox_rows};
+use crate::stored_calls::inbox::Inbox;
+use crate::stored_calls::message::inbox_rows;
+use crate::stored_calls::queue::Queue;
+use crate::stored_calls::row::CallRow;
+use crate::stored_calls::scanner::Scanner;
 
 /// A page that takes so long waits for a slow turn.
 const SLOW: Duration = Duration::from_millis(500);
-
-/// How many failed messages a shard describes.
-const FAILED_MAX: usize = 64;
 
 /// A poll can pass dead rows, or find thousands of failed messages. It then rests for up to so many
 /// periods of housekeeping, one for each hundred entities.
 const REST_MAX: usize = 10;
 const ENTITIES_PER_REST: usize = 100;
 
-/// The inboxes of one epoch. `W` is a caller that waits for a [`Repair`].
-pub(crate) struct Inboxes<W> {
-    open: Map<Key, OpenInbox<W>>,
+/// The inboxes of one epoch.
+pub(crate) struct Inboxes {
+    open: Map<Key, OpenInbox>,
     /// The inboxes that wait to read.
     queued: VecDeque<Key>,
     active: usize,
     polled: usize,
+    scanner: Scanner,
     poll: Poll,
-    /// By the entity and the key of the row.
-    failed: Map<(Key, Blob), FailedMessage>,
     bounds: Bounds,
 }
 
-struct OpenInbox<W> {
+struct OpenInbox {
     inbox: Inbox,
     stage: Stage,
     is_polled: bool,
-    repairs: VecDeque<Repair<W>>,
+    /// Whether an operator has changed a message since the last read began.
+    is_outdated: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -58,22 +57,13 @@ enum Stage {
     /// It has a page, and its entity runs a slow turn.
     Slow,
     /// The node had no memory for its page.
-    Paused,
-}
-
-/// What an operator wants to do with a failed message.
-pub(crate) struct Repair<W> {
-    pub(crate) row: Blob,
-    pub(crate) discards: bool,
-    pub(crate) waiter: W,
+    OutOfMemory,
 }
 
 /// One round after another through the index of messages.
 #[derive(Default)]
 struct Poll {
-    /// `None` before the first page of a round.
-    after: Option<DueRow>,
-    is_reading: bool,
+    has_ended: bool,
     /// The entities that this round has found.
     found: usize,
     /// The periods of housekeeping until the next round.
@@ -82,133 +72,136 @@ struct Poll {
     is_wanted: bool,
 }
 
-impl<W> Inboxes<W> {
+impl Inboxes {
     pub(crate) fn new(bounds: Bounds) -> Self {
         Self {
             open: Map::new(),
             queued: VecDeque::new(),
             active: 0,
             polled: 0,
+            scanner: Scanner::new(Queue::Messages, bounds.due_page),
             poll: Poll::default(),
-            failed: Map::new(),
             bounds,
         }
     }
 
     pub(crate) fn hint(&mut self, key: &Key) {
-        if self.open_hinted(key).is_none() {
-            self.poll.is_wanted = true;
+        let has_room = self.open.len() - self.polled < self.bounds.hinted_inboxes;
+        if has_room || self.open.contains_key(key) {
+            self.open_inbox(key, false).inbox.hint();
+        } else {
+            self.rescan();
         }
     }
 
-    /// Returns the repair if the shard has no room for it.
-    pub(crate) fn push_repair(&mut self, key: &Key, repair: Repair<W>) -> Option<Repair<W>> {
-        let repairs_max = self.bounds.repairs;
-        match self.open_hinted(key).filter(|open| open.repairs.len() < repairs_max) {
-            Some(open) => open.repairs.push_back(repair),
-            None => return Some(repair),
+    /// Lets the next round of the poll begin without a rest.
+    pub(crate) fn rescan(&mut self) {
+        self.poll.is_wanted = true;
+    }
+
+    /// Lets an inbox read again, because an operator has changed one of its messages (rule 9). With
+    /// `is_running`, a turn handles its first message.
+    pub(crate) fn reread(&mut self, key: &Key, is_running: bool, free_bytes: &mut usize) {
+        let Some(open) = self.open.get_mut(key) else { return self.hint(key) };
+        let has_page = open.inbox.first().is_some();
+        open.is_outdated = true;
+        open.inbox.restart(is_running.into());
+        if has_page {
+            self.settle(key, free_bytes);
+        }
+    }
+
+    fn open_inbox(&mut self, key: &Key, is_polled: bool) -> &mut OpenInbox {
+        self.open.get_or_insert_with(key.clone(), || {
+            self.queued.push_back(key.clone());
+            self.polled += usize::from(is_polled);
+            OpenInbox {
+                inbox: Inbox::new(&self.bounds),
+                stage: Stage::Queued,
+                is_polled,
+                is_outdated: false,
+            }
+        })
+    }
+
+    /// Opens the inboxes that the poll has found, and returns the page that it must read next.
+    pub(crate) fn poll_query(&mut self, now: WallTime, shard: &Shard) -> Option<DueQuery> {
+        while self.polled < 2 * self.bounds.due_page
+            && let Some(found) = self.scanner.pop_due(now)
+        {
+            self.poll.found += 1;
+            // An open inbox gets no hint. In a crowd, it would then want the next round at once.
+            self.open_inbox(&found.key, true);
+        }
+        if !self.poll.has_ended && self.scanner.has_caught_up(now) {
+            let has_backlog = self.open.values().any(|open| open.inbox.has_backlog());
+            let rest = if has_backlog { REST_MAX } else { self.poll.found / ENTITIES_PER_REST };
+            self.poll.rest = rest.clamp(1, REST_MAX);
+            self.poll.has_ended = true;
+        }
+        if self.poll.has_ended && (self.poll.rest == 0 || self.poll.is_wanted) {
+            self.poll = Poll::default();
+            self.scanner.rescan(now);
+        }
+        self.scanner.poll_query(now, shard)
+    }
+
+    pub(crate) fn handle_page(&mut self, mut page: Vec<DueRow>, shard: &Shard) {
+        // An inbox reads its own rows, so one entry stands for all of them, and the scan skips the
+        // rest.
+        let end = inbox_rows().end;
+        for found in &mut page {
+            found.row = end.clone();
+        }
+        self.scanner.handle_page(page, shard);
+    }
+
+    /// Returns an entity that must read now, and its rows. Closes the inboxes of paused entities.
+    pub(crate) fn poll_read(
+        &mut self,
+        is_paused: impl Fn(&Key) -> bool,
+    ) -> Option<(Key, Selection)> {
+        while self.active < self.bounds.active_inboxes {
+            let key = self.queued.pop_front()?;
+            if is_paused(&key) {
+                self.close(&key);
+                continue;
+            }
+            self.active += 1;
+            let open = self.get_mut(&key);
+            open.stage = Stage::Active;
+            open.is_outdated = false;
+            let rows = open.inbox.begin_read();
+            return Some((key, rows));
         }
         None
     }
 
-    fn open_hinted(&mut self, key: &Key) -> Option<&mut OpenInbox<W>> {
-        let has_room = self.open.len() - self.polled < self.bounds.hinted_inboxes;
-        let open =
-            (has_room || self.open.contains_key(key)).then(|| self.open_inbox(key, false))?;
-        open.inbox.hint();
-        Some(open)
-    }
-
-    fn open_inbox(&mut self, key: &Key, is_polled: bool) -> &mut OpenInbox<W> {
-        self.open.get_or_insert_with(key.clone(), || {
-            self.queued.push_back(key.clone());
-            self.polled += usize::from(is_polled);
-            let repairs = VecDeque::new();
-            OpenInbox { inbox: Inbox::new(&self.bounds), stage: Stage::Queued, is_polled, repairs }
-        })
-    }
-
-    /// Returns the page of the index that the shard must read now.
-    pub(crate) fn poll_query(&mut self, shard: &Shard) -> Option<DueQuery> {
-        let poll = &mut self.poll;
-        let rests = 0 < poll.rest && !poll.is_wanted;
-        // The poll keeps at most two pages of inboxes open, including the page that it reads now.
-        if poll.is_reading || rests || self.bounds.due_page < self.polled {
-            return None;
-        }
-        if poll.after.is_none() {
-            *poll = Poll::default();
-        }
-        poll.is_reading = true;
-        Some(Band::Messages.query_all(shard, poll.after.clone(), self.bounds.due_page))
-    }
-
-    pub(crate) fn handle_page(&mut self, mut page: Vec<DueRow>, shard: &Shard) {
-        self.poll.is_reading = false;
-        // The inbox of the last entity reads the rest of its rows.
-        let skip = |last: &DueRow| DueRow { row: inbox_rows().end, ..last.clone() };
-        self.poll.after = page.get(self.bounds.due_page - 1).map(skip);
-        page.dedup_by(|next, first| next.key == first.key);
-        self.poll.found += page.len();
-        // An open inbox gets no hint. In a crowd, it would then want the next round at once.
-        for DueRow { key, .. } in page.iter().filter(|row| is_entity_of(shard, &row.key)) {
-            self.open_inbox(key, true);
-        }
-        if self.poll.after.is_none() {
-            let has_backlog = self.open.values().any(|open| open.inbox.has_backlog());
-            let rest = if has_backlog { REST_MAX } else { self.poll.found / ENTITIES_PER_REST };
-            self.poll.rest = rest.clamp(1, REST_MAX);
-        }
-    }
-
-    /// Returns an entity that must read now, and its rows: a range, or the one row of a repair.
-    pub(crate) fn poll_read(&mut self) -> Option<(Key, Selection)> {
-        if self.bounds.active_inboxes <= self.active {
-            return None;
-        }
-        let key = self.queued.pop_front()?;
-        self.active += 1;
-        let open = self.get_mut(&key);
-        open.stage = Stage::Active;
-        let rows = match open.repairs.front() {
-            Some(repair) => Selection::One(repair.row.clone()),
-            None => open.inbox.begin_read(),
-        };
-        Some((key, rows))
-    }
-
-    /// Takes the answer to the read of a range. Returns the failed messages in it.
+    /// Takes the answer to a read. See [`Inbox::handle_rows`].
     pub(crate) fn handle_rows(
         &mut self,
         key: &Key,
         clocks: (Time, WallTime),
         (range, rows): (&RowRange, &Rows),
         free_bytes: &mut usize,
-    ) -> Vec<Obstacle> {
+        inspect: impl FnMut(&Blob, &Blob, Option<&CallRow>),
+    ) {
         let open = self.get_mut(key);
-        let obstacles = open.inbox.handle_rows(clocks, range, rows, free_bytes);
-        if open.inbox.first().is_none() && obstacles.is_empty() && !rows.found.is_empty() {
-            open.stage = Stage::Paused;
+        if open.is_outdated {
+            return self.settle(key, free_bytes);
+        }
+        if !open.inbox.handle_rows(clocks, range, rows, free_bytes, inspect)
+            && !rows.found.is_empty()
+        {
+            open.stage = Stage::OutOfMemory;
             self.active -= 1;
         } else {
             self.settle(key, free_bytes);
         }
-        obstacles
-    }
-
-    /// Takes the first repair, after the read of its row.
-    pub(crate) fn pop_repair(&mut self, key: &Key) -> Repair<W> {
-        let open = self.get_mut(key);
-        let repair = open.repairs.pop_front().expect("a repair has asked for this row");
-        open.inbox.hint();
-        open.stage = Stage::Queued;
-        self.active -= 1;
-        self.queued.push_back(key.clone());
-        repair
     }
 
     /// Returns the next message of an entity, with the key of its row.
-    pub(crate) fn first(&self, key: &Key) -> Option<&(Blob, Envelope)> {
+    pub(crate) fn first(&self, key: &Key) -> Option<&(Blob, CallRow)> {
         self.open.get(key)?.inbox.first()
     }
 
@@ -223,14 +216,15 @@ impl<W> Inboxes<W> {
         key: &Key,
         is_handled: bool,
         free_bytes: &mut usize,
-    ) -> (Blob, Envelope) {
+    ) -> (Blob, CallRow) {
         let inbox = &mut self.get_mut(key).inbox;
-        let (row, envelope) = if is_handled { inbox.pop_handled() } else { inbox.pop_failed() };
-        if envelope.failure().is_some() {
-            self.forget_failure(key, &row);
-        }
+        let first = if is_handled { inbox.pop_handled() } else { inbox.pop_failed() };
         self.settle(key, free_bytes);
-        (row, envelope)
+        first
+    }
+
+    pub(crate) fn first_mut(&mut self, key: &Key) -> &mut CallRow {
+        self.get_mut(key).inbox.first_mut()
     }
 
     /// Lets an inbox without a message read again, or closes it.
@@ -244,13 +238,17 @@ impl<W> Inboxes<W> {
         self.active -= usize::from(open.stage == Stage::Active);
         // In a crowd, each inbox makes room after one sweep. The poll comes back to it.
         let goes_on = !open.inbox.has_ended_sweep() || open.inbox.has_more() && !is_crowded;
-        if goes_on || !open.repairs.is_empty() {
+        if goes_on {
             open.stage = Stage::Queued;
             return self.queued.push_back(key.clone());
         }
         self.poll.is_wanted |= open.inbox.has_more();
+        self.close(key);
+    }
+
+    fn close(&mut self, key: &Key) {
+        let open = self.open.remove(key).expect("the inbox is open");
         self.polled -= usize::from(open.is_polled);
-        self.open.remove(key);
     }
 
     pub(crate) fn keep_house(&mut self, now: Time, is_running: impl Fn(&Key) -> bool) {
@@ -260,51 +258,26 @@ impl<W> Inboxes<W> {
             if open.stage == Stage::Active && is_old && is_running(key) {
                 open.stage = Stage::Slow;
                 self.active -= 1;
-            } else if open.stage == Stage::Paused {
+            } else if open.stage == Stage::OutOfMemory {
                 open.stage = Stage::Queued;
                 self.queued.push_back(key.clone());
             }
         }
     }
 
-    pub(crate) fn note_failure(&mut self, message: FailedMessage) {
-        let id = (message.to.key.clone(), message.id.clone());
-        if self.failed.len() < FAILED_MAX || self.failed.contains_key(&id) {
-            self.failed.insert(id, message);
-        }
+    /// Returns the next message of each entity that has read a page.
+    pub(crate) fn firsts(&self) -> impl Iterator<Item = (&Key, &(Blob, CallRow))> {
+        self.open.iter().filter_map(|(key, open)| Some((key, open.inbox.first()?)))
     }
 
-    pub(crate) fn forget_failure(&mut self, key: &Key, row: &Blob) {
-        self.failed.remove(&(key.clone(), row.clone()));
-    }
-
-    pub(crate) fn failed(&self) -> impl Iterator<Item = &FailedMessage> {
-        self.failed.values()
-    }
-
-    /// Returns when the oldest message was sent that is next in its inbox, and has not failed.
-    pub(crate) fn oldest(&self) -> Option<WallTime> {
-        let next = self.open.values().filter_map(|open| Some(&open.inbox.first()?.1));
-        next.filter(|envelope| envelope.failure().is_none()).map(Envelope::sent_at).min()
-    }
-
-    /// Drops the repairs of the inboxes that wait for their turn, and returns their callers.
-    pub(crate) fn take_repairs(&mut self) -> Vec<W> {
-        let queued = self.open.values_mut().filter(|open| open.stage == Stage::Queued);
-        queued.flat_map(|open| open.repairs.drain(..)).map(|repair| repair.waiter).collect()
-    }
-
-    /// Gives the memory of all pages back. Returns the callers of the repairs.
-    pub(crate) fn end(&mut self, free_bytes: &mut usize) -> Vec<W> {
-        let mut waiters = Vec::new();
+    /// Gives the memory of all pages back.
+    pub(crate) fn end(&mut self, free_bytes: &mut usize) {
         for open in self.open.values_mut() {
             *free_bytes += open.inbox.end_page();
-            waiters.extend(open.repairs.drain(..).map(|repair| repair.waiter));
         }
-        waiters
     }
 
-    fn get_mut(&mut self, key: &Key) -> &mut OpenInbox<W> {
+    fn get_mut(&mut self, key: &Key) -> &mut OpenInbox {
         self.open.get_mut(key).expect("an inbox stays while it reads or has a page")
     }
 }

@@ -6,10 +6,7 @@ use core::fmt;
 use ordu_core::Name;
 use serde::{Deserialize, Serialize};
 
-/// A job ends after so many attempts in a row have lost their nodes.
-pub(crate) const CRASHES_MAX: u32 = 8;
-
-/// Identifies a job in all its attempts. It has 128 random bits, and displays as a UUID does.
+/// Identifies a job in all its attempts. It looks like a random UUID.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct JobId(u64, u64);
 
@@ -69,10 +66,6 @@ pub enum JobEnd {
         /// Why the last attempt has ended.
         error: String,
     },
-    /// Eight attempts in a row have lost their nodes within an hour each. The job probably kills
-    /// them.
-    #[error("its node has died in {CRASHES_MAX} attempts in a row")]
-    KillsNodes,
     /// Its result cannot be stored.
     #[error("{reason}")]
     Broken {

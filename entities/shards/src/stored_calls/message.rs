@@ -1,41 +1,21 @@
 //! The messages between entities. Each is a row of its receiver, which the commit of its sender
 //! inserts, and the commit of the turn that handles it removes.
 
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec;
 use core::fmt;
-use core::time::Duration;
 
-use ordu_core::internal::{Random, hash64};
-use ordu_core::messages::TraceContext;
-use ordu_core::{Backoff, Blob, WallTime};
+use ordu_core::internal::hash64;
+use ordu_core::{Blob, WallTime};
 use serde::{Deserialize, Serialize};
 
-use crate::rows::{MESSAGES, decode_row, encode_row};
-use crate::store::{Key, Row, RowId, RowRange};
-use crate::stored_calls::due_index::Band;
+use crate::rows::{Generation, MESSAGES};
+use crate::store::{Key, RowRange};
+use crate::stored_calls::call::StoredCall;
 use crate::stored_calls::job_outcome::UnfinishedJob;
-
-/// The pauses of a message that fails.
-const BACKOFF: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(60) };
-
-/// What a message costs beside its calls and its keys.
-const ENVELOPE_BYTES: usize = 128;
 
 /// The length of a [`Stamp`] at the end of the key of a row.
 const STAMP_BYTES: usize = 16;
-
-/// A method with its arguments, as the store keeps it.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct StoredCall {
-    /// The name of the method, for operators.
-    pub method: String,
-    /// The method and its arguments, which only the shell reads.
-    pub message: Blob,
-    /// The trace that the call continues.
-    pub trace: Option<TraceContext>,
-}
 
 /// What a turn sends to an entity.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -46,15 +26,6 @@ pub struct Message {
     pub call: StoredCall,
     /// What the sender runs with the reply as its [last argument](Delivery::argument).
     pub reply_to: Option<StoredCall>,
-}
-
-impl Message {
-    /// Returns about what its row counts against [`TURN_BYTES_MAX`](crate::TURN_BYTES_MAX).
-    pub(crate) fn bytes(&self, sender: &Key) -> usize {
-        let calls = [Some(&self.call), self.reply_to.as_ref()].into_iter().flatten();
-        let keys = self.to.key.bytes().len() + 2 * sender.bytes().len();
-        ENVELOPE_BYTES + keys + calls.map(|call| call.message.len()).sum::<usize>()
-    }
 }
 
 /// Identifies an entity with any number of shards.
@@ -104,127 +75,49 @@ pub(crate) struct Stamp {
     pub(crate) number: u64,
 }
 
-/// The content of the row of a message.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+impl Stamp {
+    pub(crate) fn to_bytes(self) -> [u8; STAMP_BYTES] {
+        (u128::from(self.era) << 64 | u128::from(self.number)).to_be_bytes()
+    }
+}
+
+/// What sets a message apart from other stored calls.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Envelope {
     /// `None` stands for all code outside entities.
-    sender: Option<EntityName>,
-    sent_at: WallTime,
-    call: StoredCall,
-    role: Role,
-    retry: Option<Retry>,
+    pub(crate) sender: Option<EntityName>,
+    /// Set if the message is meant for one life of its receiver, and goes with a deletion: a reply,
+    /// the outcome of a job, or a message of an entity to itself.
+    pub(crate) generation: Option<Generation>,
+    pub(crate) exchange: Exchange,
+    /// The last argument of a reply or an outcome.
+    pub(crate) argument: Option<Argument>,
+    /// When the idempotency key of a message from outside expires. A send cannot write the record,
+    /// so the turn that handles the message tells the entity's cleanup about the key.
+    pub(crate) key_expiry: Option<WallTime>,
 }
 
-/// A **life** of an entity ends with its deletion. A reply reaches only the life that has asked.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Role {
-    Send,
-    Ask { life: Stamp, reply_to: StoredCall },
-    Reply { life: Stamp, argument: Argument },
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Retry {
-    failures: u32,
-    at: WallTime,
-    cause: String,
-}
-
-/// A message that has not taken effect yet, and holds back the later ones of its sender.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct FailedMessage {
-    /// The receiver.
-    pub to: EntityName,
-    /// Its [id](Delivery::id).
-    pub id: Blob,
-    /// The sender; `None` for code outside entities, and if the message cannot be decoded.
-    pub from: Option<EntityName>,
-    /// The name of its method; empty if the message cannot be decoded.
-    pub method: String,
-    /// When it was sent, by the clock of its sender.
-    pub sent_at: WallTime,
-    /// How often its turn has failed.
-    pub failures: u32,
-    /// Why it has not taken effect.
-    pub cause: String,
-}
-
-impl FailedMessage {
-    /// Returns whether `row` can be the key of a message.
-    pub fn is_id(row: &[u8]) -> bool {
-        row.first() == Some(&MESSAGES)
-    }
-
-    /// Describes the message in the row `id`, which waits for the reason `cause`.
-    pub fn from_row(id: RowId, bytes: &[u8], now: WallTime, cause: String) -> Self {
-        let to = EntityName { kind: id.kind, key: id.key };
-        match Envelope::decode(bytes) {
-            Ok(envelope) => envelope.describe(to, id.row, cause),
-            Err(_) => {
-                let method = String::new();
-                Self { to, id: id.row, from: None, method, sent_at: now, failures: 0, cause }
-            }
-        }
-    }
-}
-
-/// A message in the store, as operators see it.
-#[derive(Clone, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct WaitingMessage {
-    /// What its turn gets.
-    pub delivery: Delivery,
-    /// The sender; `None` for code outside entities.
-    pub from: Option<EntityName>,
-    /// When it was sent, by the clock of its sender.
-    pub sent_at: WallTime,
-    /// Why its last turn has failed.
-    pub failure: Option<String>,
-}
-
-impl WaitingMessage {
-    /// Returns the rows of all messages to an entity. Those of one sender follow each other.
-    pub fn rows() -> RowRange {
-        inbox_rows()
-    }
-
-    /// Reads the row with the key `id`.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason if the bytes are damaged, or have the format of a later version.
-    pub fn decode(id: Blob, bytes: &[u8]) -> Result<Self, String> {
-        let envelope = Envelope::decode(bytes)?;
-        Ok(Self {
-            delivery: envelope.delivery(id),
-            sent_at: envelope.sent_at,
-            failure: envelope.failure().map(String::from),
-            from: envelope.sender,
-        })
-    }
+/// The part that a message plays in an `ask`. Each `ask` is the key of a row of the asking entity.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Exchange {
+    #[default]
+    OneWay,
+    Question {
+        ask: Blob,
+        reply_to: StoredCall,
+    },
+    Reply {
+        ask: Blob,
+    },
+    /// An operator has discarded the question. This message runs no code, but pauses the `ask`.
+    NoReply {
+        ask: Blob,
+    },
 }
 
 impl Envelope {
-    pub(crate) fn new(
-        sender: Option<EntityName>,
-        sent_at: WallTime,
-        call: StoredCall,
-        role: Role,
-    ) -> Self {
-        Self { sender, sent_at, call, role, retry: None }
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        decode_row(bytes)
-    }
-
-    pub(crate) fn encode(&self) -> Row {
-        Row { bytes: encode_row(self), due: Some(Band::Messages.start()), is_listed: false }
-    }
-
-    /// Returns the row that brings this message to the entity `to`.
-    pub(crate) fn address(&self, to: EntityName, stamp: Stamp) -> (RowId, Row) {
+    /// Returns the key of the row of this message.
+    pub(crate) fn row(&self, stamp: Stamp) -> Blob {
         let mut row = vec![MESSAGES];
         // A kind and a key can be too long together. Only programs choose kinds.
         let kind = self.sender.as_ref().map_or(0, |sender| hash64(sender.kind.as_bytes()));
@@ -232,75 +125,18 @@ impl Envelope {
         row.extend(kind.to_be_bytes());
         row.extend((key.len() as u16).to_be_bytes());
         row.extend(key);
-        row.extend(stamp.era.to_be_bytes());
-        row.extend(stamp.number.to_be_bytes());
-        (RowId { kind: to.kind, key: to.key, row: row.into() }, self.encode())
+        row.extend(stamp.to_bytes());
+        row.into()
     }
 
-    pub(crate) fn sent_at(&self) -> WallTime {
-        self.sent_at
+    /// Returns whether the message was meant for an earlier life of its receiver.
+    pub(crate) fn is_stale(&self, current: Generation) -> bool {
+        self.generation.is_some_and(|generation| generation != current)
     }
+}
 
-    /// Returns whether it is a reply for another life than this one.
-    pub(crate) fn is_stale(&self, current: Option<Stamp>) -> bool {
-        matches!(self.role, Role::Reply { life, .. } if Some(life) != current)
-    }
-
-    pub(crate) fn delivery(&self, id: Blob) -> Delivery {
-        let argument = match &self.role {
-            Role::Reply { argument, .. } => Some(argument.clone()),
-            Role::Send | Role::Ask { .. } => None,
-        };
-        let wants_reply = matches!(self.role, Role::Ask { .. });
-        Delivery { id, call: self.call.clone(), argument, wants_reply }
-    }
-
-    /// Returns the receiver and the content of the reply, if the sender has asked for one.
-    pub(crate) fn into_reply(
-        self,
-        from: EntityName,
-        now: WallTime,
-        reply: Blob,
-    ) -> Option<(EntityName, Self)> {
-        let Role::Ask { life, reply_to } = self.role else { return None };
-        let role = Role::Reply { life, argument: Argument::Encoded(reply) };
-        Some((self.sender?, Self::new(Some(from), now, reply_to, role)))
-    }
-
-    /// Returns whether its turn may run. A pause that no right clock can have set has ended.
-    pub(crate) fn is_due(&self, now: WallTime) -> bool {
-        let Some(retry) = &self.retry else { return true };
-        retry.at <= now || BACKOFF.max < retry.at.since(now)
-    }
-
-    pub(crate) fn postpone(&mut self, now: WallTime, random: &mut Random, cause: String) {
-        let failures = self.retry.as_ref().map_or(0, |retry| retry.failures).saturating_add(1);
-        let at = now.saturating_add(BACKOFF.pause(failures, random));
-        self.retry = Some(Retry { failures, at, cause });
-    }
-
-    pub(crate) fn end_pause(&mut self, now: WallTime) {
-        if let Some(retry) = &mut self.retry {
-            retry.at = now;
-        }
-    }
-
-    /// Returns why its last turn has failed.
-    pub(crate) fn failure(&self) -> Option<&str> {
-        Some(&self.retry.as_ref()?.cause)
-    }
-
-    pub(crate) fn describe(&self, to: EntityName, id: Blob, cause: String) -> FailedMessage {
-        FailedMessage {
-            to,
-            id,
-            from: self.sender.clone(),
-            method: self.call.method.clone(),
-            sent_at: self.sent_at,
-            failures: self.retry.as_ref().map_or(0, |retry| retry.failures),
-            cause,
-        }
-    }
+pub(crate) fn is_message(row: &[u8]) -> bool {
+    row.first() == Some(&MESSAGES)
 }
 
 /// Returns the rows of all messages to an entity.

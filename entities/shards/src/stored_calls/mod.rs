@@ -1,14 +1,24 @@
-//! Calls that wait in the store until they run: timers, messages between entities, and jobs.
+//! Calls that wait in the store until they run: timers, messages and jobs.
 //!
-//! These modules define how each of them is stored, and how a shard finds those that are due. A new
-//! owner finds them in the same way, which is why they survive a failover.
+//! All three are one kind of row (`row`) with one life cycle. `timer`, `message` and `job` have
+//! what sets them apart. Each row is listed in a `queue` of the store's due index, and a `scanner`
+//! reads each queue. A new owner finds the calls in the same way, which is why they survive a
+//! failover.
+//!
+//! `due_timers`, `inbox` and `inbox_scheduler` decide which call of an entity runs next. `suspects`
+//! finds a call that kills its process, and `view` and `stuck` show calls to operators.
 
-pub(crate) mod crash_scan;
-pub(crate) mod due_index;
-pub(crate) mod entity_timers;
+pub(crate) mod call;
+pub(crate) mod due_timers;
 pub(crate) mod inbox;
 pub(crate) mod inbox_scheduler;
+pub(crate) mod job;
 pub(crate) mod job_outcome;
-pub(crate) mod jobs;
 pub(crate) mod message;
-pub(crate) mod timer_queue;
+pub(crate) mod queue;
+pub(crate) mod row;
+pub(crate) mod scanner;
+pub(crate) mod stuck;
+pub(crate) mod suspects;
+pub(crate) mod timer;
+pub(crate) mod view;

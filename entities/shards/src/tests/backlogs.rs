@@ -185,7 +185,7 @@ fn crowd_of_failed_messages_is_read_rarely_and_holds_back_no_other() {
         world.set_fate(Fate::Answer(2, 2));
         world.call(0, &to_each(1..=count, &breaking(1)));
         world.pass(5_000);
-        assert_eq!(world.report().failed_messages.len(), 64);
+        assert_eq!(world.report().stuck.len(), 64);
         // These hints overflow, so the shard wants a round of the poll at once.
         (2_000..2_800).for_each(|key| world.hint(key));
         world.pass(1_000);

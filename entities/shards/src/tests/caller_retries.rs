@@ -3,12 +3,13 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use ordu_core::{CallError, DiscardCause, Name, NodeId, Time, WallTime};
+use ordu_core::{CallError, Name, NodeId, Time, WallTime};
 
+use crate::rollback::RollbackCause;
 use crate::store::Key;
 use crate::tests::model::{failure, refusal};
 use crate::tests::world::ms;
-use crate::{CallIds, Correction, Next, Response, Retries};
+use crate::{CallId, CallIds, Correction, EntityError, Next, Response, Retries, UnknownCause};
 
 const DEADLINE: Time = Time::from_millis(5_000);
 
@@ -16,7 +17,7 @@ fn retries(seed: u64) -> Retries {
     Retries::new("cart".into(), Name::new("7").unwrap(), Time::ZERO, DEADLINE, seed)
 }
 
-fn error_of(next: Next) -> CallError {
+fn error_of(next: Next) -> EntityError {
     let Next::Fail(error) = next else { panic!("{next:?} is no failure") };
     error
 }
@@ -33,14 +34,14 @@ fn numbers_rise_and_name_the_oldest_open_call_to_their_entity() {
     };
     assert_eq!(open(&cart, 0), [4_097, 4_096]);
     assert_eq!(open(&other, 5_000), [5_000, 5_000]);
-    assert_eq!(open(&cart, u64::MAX), [u64::MAX >> 1, 4_097]);
+    assert_eq!(open(&cart, u64::MAX), [CallId::ceiling(WallTime::default()), 4_097]);
 }
 
 #[test]
 fn error_is_safe_to_retry_only_if_no_attempt_may_have_taken_effect() {
     let unreachable = CallError::Unreachable { node: NodeId::new("b").unwrap() };
     for (last, text) in [
-        (Ok(Response::Discarded(failure())), "on demand"),
+        (Ok(Response::RolledBack(failure())), "on demand"),
         (Ok(Response::Refused(refusal())), "has no method"),
         (Ok(Response::KeyReused), "idempotency key"),
         (Ok(Response::TooLate), "of kind \"cart\""),
@@ -72,7 +73,7 @@ fn call_gets_a_new_number_only_while_no_attempt_is_in_doubt() {
         assert!(matches!(next, Next::Repeat { correction, .. } if correction == expected));
     }
     let error = error_of(retries.handle(Time::ZERO, Ok(Response::BelowWatermark(9))));
-    assert!(matches!(error, CallError::InDoubt { .. }));
+    assert!(matches!(error, EntityError::Unknown(UnknownCause::ReplyLost { .. })));
 }
 
 #[test]
@@ -80,12 +81,13 @@ fn timeout_names_the_store_if_the_shard_has_blamed_it() {
     let mut retries = retries(0);
     retries.handle(Time::ZERO, Ok(Response::StoreUnavailable("full".into())));
     let next = retries.handle(DEADLINE, Err(CallError::TimedOut { timeout: ms(5_000) }));
-    assert_eq!(error_of(next), CallError::StoreUnavailable { reason: "full".into() });
+    assert_eq!(error_of(next), UnknownCause::StoreUnavailable { reason: "full".into() }.into());
 }
 
 #[test]
 fn call_tries_a_full_mailbox_a_few_times_in_the_first_half_of_its_time() {
-    for full in [Response::MailboxFull, Response::Discarded(DiscardCause::Backlog { unsent: 9 })] {
+    for full in [Response::MailboxFull, Response::RolledBack(RollbackCause::Backlog { unsent: 9 })]
+    {
         let mut attempts = Vec::new();
         for seed in 0..100 {
             let mut retries = retries(seed);

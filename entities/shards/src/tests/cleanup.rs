@@ -3,9 +3,10 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use ordu_core::{DiscardCause, Time, WallTime};
+use ordu_core::{Time, WallTime};
 
 use crate::records::shard_record::LiveShardRecord;
+use crate::rollback::RollbackCause;
 use crate::store::Operation;
 use crate::tests::model::{Do, code, push, read};
 use crate::tests::turns::runs_of;
@@ -42,13 +43,14 @@ fn waiting_calls_read_their_keys_together_and_see_those_before_them() {
     world.operations.clear();
     let first = begin_keyed(&mut world, 1);
     world.wait(first);
-    assert_eq!(reads(&world), [], "an entity without keys needs no read");
+    assert_eq!(reads(&world), [1], "a send can have stored the key without the record");
+    world.operations.clear();
 
     world.set_fate(Fate::Answer(10, 10));
     let calls = [2, 1, 3, 2].map(|token| begin_keyed(&mut world, token));
     let expected = [&[1, 2][..], &[1], &[1, 2, 3], &[1, 2]].map(reply);
     assert_eq!(calls.map(|call| world.wait(call)), expected);
-    assert_eq!((reads(&world), world.millis()), ([4].into(), 40));
+    assert_eq!((reads(&world), world.millis()), ([3].into(), 40));
 }
 
 #[test]
@@ -57,7 +59,8 @@ fn key_that_is_still_committing_needs_no_read() {
     world.call(0, &read());
     world.set_fate(Fate::Answer(100, 0));
     begin_keyed(&mut world, 1);
-    world.pass(1);
+    // The first call reads its key, and then begins its commit.
+    world.pass(101);
     world.operations.clear();
     let again = begin_keyed(&mut world, 1);
     assert_eq!((world.wait(again), reads(&world)), (reply(&[1]), Vec::new()));
@@ -106,7 +109,7 @@ fn damaged_key_fails_its_calls_until_all_keys_have_expired() {
     world.ask(0, keyed(&read(), 2));
     world.pass(RETENTION_MS - 1);
     let response = world.ask(0, keyed(&read(), 1));
-    assert!(matches!(response, Response::Discarded(DiscardCause::Undecodable { .. })));
+    assert!(matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. })));
     world.pass(1);
     assert_eq!(keys(&world), 0);
 }
@@ -155,13 +158,13 @@ fn shard_saves_its_clock_only_while_it_has_keys() {
 #[test]
 fn merged_record_has_the_slowest_clock_that_keeps_a_key() {
     let with_key_at = |wall| {
-        let mut record = LiveShardRecord::new(Time::ZERO, ShardRecord::default());
+        let mut record = LiveShardRecord::new(Time::ZERO, ShardRecord::default(), 0);
         record.raise_watermark(Time::ZERO, wall);
         let (_, row) = record.add_key(Time::ZERO, WallTime::from_millis(wall), ms(10));
         ShardRecord::decode(&row.unwrap().bytes).unwrap()
     };
     let merged = ShardRecord::default().merge(&with_key_at(9_000)).merge(&with_key_at(5_000));
-    let mut merged = LiveShardRecord::new(Time::ZERO, merged);
+    let mut merged = LiveShardRecord::new(Time::ZERO, merged, 0);
     assert_eq!((merged.low_watermark(), merged.clock(Time::ZERO).as_millis()), (9_000, 5_000));
     // The key of the faster clock keeps it from catching up.
     let (expiry, _) = merged.add_key(Time::from_millis(3_000), WallTime::MAX, ms(9_000));
@@ -207,7 +210,7 @@ fn entity_refuses_more_garbage_until_it_has_caught_up() {
     assert_eq!(world.call(0, &drop_all(1_023)), reply(&[1]));
     assert_eq!(world.call(0, &drop_all(1)), reply(&[1]));
     assert_eq!(world.call(0, &push(2)), reply(&[1, 2]));
-    let refusal = Response::Discarded(DiscardCause::CleanupBehind { ranges: 1_024 });
+    let refusal = Response::RolledBack(RollbackCause::CleanupBehind { ranges: 1_024 });
     assert_eq!(world.call(0, &drop_all(1)), refusal);
     world.pass(1_000);
     assert_eq!(world.call(0, &drop_all(1)), reply(&[1, 2]));
@@ -243,16 +246,20 @@ fn replies_of_a_deleted_entity_go_after_a_minute_and_those_of_its_next_life_stay
 
 #[test]
 fn last_step_of_a_cleanup_leaves_the_record_to_a_running_turn() {
-    let mut world = World::simple();
-    // No call writes, so the record remembers none.
-    let fill = Do::Fill { id: 0, rows: 1, bytes: 0 };
-    world.start_hook = code([fill, Do::Arm(1, 100, code([Do::Delete]))]);
-    world.call(0, &read());
-    world.start_hook = read();
-    world.set_fate(Fate::Answer(0, 20));
-    world.pass(130);
-    assert_eq!(world.call(0, &push(1).taking(50)), reply(&[1]));
-    assert_eq!(world.store.rows.len(), 1);
+    // The cleanup has one step for the timers, and one for the collections.
+    for pause in [130, 170] {
+        let mut world = World::simple();
+        // No call writes, so the record remembers none.
+        let fill = Do::Fill { id: 0, rows: 1, bytes: 0 };
+        world.start_hook = code([fill, Do::Arm(1, 100, code([Do::Delete]))]);
+        world.call(0, &read());
+        world.start_hook = read();
+        world.set_fate(Fate::Answer(0, 20));
+        world.pass(pause);
+        assert_eq!(world.call(0, &push(1).taking(50)), reply(&[1]));
+        world.pass(100);
+        assert_eq!(world.store.rows.len(), 1);
+    }
 }
 
 #[test]

@@ -1,22 +1,28 @@
 //! Three nodes take two shards from each other, on a store that delays, repeats and fails. They
-//! crash, suspect each other, and lose hints. Callers give up at any moment, and half of the runs
-//! have tiny internal bounds.
+//! crash, suspect each other, and lose hints. Callers give up at any moment, operators pause and
+//! repair stored calls, and half of the runs have tiny internal bounds.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use ordu_core::internal::Random;
+use ordu_core::wire::encode;
 use ordu_core::{Backoff, WallTime};
 use proptest::prelude::*;
 
 use crate::bounds::Bounds;
+use crate::rows::SEND_IDS;
 use crate::store::Shard;
 use crate::tests::model::{Do, JobCode, Transition, ask, carry, code, push, read, tell};
-use crate::tests::world::{Fate, World, action, config, keyed, ms};
-use crate::{Action, Input, JobPolicy, Report, Response};
+use crate::tests::world::{self, Fate, World, action, config, key_of, keyed, ms};
+use crate::{
+    Action, CallRole, CallState, CallView, Control, Input, JobPolicy, Repair, Repeat, Report,
+    Response,
+};
 
 const NODES: usize = 3;
 const SHARDS: u32 = 2;
@@ -38,6 +44,9 @@ const DELIVERED: u64 = 1 << 35;
 /// Both are so small that they often run out.
 const INBOX_BYTES: usize = 4_000;
 const PLACES: usize = 2;
+/// The names of the timers that turns reset and cancel. The other timers are named after calls.
+const SHARED_TIMERS: Range<u64> = 1_000..1_003;
+const SLEEP_MS: u64 = 10_000;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -68,10 +77,11 @@ enum Step {
     Isolate(usize),
     AnnounceMembers,
     Break(bool),
-    /// Retries or discards a message that has failed on this node.
-    Repair {
-        node: usize,
-        discards: bool,
+    /// Repairs one of the calls that the store has.
+    Repair(u64),
+    PauseShard {
+        key: u64,
+        is_paused: bool,
     },
 }
 
@@ -122,9 +132,11 @@ fn duration() -> impl Strategy<Value = u64> {
     prop_oneof![3 => 0..3_u64, 3 => 0..60_u64, 1 => 0..2_500_u64]
 }
 
-/// Returns a message or an order for a job. Its turn can go on in the same way, up to `depth`.
+/// Returns an order for a stored call. Its turn can go on in the same way, up to `depth`.
 fn order(depth: u32) -> BoxedStrategy<Do> {
-    let extras = vec![Do::Break, Do::Sleep, Do::ReadRows, Do::Delete];
+    let extras = [Do::Break, Do::ErrIfBroken, Do::Sleep, Do::ReadRows, Do::Delete];
+    let mut extras = extras.map(|extra| vec![extra]).to_vec();
+    extras.push(vec![Do::IgnoreError, Do::Err]);
     let further = if depth == 0 {
         Just(Vec::new()).boxed()
     } else {
@@ -132,7 +144,7 @@ fn order(depth: u32) -> BoxedStrategy<Do> {
     };
     let turn = (further, prop::sample::subsequence(extras, 0..=1), 0..40_u64);
     let turn = turn.prop_map(|(further, extras, takes_ms)| {
-        code([vec![Do::Push(DELIVERED)], further, extras].concat()).taking(takes_ms)
+        code([vec![Do::Push(DELIVERED)], further, extras.concat()].concat()).taking(takes_ms)
     });
     let turn = turn.boxed();
     let limits = (prop::option::of(0..3_u32), prop::option::weighted(0.2, 0..20_000_u64));
@@ -141,6 +153,7 @@ fn order(depth: u32) -> BoxedStrategy<Do> {
         backoff: Backoff { min: ms(50), max: ms(2_000) },
         deadline: deadline.map(WallTime::from_millis),
         grace: ms(200),
+        ..JobPolicy::default()
     });
     let job = (duration(), 0..3_u32, policy, turn.clone());
     let job = job.prop_map(|(takes_ms, failures, policy, on_outcome)| JobCode {
@@ -148,10 +161,21 @@ fn order(depth: u32) -> BoxedStrategy<Do> {
         failures,
         policy,
         on_outcome,
+        is_deadly: false,
     });
     let start = (0..3_u64, job).prop_map(|(name, job)| Do::Start(name, job));
+    let timer = (SHARED_TIMERS, duration(), turn.clone());
+    let periodic = (SHARED_TIMERS, duration(), 1..3_u64).prop_map(|(name, delay, seconds)| {
+        let work = code([Do::Count, Do::ErrIfBroken]).taking(5);
+        Do::ArmRepeating(name, delay, Repeat::Every(ms(seconds * 1_000)), work)
+    });
+    let declined = |(key, reply)| ask(key, code([Do::Push(DELIVERED), Do::Err]), reply);
     prop_oneof![
         4 => (0..KEYS, turn.clone()).prop_map(|(key, turn)| tell(key, turn)),
+        2 => timer.prop_map(|(name, delay, turn)| Do::Arm(name, delay, turn)),
+        1 => periodic,
+        1 => SHARED_TIMERS.prop_map(Do::Disarm),
+        1 => (0..KEYS, turn.clone()).prop_map(declined),
         2 => (0..KEYS, turn.clone(), turn).prop_map(|(key, turn, reply)| ask(key, turn, reply)),
         3 => start,
         1 => (0..3_u64).prop_map(Do::Cancel),
@@ -160,9 +184,18 @@ fn order(depth: u32) -> BoxedStrategy<Do> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let extras = [Do::Send, Do::Call, Do::ReadRows, Do::ReplyLater, Do::Sleep, Do::Fail];
-    let edit = Action::Edit(ordu_core::wire::encode(&code([])).into());
-    let others = [Action::Delete, Action::Exists, edit, Action::RetryJob("0".into())];
+    let extras = [
+        Do::Send,
+        Do::Call,
+        Do::ReadRows,
+        Do::ReplyAtLength,
+        Do::ReplyLater,
+        Do::Sleep,
+        Do::Fail,
+        Do::Err,
+    ];
+    let edit = Action::Edit(encode(&code([])).into());
+    let others = [Action::Delete, Action::Exists, edit, Action::Delete];
     let orders = (prop::collection::vec(order(1), 1..5), any::<bool>());
     let method = prop_oneof![
         6 => Just(Method::Read),
@@ -175,7 +208,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Method::DeleteItself),
         6 => any::<bool>().prop_map(|has_key| Method::SendFromOutside { has_key }),
         10 => orders.prop_map(|(orders, has_key)| Method::Store { orders, has_key }),
-        1 => (0..3_u64).prop_map(|name| Method::Other(Action::CancelJob(name.to_string()))),
+        1 => any::<bool>().prop_map(|is_paused| Method::Other(Action::SetPaused(is_paused))),
         2 => prop::sample::select(others.to_vec()).prop_map(Method::Other),
     ];
     let patience = prop_oneof![
@@ -187,13 +220,14 @@ fn step() -> impl Strategy<Value = Step> {
     let call = (method, duration(), patience);
     let call = call.prop_map(|(method, takes_ms, patience)| Call { method, takes_ms, patience });
     let calls = (0..KEYS, origin, prop::collection::vec(call, 1..4));
+    let pause = (0..KEYS, prop::bool::weighted(0.3));
     let incident = prop_oneof![
         2 => (0..NODES).prop_map(Step::Crash),
         1 => (0..NODES).prop_map(Step::Leave),
         2 => (0..NODES).prop_map(Step::Isolate),
         4 => Just(Step::AnnounceMembers),
         3 => any::<bool>().prop_map(Step::Break),
-        3 => (0..NODES, any::<bool>()).prop_map(|(node, discards)| Step::Repair { node, discards }),
+        2 => pause.prop_map(|(key, is_paused)| Step::PauseShard { key, is_paused }),
     ];
     let release = (0..NODES, 0..SHARDS, duration());
     prop_oneof![
@@ -204,6 +238,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..=8_u64).prop_map(Step::StoreFaults),
         1 => (0..NODES, 0..30_u64).prop_map(|(node, minutes)| Step::ClockAhead { node, minutes }),
         2 => incident,
+        2 => any::<u64>().prop_map(Step::Repair),
     ]
 }
 
@@ -286,17 +321,36 @@ fn outside_token(call: u64, has_key: bool) -> u64 {
     SENT + if has_key { KEYED + call / 4 } else { call }
 }
 
-/// Returns the entity of a message that has failed on `node`, and the request that repairs it.
-fn repair(world: &mut World, node: usize, discards: bool) -> Option<(u64, Action)> {
-    world.node = node;
-    let failed = world.report().failed_messages.pop();
-    world.node = 0;
-    let failed = failed?;
-    let key = failed.to.key.bytes().to_string().parse().unwrap();
-    Some((key, Action::Repair { message: failed.id, discards }))
+fn correction(call: &CallView) -> Repair {
+    let is_job = call.role == CallRole::Job;
+    Repair::Correct(
+        if is_job { encode(&JobCode::default()) } else { encode(&code([Do::Count])) }.into(),
+    )
 }
 
-/// Ends the faults, and gives all shards to the first node.
+/// Returns the entity of a random stored call, and a request that repairs the call.
+fn repair(world: &World, seed: u64) -> Option<(u64, Action)> {
+    let mut random = Random::new(seed);
+    let count = world.store.views().count().max(1);
+    let call = world.store.views().nth(random.below(count as u64) as usize)?;
+    let repair = match random.below(3) {
+        0 => Repair::Restart,
+        1 => correction(&call),
+        _ => Repair::Discard,
+    };
+    Some((key_of(&call), Action::Repair(call.id, repair)))
+}
+
+/// Deals with the calls that would never end by themselves. Only health may reveal a paused one.
+fn operate(world: &mut World) {
+    for call in world.report().stuck.iter().filter(|call| call.state == CallState::Paused) {
+        let repair = if call.role == CallRole::Ask { correction(call) } else { Repair::Restart };
+        world.repair(call, repair);
+    }
+}
+
+/// Ends the faults, and gives all shards to the first node. It keeps the epochs that it has,
+/// because a new one would hide a leak or a lost wake-up.
 fn recover(world: &mut World, leaving: &[usize]) {
     leaving.iter().for_each(|node| world.crash(*node));
     world.announce_members();
@@ -305,11 +359,27 @@ fn recover(world: &mut World, leaving: &[usize]) {
     world.pass(10_000);
     for number in 0..SHARDS {
         (1..NODES).for_each(|node| world.release(node, &shard(number), 5_000));
-        world.own(0, &shard(number));
+        if world.owners(&shard(number)).iter().all(|(node, _)| *node != 0) {
+            world.own(0, &shard(number));
+        }
     }
     world.ahead[0] = ms(32 * 60_000);
-    world.pass(20_000);
-    world.settle();
+    world.pass(12_000);
+    for key in 0..KEYS {
+        // A resumption scans all queues again, which would also hide a lost wake-up.
+        if world.report().paused.is_empty() {
+            break;
+        }
+        let call = world.begin_control(key, Control::SetPaused(false));
+        assert!(matches!(world.wait(call), Response::Exists(_)));
+        assert!(matches!(world.ask(key, Action::SetPaused(false)), Response::Exists(_)));
+    }
+    world.settle_with(operate);
+    for key in 0..KEYS {
+        let disarm = code(Vec::from_iter(SHARED_TIMERS.map(Do::Disarm)));
+        assert!(matches!(world.call(key, &disarm), Response::Reply(_)));
+    }
+    world.pass(SLEEP_MS + 2_000);
 }
 
 /// Checks that a node still has all its places, and all its memory for messages.
@@ -323,6 +393,14 @@ fn check_budgets(world: &mut World, node: usize) {
     assert!(matches!(world.call(0, &code(steps)), Response::Reply(_)));
     assert_eq!(world.running_jobs(), PLACES);
     world.settle();
+}
+
+/// Returns whether `twin` sends the same message as `call`, and an operator may have changed that.
+fn is_repaired_twin(world: &World, call: &world::Call, twin: &world::Call) -> bool {
+    let Action::Send { call: message, .. } = &twin.request.action else { return false };
+    twin.entity == call.entity
+        && twin.request.action.message() == call.request.action.message()
+        && world.store.calls.is_repaired_message(message)
 }
 
 fn check_calls(world: &World, methods: &[Method]) {
@@ -340,10 +418,15 @@ fn check_calls(world: &World, methods: &[Method]) {
         if let Method::SendFromOutside { has_key } = method {
             let token = outside_token(index as u64, *has_key);
             let is_new = |turn: &&Transition| {
-                turn.traffic.handled.is_some() && turn.after.last() == Some(&token)
+                let has_grown =
+                    turn.before.as_ref().is_some_and(|before| before.len() < turn.after.len());
+                has_grown && turn.traffic.handled.is_some() && turn.after.last() == Some(&token)
             };
             let all = history.iter().filter(is_new).count();
             assert!(all <= 1, "message {index} has {all} effects");
+            if world.calls.iter().any(|twin| is_repaired_twin(world, call, twin)) {
+                continue;
+            }
             effects = if call.error.is_some() && *has_key { 0 } else { all };
         }
         let runs_no_turn = matches!(method, Method::Other(action) if *action != Action::Delete);
@@ -358,7 +441,9 @@ fn check_calls(world: &World, methods: &[Method]) {
 
         let tokens = world.store.tokens(&call.entity);
         let count = |wanted| tokens.iter().filter(|token| **token == wanted).count();
-        if let Method::Arm { .. } = method {
+        if let Method::Arm { .. } = method
+            && !world.store.calls.is_repaired(&call.entity, &index.to_string())
+        {
             assert_eq!(count(index as u64), count(FIRED + index as u64), "timer {index}");
         }
     }
@@ -373,9 +458,18 @@ fn check_nothing_is_left(world: &mut World) {
     for key in 0..KEYS {
         world.ask(key, Action::Delete);
     }
-    world.pass(1_000);
+    // With tiny pages, the cleanup takes a commit for each row.
+    let mut before = usize::MAX;
+    while world.store.rows.len() < before {
+        before = world.store.rows.len();
+        world.pass(1_000);
+    }
     let mut rows = world.store.rows.keys();
-    assert!(rows.all(|(_, row)| row[0] == 1), "only keys outlast a deletion");
+    assert!(
+        rows.all(|(_, row)| matches!(row[0], 1 | SEND_IDS | 9)),
+        "only keys, ids and replies outlast a deletion"
+    );
+    assert_eq!(world.report().pinned_rows, 0);
     (0..NODES).for_each(|node| world.input(node, Input::Stop));
     world.pass(2_000);
     assert_eq!(world.alive, 0, "a value or an effect was dropped within the machine");
@@ -398,6 +492,7 @@ proptest! {
         config.mailbox_capacity = 6;
         config.kinds[0].has_stop_hook = has_stop_hook;
         config.kinds[0].turn_timeout = ms(2_000);
+        config.kinds[0].sleep_after = ms(SLEEP_MS);
         config.kinds[0].max_concurrent_timers = 2;
         config.kinds[0].max_concurrent_jobs = PLACES;
         config.max_inbox_bytes = INBOX_BYTES;
@@ -433,8 +528,12 @@ proptest! {
                 Step::Isolate(node) => world.isolate(node),
                 Step::AnnounceMembers => world.announce_members(),
                 Step::Break(is_broken) => world.is_broken = is_broken,
-                Step::Repair { node, discards } => {
-                    if let Some((key, action)) = repair(&mut world, node, discards) {
+                Step::PauseShard { key, is_paused } => {
+                    world.begin_control(key, Control::SetPaused(is_paused));
+                    methods.push(Method::Other(Action::Exists));
+                }
+                Step::Repair(seed) => {
+                    if let Some((key, action)) = repair(&world, seed) {
                         world.begin_with_retries(key, action.clone());
                         methods.push(Method::Other(action));
                     }
@@ -444,7 +543,7 @@ proptest! {
         recover(&mut world, &leaving);
         check_calls(&world, &methods);
         let report = world.report();
-        assert_eq!((report.failed_messages, report.failing_jobs), (Vec::new(), 0));
+        assert_eq!((report.stuck, report.pinned_rows), (Vec::new(), 0));
         (0..NODES).rev().for_each(|node| check_budgets(&mut world, node));
         check_nothing_is_left(&mut world);
     }

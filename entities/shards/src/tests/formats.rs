@@ -1,20 +1,24 @@
 //! The rows that stores keep for later releases: their keys, their due times and their bytes.
 
+use alloc::collections::BTreeSet;
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt::Debug;
 
 use ordu_core::WallTime;
 use ordu_core::wire::{PackedState, encode};
 use ordu_fixtures::golden::{Numbers, Samples, variants};
 
+use crate::calls::dedup::DedupTable;
 use crate::calls::idempotency::KeyedCall;
-use crate::rows::encode_row;
+use crate::rows::{ASKS, DEADLINES, JOBS, SEND_IDS, TIMERS, decode_row, encode_row, reply_row};
 use crate::store::Key;
-use crate::stored_calls::jobs::Jobs;
-use crate::stored_calls::message::{Envelope, Role, Stamp};
+use crate::stored_calls::call::Identity;
+use crate::stored_calls::message::{Envelope, Stamp};
+use crate::stored_calls::row::CallRow;
 use crate::{
-    ClockReading, EntityName, EntityRecord, FeedReply, JobId, JobOrder, JobPolicy, JobVerdict,
-    ShardRecord, StoredCall,
+    ClockReading, EntityName, EntityRecord, FeedReply, Generation, JobId, JobVerdict, ShardRecord,
 };
 
 /// Returns `bytes`. Checks that `decode` accepts them, and refuses them in the next format.
@@ -34,8 +38,11 @@ fn golden_rows_keep_their_bytes_and_refuse_a_later_format() {
     samples.add_variants("shard", |record: &ShardRecord| {
         versioned(&record.encode().bytes, ShardRecord::decode)
     });
-    samples.add_variants("message", |message: &Envelope| {
-        versioned(&message.encode().bytes, Envelope::decode)
+    samples.add_variants("stored call", |call: &CallRow| {
+        versioned(&call.encode().bytes, decode_row::<CallRow>)
+    });
+    samples.add_variants("ids of sends", |ids: &DedupTable| {
+        versioned(&encode_row(ids), decode_row::<DedupTable>)
     });
     samples.add_variants("idempotency key", |call: &KeyedCall| {
         versioned(&encode_row(call), KeyedCall::decode)
@@ -48,26 +55,37 @@ fn golden_rows_keep_their_bytes_and_refuse_a_later_format() {
 #[test]
 fn golden_messages_and_jobs_keep_their_keys_and_due_times() {
     let mut samples = Samples::default();
-    let mut add = |name: &str, row: &[u8], due: WallTime| {
-        samples.add(&alloc::format!("{name}, due at {:#x}", due.as_millis()), row);
-    };
-    let call = || StoredCall { method: "add".into(), message: "xyz".into(), trace: None };
-    let entity = |key| EntityName { kind: "jar".into(), key: Key::new(key) };
-    for (name, sender) in [("message of an entity", Some(entity("7"))), ("other message", None)] {
-        let message = Envelope::new(sender, WallTime::from_millis(5), call(), Role::Send);
-        let (id, row) = message.address(entity("8"), Stamp { era: 1, number: 2 });
-        add(name, &id.row, row.due.unwrap());
+    let stamp = Stamp { era: 1, number: 2 };
+    let entity = EntityName { kind: "jar".into(), key: Key::new("7") };
+    for (name, sender) in [("message of an entity", Some(entity)), ("other message", None)] {
+        samples.add(name, &Envelope { sender, ..Envelope::default() }.row(stamp));
     }
-    for (row, due) in variants::<Jobs>(Numbers::Rising).iter().flat_map(|(jobs, _)| jobs.index()) {
-        add("running job", &row, due);
+    let generation = Generation::default().next();
+    for (name, tag) in [("timer", TIMERS), ("job", JOBS), ("deadline", DEADLINES)] {
+        samples.add(name, &generation.row(tag, "pay"));
     }
-    let policy = JobPolicy::default();
-    let start = JobOrder::Start { name: "pay".into(), call: call(), reply_to: call(), policy };
-    let waiting =
-        Jobs::default().after(WallTime::from_millis(5), [start].into(), || JobId::new(1, 2));
-    for (row, due) in waiting.unwrap().index() {
-        add("waiting job", &row, due);
+    samples.add("ask", &generation.row(ASKS, stamp.to_bytes()));
+    samples.add("ids of sends", &[SEND_IDS]);
+    samples.add("large reply", &reply_row(1, 2));
+    let mut places = BTreeSet::new();
+    let calls = variants::<CallRow>(Numbers::Rising);
+    for (call, _) in &calls {
+        for (CallRow { stage, .. }, _) in &calls {
+            let call =
+                CallRow { stage: *stage, ready_at: WallTime::from_millis(5), ..call.clone() };
+            let name = |value: &dyn Debug| {
+                String::from_iter(
+                    format!("{value:?}").chars().take_while(char::is_ascii_alphabetic),
+                )
+            };
+            places.insert((format!("due time: {}, {}", name(&call.role), name(stage)), call.due()));
+        }
     }
+    for (name, due) in places {
+        samples.add(&name, &encode(&due));
+    }
+    let identity: Identity = decode_row(&[1, 2, 3]).unwrap();
+    samples.add("derived identity", &encode(&identity.derive("reply")));
     samples.assert_golden("row-keys-1.txt");
 }
 

@@ -2,15 +2,18 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
-use core::time::Duration;
 
-use ordu_core::{DiscardCause, WallTime};
+use ordu_core::WallTime;
 
+use crate::rollback::RollbackCause;
+use crate::rows::JOBS;
 use crate::store::Operation;
 use crate::tests::model::{Code, Do, JobCode, code, push, read};
 use crate::tests::stored_calls::Ending;
 use crate::tests::world::{Fate, World, action, config, reply};
-use crate::{Action, Input, JobEnd, JobPolicy, JobReport, Response};
+use crate::{
+    Action, CallRole, CallState, Generation, Input, JobEnd, JobPolicy, JobReport, Repair, Response,
+};
 
 const CANCELLED: JobEnd = JobEnd::Cancelled;
 
@@ -58,16 +61,10 @@ fn endings(world: &mut World) -> Vec<Ending> {
     world.store.calls.endings.clone()
 }
 
-fn restart(world: &mut World) {
-    world.crash(0);
-    world.announce_members();
-    world.own(0, &world.shard());
-}
-
 /// Makes a request as the attempt with this index.
 fn ask_as(world: &mut World, attempt: usize, action: Action) -> Response {
     let call = world.prepare(0, action, 0);
-    world.calls[call].request.attempt = Some(world.attempts[attempt].id);
+    world.calls[call].request.attempt = Some(world.attempts[attempt].name.clone());
     world.repeat(call)
 }
 
@@ -90,7 +87,7 @@ fn attempt_begins_after_its_commit_and_its_outcome_wakes_the_entity() {
 fn name_is_taken_until_its_job_ends_or_is_cancelled() {
     let mut world = World::simple();
     world.call(0, &start(job(100)));
-    let taken = Response::Discarded(DiscardCause::JobExists { name: "0".into() });
+    let taken = Response::RolledBack(RollbackCause::JobExists { name: "0".into() });
     assert_eq!(world.call(0, &start(job(100))), taken);
     assert_eq!(world.call(0, &code([Do::Cancel(0), Do::Start(0, job(100))])), reply(&[]));
     world.settle();
@@ -140,12 +137,16 @@ fn pauses_after_errors_double_and_show_in_the_report() {
         while world.attempts.len() < attempts {
             world.pass(250);
         }
-        assert_eq!(world.report().failing_jobs, usize::from(3 <= attempts));
+        assert_eq!(world.report().stuck.len(), usize::from(3 <= attempts));
     }
-    let reason = world.report().failing_job_reason.unwrap();
-    assert_eq!(reason, r#"entity 0 of kind "k0": job "0" has failed 9 times: on demand"#);
+    let job = world.report().stuck.remove(0);
+    assert_eq!(
+        alloc::format!("{}, {job}: {}", job.entity, job.reason()),
+        r#"k0 0, job "0": on demand"#
+    );
+    assert_eq!(job.attempts, 9);
     assert_eq!(endings(&mut world), [Ending::Done]);
-    assert_eq!(world.report().failing_jobs, 0);
+    assert_eq!(world.report().stuck.len(), 0);
     for (failures, pair) in starts(&world).windows(2).enumerate() {
         let longest = 60_000.min(1_000 << failures);
         assert!((longest / 2..=longest).contains(&(pair[1].0 - pair[0].0)), "{pair:?}");
@@ -171,7 +172,7 @@ fn job_ends_with_its_last_attempt() {
 fn crash_counts_as_an_attempt_that_has_begun() {
     let mut world = World::simple();
     world.call(0, &start(with_attempts(1, job(1_000))));
-    restart(&mut world);
+    world.restart();
     let cause = JobEnd::OutOfAttempts { error: "its node has died".into() };
     assert_eq!(endings(&mut world), [Ending::InDoubt(cause)]);
     assert_eq!(world.attempts.len(), 1);
@@ -247,46 +248,40 @@ fn operator_and_report_wait_for_no_turn() {
     world.pass(200);
     assert_eq!(starts(&world), [(0, 0), (100, 0)]);
     for (name, exists) in [("0", false), ("1", true)] {
-        assert_eq!(world.ask(0, Action::CancelJob(name.into())), Response::Exists(exists));
+        let cancel = Action::Repair(Generation::default().row(JOBS, name), Repair::Discard);
+        assert_eq!(world.ask(0, cancel), Response::Exists(exists));
     }
     assert_eq!(world.attempts[1].told_to_stop_at, Some(200));
     assert_eq!(endings(&mut world), [Ending::Done, Ending::InDoubt(CANCELLED)]);
 }
 
 #[test]
-fn job_that_keeps_killing_its_node_pauses_and_then_ends() {
+fn job_that_keeps_killing_its_node_is_paused_until_it_is_cancelled() {
     let mut world = World::simple();
     world.call(0, &start(job(999_000)));
-    for _ in 0..8 {
-        while world.running_jobs() == 0 {
-            world.pass(100);
-        }
-        restart(&mut world);
+    for _ in 0..6 {
+        assert_eq!(world.running_jobs(), 1);
+        world.restart();
         world.pass(0);
     }
-    assert_eq!(endings(&mut world), [Ending::InDoubt(JobEnd::KillsNodes)]);
-    let starts = starts(&world);
-    let pauses = Vec::from_iter(starts.windows(2).map(|pair| pair[1].0 - pair[0].0));
-    assert_eq!(pauses[..3], [0; 3]);
-    for (pause, longest) in pauses[3..].iter().zip([8_000, 16_000, 32_000, 60_000]) {
-        assert!((longest / 2..=longest + 100).contains(pause), "{pauses:?}");
-    }
+    world.pass(100_000);
+    let job = world.view(CallRole::Job);
+    assert_eq!((job.state, world.attempts.len()), (CallState::Paused, 6));
+    world.call(0, &cancel());
+    assert_eq!(endings(&mut world), [Ending::InDoubt(CANCELLED)]);
 }
 
 #[test]
-fn attempt_that_lasts_an_hour_ends_a_row_of_crashes() {
-    for (seconds, running) in [(3_599, 0), (3_600, 1)] {
+fn attempt_that_outlasts_its_trial_ends_a_row_of_crashes() {
+    for (trial_ms, running) in [(9_000, 0), (11_000, 1)] {
         let mut world = World::simple();
         world.call(0, &start(job(60_000)));
-        for _ in 0..4 {
-            let attempt = world.attempts.len() - 1;
-            let report = JobReport::Lasted(Duration::from_secs(seconds));
-            let report = Action::Report(world.attempts[attempt].id, report);
-            ask_as(&mut world, attempt, report);
-            restart(&mut world);
-            world.pass(0);
+        for lasts in [0, 0, 0, 0, 0, trial_ms] {
+            world.pass(lasts);
+            world.restart();
         }
-        assert_eq!(world.running_jobs(), running, "the fourth crash in a row has a pause");
+        world.pass(0);
+        assert_eq!(world.running_jobs(), running, "the sixth crash in a row pauses the job");
     }
 }
 
@@ -441,33 +436,35 @@ fn job_of_a_deleted_entity_runs_on_and_reaches_no_later_life() {
 }
 
 #[test]
-fn jobs_of_a_damaged_record_rest_and_hold_no_place() {
+fn damaged_jobs_rest_and_hold_no_place() {
     // One job waits, and the other one has lost its node.
     for key in [0, 1] {
         let mut world = with_places(1);
         for key in 0..3 {
             world.call(key, &start(job(100)));
         }
-        let damaged = world.entity(key);
-        let sound = world.store.records[&damaged].clone();
-        world.store.records.get_mut(&damaged).unwrap().bytes = "noise".into();
-        restart(&mut world);
+        let damaged = (world.entity(key), Generation::default().row(JOBS, "0"));
+        let sound = world.store.rows.insert(damaged.clone(), "noise".into()).unwrap();
+        world.restart();
         world.pass(10_000);
         assert_eq!(world.store.calls.endings.len(), 2);
-        world.store.records.insert(damaged, sound);
+        assert_eq!(world.report().stuck[0].id, damaged.1);
+        world.store.rows.insert(damaged, sound);
         world.pass(51_000);
         assert_eq!(world.store.calls.endings.len(), 3);
     }
 }
 
 #[test]
-fn jobs_count_towards_the_size_of_their_entity() {
+fn jobs_count_towards_the_size_of_their_turn_but_not_of_their_entity() {
     let mut world = World::simple();
     let large = JobCode { on_outcome: code([Do::Carry(vec![0; 400_000].into())]), ..job(100) };
-    for name in 0..3 {
-        let response = world.call(0, &code([Do::Start(name, large.clone())]));
-        let fails = matches!(response, Response::Discarded(DiscardCause::StateTooLarge { .. }));
-        assert_eq!(fails, name == 2);
+    let starts = Vec::from_iter((0..6).map(|name| Do::Start(name, large.clone())));
+    let response = world.call(0, &code(starts.clone()));
+    assert!(matches!(response, Response::RolledBack(RollbackCause::WritesTooLarge { .. })));
+    for half in starts.chunks(3) {
+        assert_eq!(world.call(0, &code(half)), reply(&[]));
     }
-    assert_eq!(endings(&mut world).len(), 2);
+    assert!(world.store.records[&world.entity(0)].bytes.len() < 100);
+    assert_eq!(endings(&mut world).len(), 6);
 }

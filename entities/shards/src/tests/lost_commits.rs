@@ -1,12 +1,14 @@
 //! A store that goes back to an earlier moment.
 
+use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 
 use crate::bounds::EPOCHS_MAX;
 use crate::stored_calls::message::inbox_rows;
-use crate::tests::model::{Caller, Do, code, push, read};
-use crate::tests::world::{World, config, ms, reply};
-use crate::{Action, EventKind, Input, Response};
+use crate::tests::messages::apart;
+use crate::tests::model::{Do, JobCode, code, push, read, tell};
+use crate::tests::world::{World, config, reply};
+use crate::{Action, Control, EventKind, Input, Repair, Response};
 
 /// Three nodes. The entity 0 has the token 1, and the store has lost all that `work` has done.
 fn after_loss_of(work: impl FnOnce(&mut World)) -> World {
@@ -20,7 +22,7 @@ fn lose(world: &mut World, work: impl FnOnce(&mut World)) {
     let backup = world.store.clone();
     work(world);
     world.store = backup;
-    world.has_lost_commits = true;
+    world.store.has_gone_back = true;
 }
 
 fn write(world: &mut World) {
@@ -40,12 +42,7 @@ fn assert_halts(world: &mut World) {
 }
 
 fn accept(world: &mut World) -> Response {
-    let call = world.prepare(0, Action::Exists, 0);
-    let (node, id) = world.owners(&world.shard())[0];
-    world.calls[call].waits_on = Some(node);
-    let deadline = world.now + ms(5_000);
-    world.input(node, Input::AcceptLoss { id, caller: Caller::Call(call), deadline });
-    world.wait(call)
+    world.control(Control::AcceptLoss)
 }
 
 #[test]
@@ -141,7 +138,7 @@ fn halt_outlasts_all_nodes_and_holds_timers_until_the_loss_is_accepted() {
     world.own(1, &world.shard());
     world.node = 1;
     let waiting = world.begin(0, &read());
-    let repair = Action::Repair { message: inbox_rows().start, discards: false };
+    let repair = Action::Repair(inbox_rows().start, Repair::Restart);
     assert_eq!(world.ask(0, repair), refusal(&world));
     assert_eq!(world.wait(waiting), refusal(&world));
     world.pass(20_000);
@@ -180,4 +177,56 @@ fn acceptance_covers_lost_epochs_that_show_later_but_no_further_loss() {
     lose(&mut world, write);
     assert_eq!(accept(&mut world), Response::Interrupted);
     assert_halts(&mut world);
+}
+
+#[test]
+fn job_whose_report_is_lost_runs_again_although_its_node_is_up() {
+    let mut world = World::simple();
+    let job = JobCode { takes_ms: 3_000, on_outcome: push(1), ..JobCode::default() };
+    world.call(0, &code([Do::Start(0, job)]));
+    lose(&mut world, World::settle);
+    world.pass(3_000);
+    assert_halts(&mut world);
+    assert_eq!(accept(&mut world), Response::Exists(true));
+    world.settle();
+    assert_eq!((world.tokens(0), world.attempts.len()), ([1].into(), 2));
+}
+
+#[test]
+fn message_of_a_lost_commit_neither_takes_effect_nor_returns() {
+    for credit in [push(2), code([Do::Fail])] {
+        let (mut world, near, far) = apart();
+        let transfer = code([Do::Push(1), tell(far, credit.taking(1_000))]);
+        lose(&mut world, |world| drop(world.call(near, &transfer)));
+        world.pass(5_000);
+        assert_eq!(accept(&mut world), Response::Exists(true));
+        world.settle();
+        assert_eq!(world.deliveries.len(), 1);
+        assert!(world.tokens(near).is_empty() && world.tokens(far).is_empty());
+    }
+}
+
+#[test]
+fn stored_call_starts_the_same_job_after_a_restore_and_a_caller_does_not() {
+    let start = code([Do::Start(0, JobCode::default())]);
+    let mut world = World::simple();
+    world.call(
+        0,
+        &code([Do::Arm(0, 100, code([1, 2].map(|key| tell(key, start.clone().taking(key)))))]),
+    );
+    for _ in 0..2 {
+        lose(&mut world, |world| {
+            world.restart();
+            world.settle();
+            world.call(3, &start);
+        });
+        world.seen.clear();
+    }
+    let mut ids = BTreeSet::new();
+    for (key, distinct) in [(1, 1), (2, 2), (3, 4)] {
+        let attempts = world.attempts.iter().filter(|attempt| attempt.entity == world.entity(key));
+        assert_eq!(attempts.clone().count(), 2);
+        ids.extend(attempts.map(|attempt| attempt.run.as_ref().unwrap().id));
+        assert_eq!(ids.len(), distinct, "entity {key}");
+    }
 }

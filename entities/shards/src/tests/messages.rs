@@ -5,12 +5,13 @@ use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use ordu_core::{Blob, DiscardCause};
+use ordu_core::Blob;
 
+use crate::rollback::RollbackCause;
 use crate::store::Operation;
 use crate::tests::model::{Code, Do, JobCode, ask, carry, code, push, read, tell};
 use crate::tests::world::{Fate, World, config, keyed, ms, reply};
-use crate::{Action, REPLY_BYTES_MAX, Response, TURN_BYTES_MAX};
+use crate::{Action, CallRole, REPLY_BYTES_MAX, Repair, Response, TURN_BYTES_MAX};
 
 /// Returns a world in which each of two nodes has a shard, and the key of an entity on each.
 pub(super) fn apart() -> (World, u64, u64) {
@@ -44,7 +45,7 @@ fn slow_commits(millis: u64) -> Box<dyn FnMut(&Operation) -> Fate> {
 }
 
 fn repair(message: &Blob, discards: bool) -> Action {
-    Action::Repair { message: message.clone(), discards }
+    Action::Repair(message.clone(), if discards { Repair::Discard } else { Repair::Restart })
 }
 
 fn stored() -> Response {
@@ -169,10 +170,10 @@ fn message_waits_until_a_node_has_its_kind() {
 fn turn_that_sends_too_much_is_discarded() {
     let mut world = World::simple();
     let large = |bytes| code(vec![tell(1, code([carry(bytes)])); 8]);
-    let Response::Discarded(cause) = world.call(0, &large(TURN_BYTES_MAX / 8 - 128)) else {
+    let Response::RolledBack(cause) = world.call(0, &large(TURN_BYTES_MAX / 8 - 128)) else {
         panic!("the turn commits");
     };
-    assert!(matches!(cause, DiscardCause::WritesTooLarge { limit: TURN_BYTES_MAX, .. }));
+    assert!(matches!(cause, RollbackCause::WritesTooLarge { limit: TURN_BYTES_MAX, .. }));
     assert_eq!(world.call(0, &large(TURN_BYTES_MAX / 8 - 150)), reply(&[]));
     world.settle();
     assert_eq!(deliveries(&world, 1).len(), 8);
@@ -208,14 +209,14 @@ fn pauses_of_a_failed_message_double_up_to_a_minute_and_outlast_a_move() {
         let longest = 60_000.min(1_000 << failures);
         assert!((longest / 2..=longest + 1_000).contains(&(pair[1] - pair[0])), "{times:?}");
     }
-    let [failed] = &world.report().failed_messages[..] else { panic!("one message fails") };
-    assert_eq!(failed.from.as_ref().unwrap().to_string(), "k0 0");
-    assert_eq!(failed.to.to_string(), "k0 1");
-    assert_eq!((failed.failures as usize, failed.sent_at.as_millis()), (times.len(), 300));
-    assert!(failed.cause.contains("on demand"), "{}", failed.cause);
+    let [failed] = &world.report().stuck[..] else { panic!("one message fails") };
+    assert_eq!(failed.peer.as_ref().unwrap().to_string(), "k0 0");
+    assert_eq!(failed.entity.to_string(), "k0 1");
+    assert_eq!((failed.attempts as usize, failed.created.unwrap().as_millis()), (times.len(), 300));
+    assert!(failed.reason().contains("on demand"), "{}", failed.reason());
     world.is_broken = false;
     world.settle();
-    assert_eq!(world.report().failed_messages, []);
+    assert_eq!(world.report().stuck, []);
 }
 
 #[test]
@@ -240,7 +241,7 @@ fn message_outlasts_a_failing_start_and_a_damaged_record() {
     world.start_hook = code([Do::Fail]);
     world.call(0, &code([tell(1, push(2)), tell(2, push(2))]));
     world.pass(5_000);
-    assert_eq!(world.report().failed_messages.len(), 2);
+    assert_eq!(world.report().stuck.len(), 2);
     world.start_hook = read();
     world.store.records.insert(damaged, sound);
     world.settle();
@@ -253,7 +254,7 @@ fn message_fails_if_its_reply_is_too_large() {
     let question = |key, bytes| ask(key, code([Do::PadReply(bytes)]), push(key));
     world.call(0, &code([question(1, REPLY_BYTES_MAX + 1), question(2, REPLY_BYTES_MAX)]));
     assert_eq!(world.tokens(0), [2]);
-    assert_eq!(world.report().failed_messages[0].to.to_string(), "k0 1");
+    assert_eq!(world.report().stuck[0].entity.to_string(), "k0 1");
 }
 
 #[test]
@@ -262,12 +263,16 @@ fn operator_retries_or_discards_a_failed_message() {
         let mut world = broken();
         world.call(0, &code([ask(1, breaking(1), push(7)), tell(1, push(2))]));
         world.pass(40_500);
-        let id = world.report().failed_messages[0].id.clone();
+        let id = world.report().stuck[0].id.clone();
         world.is_broken = false;
         assert_eq!(world.ask(1, repair(&id, discards)), Response::Exists(true));
         assert_eq!(world.tokens(1), tokens);
         assert_eq!(world.tokens(0).is_empty(), discards);
-        assert_eq!(world.report().failed_messages, []);
+        if discards {
+            let ask = world.view(CallRole::Ask);
+            assert_eq!(world.repair(&ask, Repair::Discard), Response::Exists(true));
+        }
+        assert_eq!(world.report().stuck, []);
         assert_eq!(world.ask(1, repair(&id, discards)), Response::Exists(false));
         // This row is the record.
         assert_eq!(world.ask(1, repair(&Blob::default(), discards)), Response::Exists(false));
@@ -283,18 +288,19 @@ fn undecodable_row_holds_its_lane_until_it_is_discarded() {
     *world.store.rows.values_mut().next().unwrap() = "noise".into();
     world.pass(3_000);
     world.node = 1;
-    let failed = world.report().failed_messages.remove(0);
-    assert!(failed.cause.starts_with("cannot decode its row"), "{}", failed.cause);
-    assert_eq!(world.ask(far, repair(&failed.id, false)), Response::Exists(true));
+    let failed = world.report().stuck.remove(0);
+    assert!(failed.reason().starts_with("cannot decode its row"), "{}", failed.reason());
+    let response = world.ask(far, repair(&failed.id, false));
+    assert!(matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. })));
     assert_eq!(world.tokens(far), []);
     assert_eq!(world.ask(far, repair(&failed.id, true)), Response::Exists(true));
     assert_eq!(world.tokens(far), [2]);
-    assert_eq!(world.report().failed_messages, []);
+    assert_eq!(world.report().stuck, []);
 }
 
 #[test]
-fn sixteen_repairs_wait_for_an_inbox_and_its_release_answers_them() {
-    let mut world = World::simple();
+fn repairs_wait_for_their_running_message_and_a_release_answers_them() {
+    let mut world = World::with(|config| config.mailbox_capacity = 16);
     world.call(0, &code([tell(1, read().taking(5_000))]));
     let id = world.deliveries[0].2.id.clone();
     let calls = Vec::from_iter((0..17).map(|_| world.prepare(1, repair(&id, false), 0)));
@@ -315,7 +321,7 @@ fn reply_runs_once_and_in_order_with_the_messages_of_its_sender() {
 
 #[test]
 fn reply_reaches_only_the_life_that_has_asked() {
-    // After the long pause, the record is gone, and the generations begin again.
+    // After the long pause, the record is gone, and that of the shard has its generation.
     for pause in [0, 7_200_000] {
         for is_created_again in [false, true] {
             let mut world = World::with(|config| config.kinds[0].turn_timeout = ms(9_000_000));
@@ -402,7 +408,7 @@ fn send_overtakes_a_call_whose_caller_has_given_up() {
 
 /// The table fills up either with the calls of one node, or with calling nodes.
 #[test]
-fn send_waits_for_the_running_call_once_the_dedup_table_is_full() {
+fn sends_that_fill_their_dedup_table_leave_the_running_call_alone() {
     for has_many_origins in [false, true] {
         let room = 3;
         let mut world = World::with(|config| {
@@ -415,9 +421,36 @@ fn send_waits_for_the_running_call_once_the_dedup_table_is_full() {
             let send = world.sending(&read(), None);
             world.origin += u64::from(has_many_origins);
             assert_eq!(world.ask(0, send), Response::Reply(Blob::default()));
-            assert_eq!(world.millis() < 500, index < room);
+            assert_eq!(world.millis(), 100 + index as u64);
             world.pass(1);
         }
         assert_eq!(world.wait(slow), reply(&[1]));
     }
+}
+
+#[test]
+fn call_does_not_reveal_the_key_of_a_send_that_never_commits() {
+    let mut world = World::simple();
+    world.fate = slow_commits(100);
+    let send = world.sending(&push(1), Some("key"));
+    let calls = [send, keyed(&push(2), "key")].map(|action| {
+        let call = world.prepare(0, action, 0);
+        world.attempt(0, call);
+        world.pass(10);
+        call
+    });
+    world.store.open(&world.shard());
+    assert_eq!(world.wait(calls[1]), Response::Interrupted);
+}
+
+#[test]
+fn repeated_send_is_refused_once_its_id_has_expired() {
+    let mut world = World::simple();
+    let send = world.sending(&read(), None);
+    let call = world.prepare(0, send, 0);
+    assert_eq!(world.repeat(call), stored());
+    world.pass(661_000);
+    assert!(world.store.rows.is_empty());
+    world.restart();
+    assert_eq!(world.repeat(call), Response::BelowWatermark(2));
 }

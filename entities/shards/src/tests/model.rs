@@ -1,25 +1,28 @@
 //! An entity that lists tokens, also as rows, and a store that knows the history of each entity.
 
 use alloc::collections::BTreeMap;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::time::Duration;
 
 use ordu_core::internal::decode_state;
 use ordu_core::wire::encode;
-use ordu_core::{Blob, CallFailure, DiscardCause, WallTime};
+use ordu_core::{Blob, CallFailure, WallTime};
 use serde::{Deserialize, Serialize};
 
+use crate::rollback::RollbackCause;
+use crate::rows::{DEADLINES, JOBS, MESSAGES, SEND_IDS, TIMERS, idempotency_rows, reply_row};
 use crate::store::{
-    Answer, Commit, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId, RowRange,
+    Answer, Commit, Due, DueQuery, DueRow, Fence, Key, Operation, Page, Read, Row, RowId, RowRange,
     Selection, Shard,
 };
 use crate::stored_calls::message::inbox_rows;
 use crate::tests::stored_calls::{StoredCalls, Traffic, entity_of};
 use crate::{
-    Change, Collection, EntityId, EntityName, EntityRecord, Feed, Finished, Generation, JobOrder,
-    JobPolicy, Message, Outcome, Reply, RowChanges, Shell, StoredCall, Timers,
+    CallRole, CallView, Change, Collection, EntityId, EntityName, EntityRecord, Feed, Finished,
+    Generation, JobPolicy, Message, NewJob, Order, Outcome, Repeat, Reply, Shell, StoredCall,
+    Timer,
 };
 
 pub(super) type Tokens = Vec<u64>;
@@ -40,6 +43,11 @@ impl Shell for Model {
     type Value = Tokens;
     /// The tokens after the turn.
     type Effect = Tokens;
+
+    /// A rule is a number of milliseconds, and its moments are the multiples of that number.
+    fn next_moment(rule: &str, after: WallTime) -> Option<WallTime> {
+        Some(WallTime::from_millis((after.as_millis() + 1).next_multiple_of(rule.parse().ok()?)))
+    }
 }
 
 pub(super) fn pack(tokens: &[u64], padding: usize) -> Blob {
@@ -85,6 +93,19 @@ pub(super) enum Do {
     PadReply(usize),
     /// Sets the timer with this name and this delay in milliseconds.
     Arm(u64, u64, Code),
+    /// Like `Arm`, for a timer that repeats.
+    ArmRepeating(u64, u64, Repeat, Code),
+    Disarm(u64),
+    /// Replies with the tokens, and with so much padding that the reply needs a row.
+    ReplyAtLength,
+    /// Returns an `Err`, which has the tokens from before the turn.
+    Err,
+    /// Like `Err`, while the world is broken.
+    ErrIfBroken,
+    /// Marks the stored call that runs this code: its sender doesn't care about an `Err`.
+    IgnoreError,
+    /// Kills the process while the world is broken.
+    Kill,
     /// Reads the rows of the tokens, which must agree with the state.
     ReadRows,
     /// Writes so many rows of so many bytes to a collection.
@@ -133,6 +154,8 @@ pub(super) struct JobCode {
     pub(super) failures: u32,
     pub(super) policy: JobPolicy,
     pub(super) on_outcome: Code,
+    /// Whether it kills the process while the world is broken.
+    pub(super) is_deadly: bool,
 }
 
 pub(super) fn tell(key: u64, code: Code) -> Do {
@@ -148,8 +171,9 @@ pub(super) fn carry(bytes: usize) -> Do {
 }
 
 /// The world [numbers](super::stored_calls) it later.
-pub(super) fn stored(code: &impl Serialize) -> StoredCall {
-    StoredCall { method: String::new(), message: encode(code).into(), trace: None }
+pub(super) fn stored(code: &Code) -> StoredCall {
+    let ignores_error = code.steps.iter().any(|step| matches!(step, Do::IgnoreError));
+    StoredCall { message: encode(code).into(), ignores_error, ..StoredCall::default() }
 }
 
 pub(super) fn code(steps: impl Into<Vec<Do>>) -> Code {
@@ -177,8 +201,8 @@ impl Code {
         self.steps.iter().any(|step| matches!(step, Do::ReadRows))
     }
 
-    pub(super) fn can_break(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, Do::Break))
+    pub(super) fn kills(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Do::Kill))
     }
 
     pub(super) fn run(
@@ -186,19 +210,13 @@ impl Code {
         generation: Generation,
         wall: WallTime,
         tokens: &mut Tokens,
-        timers: Timers,
+        is_broken: bool,
     ) -> Outcome<Model> {
-        let reply = Reply::Now(pack(tokens, 0));
-        let rows = RowChanges::default();
-        let mut turn = Finished {
-            change: Change::None,
-            rows,
-            timers,
-            messages: Vec::new(),
-            jobs: Vec::new(),
-            reply,
-            effects: Vec::new(),
-            sleeps: false,
+        let before = pack(tokens, 0);
+        let mut turn = Finished::replying(before.clone());
+        let timer = |name: u64, delay, repeat, code| {
+            let due = wall.saturating_add(Duration::from_millis(delay));
+            Order::SetTimer(Timer { name: name.to_string(), call: stored(code), due, repeat })
         };
         for step in &self.steps {
             match step {
@@ -209,10 +227,14 @@ impl Code {
                 }
                 Do::Pad(bytes) => turn.change = Change::State(pack(tokens, *bytes)),
                 Do::PadReply(bytes) => turn.reply = Reply::Now(vec![0; *bytes].into()),
+                Do::ReplyAtLength => turn.reply = Reply::Now(pack(tokens, 5_000)),
                 Do::Arm(name, delay, code) => {
-                    let due = wall.saturating_add(Duration::from_millis(*delay));
-                    turn.timers.set(&format!("{name}"), due, encode(code).into());
+                    turn.orders.push(timer(*name, *delay, Repeat::Never, code));
                 }
+                Do::ArmRepeating(name, delay, repeat, code) => {
+                    turn.orders.push(timer(*name, *delay, repeat.clone(), code));
+                }
+                Do::Disarm(name) => turn.orders.push(Order::CancelTimer(name.to_string())),
                 Do::Send => turn.effects.push(tokens.clone()),
                 Do::Fill { id, rows, bytes } => {
                     let row = |index: u32| filled(generation, *id).row(&index.to_be_bytes());
@@ -236,29 +258,34 @@ impl Code {
                     };
                     turn.reply = Reply::Feed(pack(tokens, 0), feed);
                 }
-                Do::Tell { kind, key, code, on_reply } => turn.messages.push(Message {
+                Do::Tell { kind, key, code, on_reply } => turn.orders.push(Order::Send(Message {
                     to: EntityName {
                         kind: format!("k{kind}").into(),
                         key: Key::new(key.to_string()),
                     },
                     call: stored(code),
                     reply_to: on_reply.as_ref().map(stored),
-                }),
-                Do::Start(name, job) => turn.jobs.push(JobOrder::Start {
+                })),
+                Do::Start(name, job) => turn.orders.push(Order::StartJob(NewJob {
                     name: name.to_string(),
-                    call: stored(job),
+                    call: StoredCall { message: encode(job).into(), ..StoredCall::default() },
                     reply_to: stored(&job.on_outcome),
                     policy: job.policy,
-                }),
-                Do::Cancel(name) => turn.jobs.push(JobOrder::Cancel(name.to_string())),
-                Do::Call | Do::ReadRows | Do::Carry(_) | Do::Break => (),
+                })),
+                Do::Cancel(name) => turn.orders.push(Order::CancelJob(name.to_string())),
+                Do::Call | Do::ReadRows | Do::Carry(_) | Do::IgnoreError | Do::Kill => (),
+                Do::Break | Do::ErrIfBroken if !is_broken => (),
+                Do::Err | Do::ErrIfBroken => {
+                    let only_reads = turn.change == Change::None;
+                    return Outcome::Erred { reply: before, error: "declined".into(), only_reads };
+                }
                 Do::ReplyLater => turn.reply = Reply::Later,
                 Do::Sleep => turn.sleeps = true,
                 Do::Delete => {
                     tokens.clear();
                     turn.change = Change::Delete;
                 }
-                Do::Fail => return Outcome::Failed(failure()),
+                Do::Fail | Do::Break => return Outcome::Failed(failure()),
                 Do::Refuse => return Outcome::Refused(refusal()),
                 Do::BeLate => return Outcome::TooLate,
             }
@@ -291,8 +318,8 @@ fn next_count(tokens: &[u64]) -> (usize, u64) {
     index.map_or((tokens.len(), COUNTER), |index| (index, tokens[index] + 1))
 }
 
-pub(super) fn failure() -> DiscardCause {
-    DiscardCause::Failed { reason: "on demand".into() }
+pub(super) fn failure() -> RollbackCause {
+    RollbackCause::Failed { reason: "on demand".into() }
 }
 
 pub(super) fn refusal() -> CallFailure {
@@ -318,8 +345,10 @@ pub(super) struct ModelStore {
     /// All other rows.
     pub(super) rows: BTreeMap<(EntityId, Blob), Blob>,
     /// The due times of those rows.
-    pub(super) due: BTreeMap<(EntityId, Blob), WallTime>,
+    pub(super) due: BTreeMap<(EntityId, Blob), Due>,
     pub(super) calls: StoredCalls,
+    /// Whether a test has let the store go back. Otherwise no shard may halt.
+    pub(super) has_gone_back: bool,
     /// The turns of each commit, by its shard, its epoch and its sequence.
     pub(super) staged: BTreeMap<(Shard, u64, u64), Vec<Transition>>,
     history: BTreeMap<EntityId, Vec<Transition>>,
@@ -358,24 +387,35 @@ impl ModelStore {
                     record.map(|record| &record.bytes).or(self.rows.get(&(entity, row.clone())));
                 Vec::from_iter(bytes.map(|bytes| (row.clone(), bytes.clone())))
             }
-            Selection::Range { range, is_reversed, .. } => {
-                assert!(!is_reversed, "only a shell reads in reverse");
-                selection.take_page(self.rows_in(&entity, range))
+            Selection::Range { range, is_reversed: true, .. } => {
+                selection.take_page(self.rows_in(&entity, range).rev())
             }
+            Selection::Range { range, .. } => selection.take_page(self.rows_in(&entity, range)),
         };
         let fence = self.shards[shard];
         Page { epoch: fence.epoch(), last: fence.last(), rows }
     }
 
-    fn rows_in(&self, entity: &EntityId, range: &RowRange) -> impl Iterator<Item = (Blob, Blob)> {
+    fn rows_in(
+        &self,
+        entity: &EntityId,
+        range: &RowRange,
+    ) -> impl DoubleEndedIterator<Item = (Blob, Blob)> {
         let rows = (entity.clone(), range.start.clone())..(entity.clone(), range.end.clone());
         self.rows.range(rows).map(|((_, row), bytes)| (row.clone(), bytes.clone()))
     }
 
     /// Also checks that each turn continues from the one before, and that the records follow.
     fn commit(&mut self, commit: &Commit) -> bool {
-        let Commit { shard, epoch, sequence, writes } = commit;
+        let Commit { shard, epoch, sequence, writes, .. } = commit;
         let fence = self.shards.get_mut(shard).unwrap();
+        let entity_of = |id: &RowId| entity_of(&id.kind, &id.key, shard.count());
+        if fence
+            .lacks_rows_for(commit, |id| self.rows.contains_key(&(entity_of(id), id.row.clone())))
+        {
+            assert!(self.has_gone_back || !fence.accepts(commit), "a message is removed twice");
+            return false;
+        }
         if !fence.advance(commit) {
             return fence.accepts(commit);
         }
@@ -385,7 +425,6 @@ impl ModelStore {
             self.calls.commit_turn(&turn.entity, &turn.traffic);
             self.history.entry(turn.entity.clone()).or_default().push(turn);
         }
-        let entity_of = |id: &RowId| entity_of(&id.kind, &id.key, shard.count());
         for (id, row) in writes {
             let is_message = row.is_some() && inbox_rows().contains(&id.row);
             assert!(is_message || entity_of(id).shard == *shard, "no epoch fences {id:?}");
@@ -413,19 +452,31 @@ impl ModelStore {
         if inbox_rows().contains(&id.row) {
             self.calls.write_row(&place.0, id, &row.bytes, old.is_some());
         }
+        if id.row[0] == JOBS {
+            self.calls.write_job(&id.row, &row.bytes);
+        }
         self.due.extend(row.due.map(|due| (place.clone(), due)));
         self.rows.insert(place, row.bytes.clone());
     }
 
-    fn check_record(&mut self, entity: &EntityId, record: Option<&Row>) {
+    fn check_record(&self, entity: &EntityId, record: Option<&Row>) {
         let Some(record) = record.map(|record| EntityRecord::decode(&record.bytes).unwrap()) else {
             let all = RowRange { start: Blob::default(), end: [u8::MAX].into() };
-            let are_messages =
-                self.rows_in(entity, &all).all(|(row, _)| inbox_rows().contains(&row));
-            assert!(are_messages, "rows outlast their record");
+            // A send writes its idempotency key, and the record learns of it with the message.
+            let has_message = self.rows_in(entity, &inbox_rows()).next().is_some();
+            for (row, _) in self.rows_in(entity, &all) {
+                let needs_no_record = matches!(row[0], MESSAGES | JOBS | DEADLINES | SEND_IDS)
+                    || has_message && idempotency_rows().contains(&row);
+                assert!(needs_no_record, "the row {row:?} outlasts its record");
+            }
             return assert_eq!(self.tokens(entity), []);
         };
-        self.calls.write_jobs(entity, record.jobs());
+        self.calls
+            .check_timers(entity, self.rows_in(entity, &record.generation().rows_with(TIMERS)));
+        let replies = RowRange { start: reply_row(0, 0), end: reply_row(u64::MAX, 0) };
+        let mut kept = record.calls().reply_rows();
+        kept.sort();
+        assert_eq!(Vec::from_iter(self.rows_in(entity, &replies).map(|(row, _)| row)), kept);
         assert_eq!(unpack(record.state()), self.tokens(entity));
         let rows = Vec::from_iter(self.rows_in(entity, &mirror(record.generation()).rows()));
         assert_eq!(tokens_in(&rows), self.tokens(entity), "the rows commit with their record");
@@ -438,14 +489,23 @@ impl ModelStore {
         let rows = self.due.iter().map(|((entity, row), due)| (entity, row, *due));
         let mut page = Vec::new();
         for (entity, row, due) in records.chain(rows) {
-            if due < query.until && entity.shard == query.shard {
+            if due.queue == query.until.queue && entity.shard == query.shard {
                 page.push(DueRow { due, key: entity.key.clone(), row: row.clone() });
             }
         }
-        page.retain(|found| query.after.as_ref() < Some(found));
+        page.retain(|found| query.matches(found));
         page.sort();
         page.truncate(query.limit);
         page
+    }
+
+    /// Returns all stored calls.
+    pub(super) fn views(&self) -> impl Iterator<Item = CallView> {
+        let calls = self.rows.iter().filter(|((_, row), _)| CallRole::of(row).is_some());
+        calls.map(|((entity, row), bytes)| {
+            let name = EntityName { kind: entity.shard.kind().into(), key: entity.key.clone() };
+            CallView::decode(name, row.clone(), bytes)
+        })
     }
 
     pub(super) fn history(&self, entity: &EntityId) -> &[Transition] {

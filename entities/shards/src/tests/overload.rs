@@ -1,7 +1,8 @@
 //! More calls than an entity, a node or the store can handle.
 
-use ordu_core::{DiscardCause, Time};
+use ordu_core::Time;
 
+use crate::rollback::RollbackCause;
 use crate::tests::model::{Do, code, push, read};
 use crate::tests::world::{Fate, World, ms, reply};
 use crate::{Action, Response};
@@ -144,7 +145,7 @@ fn entity_with_many_unsent_messages_sends_no_more() {
     world.send_ms = 1_000;
     let send = code([Do::Send]);
     (0..3).for_each(|_| assert_eq!(world.call(0, &send), reply(&[])));
-    assert_eq!(world.call(0, &send), Response::Discarded(DiscardCause::Backlog { unsent: 2 }));
+    assert_eq!(world.call(0, &send), Response::RolledBack(RollbackCause::Backlog { unsent: 2 }));
     assert_eq!(world.call(0, &push(1)), reply(&[1]));
     world.pass(9_000);
     world.call(0, &send);

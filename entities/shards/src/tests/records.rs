@@ -5,16 +5,17 @@ use core::time::Duration;
 
 use ordu_core::internal::hash64;
 use ordu_core::limits::PAYLOAD_BYTES_MAX;
-use ordu_core::{Blob, DiscardCause, Name, Time, WallTime};
+use ordu_core::{Blob, Name, Time, WallTime};
 
 use crate::bounds::Bounds;
 use crate::calls::dedup::{DedupTable, Recall};
 use crate::calls::idempotency::IdempotencyKey;
 use crate::records::shard_record::LiveShardRecord;
+use crate::rollback::RollbackCause;
 use crate::store::CommitId;
-use crate::{
-    CallId, Change, ENTITY_BYTES_MAX, EntityRecord, FeedReply, Generation, ShardRecord, Timers,
-};
+use crate::tests::model::{Do, code, read};
+use crate::tests::world::{World, reply};
+use crate::{CallId, ENTITY_BYTES_MAX, FeedReply, Generation, Response, ShardRecord};
 
 fn at(millis: u64) -> WallTime {
     WallTime::from_millis(millis)
@@ -25,26 +26,27 @@ fn id(number: u64) -> CallId {
 }
 
 #[test]
-fn state_and_timers_share_their_limit() {
-    let mut timers = Timers::default();
-    timers.set("name", at(1), "message".into());
-    let largest = ENTITY_BYTES_MAX - 32 - 4 - 7;
-    let mut record = EntityRecord::empty(0);
-    let mut apply = |bytes| {
-        let change = Change::State(vec![1; bytes].into());
-        record.apply(at(0), change, timers.clone(), None, &Blob::default())
-    };
+fn state_has_its_limit_to_itself() {
+    let mut world = World::simple();
+    // The state has six bytes beside its padding.
+    let mut pad = |bytes: usize| world.call(0, &code([Do::Pad(bytes - 6), Do::Arm(1, 9, read())]));
     let bytes = ENTITY_BYTES_MAX + 1;
-    assert_eq!(apply(largest + 1), Err(DiscardCause::StateTooLarge { bytes, limit: 2_097_152 }));
-    assert_eq!([apply(largest), apply(largest)], [Ok(true), Ok(false)]);
+    assert_eq!(
+        pad(bytes),
+        Response::RolledBack(RollbackCause::StateTooLarge { bytes, limit: 2_097_152 })
+    );
+    assert_eq!(pad(ENTITY_BYTES_MAX), reply(&[]));
 }
 
 #[test]
 fn table_keeps_the_last_replies_that_fit_into_a_message() {
     let mut calls = DedupTable::new(0);
     let reply = Some(Blob::from(vec![7; PAYLOAD_BYTES_MAX]));
-    calls.insert(at(0), id(1), Generation::default(), reply.clone(), &Bounds::default());
-    assert!(calls.recall(id(1)) == Recall::Handled(reply));
+    let (row, kept) = calls
+        .insert(at(0), id(1), Generation::default(), reply.clone(), &Bounds::default())
+        .unwrap();
+    assert!(Some(kept) == reply);
+    assert_eq!(calls.recall(id(1)), Recall::HandledWithRow(row));
     calls.insert(
         at(0),
         CallId { oldest: 1, ..id(2) },
@@ -99,14 +101,30 @@ fn rows_beside_a_record_keep_their_golden_bytes() {
     assert_eq!(**key.row(), [1, b'k']);
     assert_eq!(*row.bytes, [&[1, 0xfd], &hash[..], &[5, 1, 1, 1, b'r']].concat());
 
-    let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default());
+    let mut shard = LiveShardRecord::new(Time::ZERO, ShardRecord::default(), 0);
     shard.add_key(Time::ZERO, at(5), Duration::from_millis(19));
     shard.stamp(Time::ZERO, &"k".into());
     shard.history_mut().begin(CommitId { epoch: 2, sequence: 3 }, 6, &Bounds::default());
     shard.history_mut().halt();
-    let golden = [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k', 1, 2, 3, 6, 1];
+    let golden = [1, 8, 5, 0xfb, 0, 4, 1, 1, 1, b'k', 1, 2, 3, 6, 1, 0, 0, 0, 0, 0, 0];
     assert_eq!(*shard.raise_watermark(Time::ZERO, 8).bytes, golden);
 
     let reply = FeedReply { head: "h".into(), rows: vec![("k".into(), "v".into())] };
     assert_eq!(*reply.encode(), [1, b'h', 1, 1, b'k', 1, b'v']);
+}
+
+#[test]
+fn large_reply_is_written_once_and_goes_when_it_is_acknowledged() {
+    let mut world = World::simple();
+    let call = world.begin(0, &code([Do::Count, Do::ReplyAtLength]));
+    let response = world.wait(call);
+    world.operations.clear();
+    world.origin = 2;
+    world.call(0, &code([Do::Count]));
+    assert!(world.writes().iter().all(|(_, bytes)| *bytes < 200));
+    world.restart();
+    assert_eq!((world.repeat(call), world.store.rows.len()), (response, 2));
+    world.origin = 1;
+    world.call(0, &code([Do::Count]));
+    assert_eq!((world.store.rows.len(), world.report().pinned_rows), (1, 0));
 }

@@ -4,10 +4,11 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use ordu_core::{Blob, DiscardCause};
+use ordu_core::Blob;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
+use crate::rollback::RollbackCause;
 use crate::store::{Operation, RowRange, Selection};
 use crate::tests::model::{COUNTER, Do, Tokens, code, push, read, tokens_in, unpack};
 use crate::tests::world::{Fate, World, action, config, reply};
@@ -74,7 +75,7 @@ fn outage_piles_up_no_reads_of_ended_turns() {
         }
     });
     let response = world.call(0, &code([Do::ReadRows]));
-    assert!(matches!(response, Response::Discarded(DiscardCause::TimedOut { .. })));
+    assert!(matches!(response, Response::RolledBack(RollbackCause::TimedOut { .. })));
     world.pass(1_000);
     world.operations.clear();
     world.pass(1_500);
@@ -87,10 +88,10 @@ fn writes_of_a_turn_have_their_limits_and_share_one_commit() {
     let fill = |rows, bytes| code([Do::Fill { id: 0, rows, bytes }]);
     // A row has a key of 14 bytes.
     let largest = TURN_BYTES_MAX / 8 - 64 - 14;
-    let cause = DiscardCause::EntryTooLarge { bytes: ENTRY_BYTES_MAX + 1, limit: ENTRY_BYTES_MAX };
-    assert_eq!(world.call(0, &fill(1, ENTRY_BYTES_MAX + 1)), Response::Discarded(cause));
-    let cause = DiscardCause::WritesTooLarge { bytes: TURN_BYTES_MAX + 8, limit: TURN_BYTES_MAX };
-    assert_eq!(world.call(0, &fill(8, largest + 1)), Response::Discarded(cause));
+    let cause = RollbackCause::EntryTooLarge { bytes: ENTRY_BYTES_MAX + 1, limit: ENTRY_BYTES_MAX };
+    assert_eq!(world.call(0, &fill(1, ENTRY_BYTES_MAX + 1)), Response::RolledBack(cause));
+    let cause = RollbackCause::WritesTooLarge { bytes: TURN_BYTES_MAX + 8, limit: TURN_BYTES_MAX };
+    assert_eq!(world.call(0, &fill(8, largest + 1)), Response::RolledBack(cause));
     assert!(world.store.rows.is_empty());
 
     assert_eq!(world.call(0, &fill(8, largest)), reply(&[]));

@@ -10,15 +10,15 @@ use crate::store::CommitId;
 use crate::tests::model::{Caller, JobCode};
 use crate::tests::world::{STORE_ID, Step, World, ms};
 use crate::{
-    Action, Arrival, AttemptId, EntityId, Input, JobReport, JobRun, JobStep, JobVerdict, Request,
-    Response,
+    Action, Arrival, AttemptId, EntityId, Input, JobAttempt, JobReport, JobRun, JobStep,
+    JobVerdict, Request, Response,
 };
 
 const REPORT_PAUSE_MS: u64 = 100;
 
 /// Times are in milliseconds.
-pub(super) struct JobAttempt {
-    pub(super) id: AttemptId,
+pub(super) struct RunnerAttempt {
+    pub(super) name: JobAttempt,
     pub(super) node: usize,
     pub(super) entity: EntityId,
     /// `None` if it is withdrawn.
@@ -48,31 +48,35 @@ impl World {
 
     /// Returns how many attempts run code.
     pub(super) fn running_jobs(&self) -> usize {
-        let runs = |attempt: &&JobAttempt| !attempt.is_over && attempt.report == JobReport::Running;
+        let runs =
+            |attempt: &&RunnerAttempt| !attempt.is_over && attempt.report == JobReport::Running;
         self.attempts.iter().filter(runs).count()
     }
 
     pub(super) fn carry_out_job(&mut self, node: usize, id: AttemptId, step: JobStep) {
-        let index = self.attempts.iter().rposition(|attempt| attempt.id == id);
+        let index = self.attempts.iter().rposition(|attempt| attempt.name.id == id);
         match step {
-            JobStep::Run(entity, run) => {
+            JobStep::Run(entity, job, run) => {
                 assert_eq!(index, None, "an attempt begins once");
                 let code: JobCode = decode_state(&run.call.message).unwrap();
                 if self.refuses_jobs {
-                    let index = self.add_attempt(node, id, entity, Some(*run));
+                    let index = self.add_attempt(node, JobAttempt { id, job }, entity, Some(*run));
                     return self.end_attempt(index, JobReport::Refused("unknown".into()));
                 }
-                self.store.calls.begin_attempt(&entity, id, &run);
+                self.store.calls.begin_attempt(id, &run);
+                if code.is_deadly && self.is_broken {
+                    self.schedule(0, Step::Kill(node));
+                }
                 let mut report = JobReport::Finished(encode(&id).into());
                 if run.attempt <= code.failures {
                     report = JobReport::Failed("on demand".into());
                 }
-                let index = self.add_attempt(node, id, entity, Some(*run));
+                let index = self.add_attempt(node, JobAttempt { id, job }, entity, Some(*run));
                 self.schedule(code.takes_ms, Step::EndAttempt(index, report));
             }
-            JobStep::Withdraw(entity) => {
+            JobStep::Withdraw(entity, job) => {
                 assert_eq!(index, None, "an attempt that has begun is withdrawn");
-                let index = self.add_attempt(node, id, entity, None);
+                let index = self.add_attempt(node, JobAttempt { id, job }, entity, None);
                 self.end_attempt(index, JobReport::Withdrawn);
             }
             JobStep::Stop => self.stop_attempt(index.unwrap()),
@@ -83,13 +87,13 @@ impl World {
     fn add_attempt(
         &mut self,
         node: usize,
-        id: AttemptId,
+        name: JobAttempt,
         entity: EntityId,
         run: Option<JobRun>,
     ) -> usize {
-        assert_eq!(id.runner, self.members[node]);
-        self.attempts.push(JobAttempt {
-            id,
+        assert_eq!(name.id.runner, self.members[node]);
+        self.attempts.push(RunnerAttempt {
+            name,
             node,
             entity,
             run,
@@ -125,12 +129,13 @@ impl World {
 
     /// Sends a report to any node that believes that it owns the entity.
     pub(super) fn send_report(&mut self, index: usize, report: JobReport) {
-        let JobAttempt { id: attempt, ref entity, is_over, low_watermark, .. } =
+        let RunnerAttempt { ref name, ref entity, is_over, low_watermark, .. } =
             self.attempts[index];
         if is_over {
             return;
         }
         let entity = entity.clone();
+        let attempt = name.clone();
         let is_last = report != JobReport::Running;
         let owners = self.owners(&entity.shard);
         if owners.is_empty() {
@@ -178,7 +183,7 @@ impl World {
             }
             Some(_) if is_last => {
                 attempt.is_over = true;
-                let step = Step::Input(attempt.node, Input::JobEnded(attempt.id));
+                let step = Step::Input(attempt.node, Input::JobEnded(attempt.name.id));
                 self.schedule(0, step);
             }
             Some(JobVerdict::Stop) => self.stop_attempt(index),

@@ -1,17 +1,20 @@
-//! What the committed turns have sent and started. It checks each delivery and each attempt.
+//! What the committed turns have sent and started. It checks each delivery, timer and attempt.
 //!
-//! The world gives each stored call a number, in place of the name of its method.
+//! The world gives each message and job a number, in place of the name of its method.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use ordu_core::Blob;
+use ordu_core::{Blob, WallTime};
 
 use crate::store::{Key, RowId, Shard};
-use crate::stored_calls::jobs::Jobs;
-use crate::stored_calls::message::Envelope;
+use crate::stored_calls::message::Exchange;
+use crate::stored_calls::row::{CallRow, Role};
+use crate::tests::model::Model;
 use crate::{
-    Argument, AttemptId, Delivery, EntityId, JobEnd, JobId, JobRun, JobVerdict, Message, StoredCall,
+    Argument, AttemptId, CallRole, Delivery, EntityId, Generation, JobEnd, JobId, JobRun, Message,
+    Order, Repair, Repeat, Shell, StoredCall, Timer,
 };
 
 /// The sender, if it is an entity, and the receiver.
@@ -22,10 +25,15 @@ type Lane = (Option<EntityId>, EntityId);
 pub(super) struct Traffic {
     pub(super) handled: Option<Delivery>,
     pub(super) reply: Blob,
-    pub(super) messages: Vec<Message>,
-    /// The numbers of the jobs that it starts.
-    pub(super) jobs: Vec<u64>,
+    /// The timer that it runs, and when that has fired.
+    pub(super) fired: Option<(Timer, WallTime)>,
+    /// The time of a start hook.
+    pub(super) woken_at: Option<WallTime>,
+    pub(super) orders: Vec<Order>,
+    pub(super) has_erred: bool,
     pub(super) deletes: bool,
+    /// The messages that were stored before a deletion from outside began.
+    pub(super) follows: Vec<u64>,
 }
 
 /// The outcome of a job.
@@ -36,13 +44,15 @@ pub(super) enum Ending {
     InDoubt(JobEnd),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Letter {
     number: u64,
     /// The number of its reply, and the life that has asked.
     question: Option<(u64, u64)>,
-    /// For a reply, its content and the life that has asked.
-    answer: Option<(Blob, u64)>,
+    /// The content of a reply.
+    answer: Option<Blob>,
+    /// The only life of its receiver that it may reach.
+    life: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -68,14 +78,27 @@ pub(super) struct StoredCalls {
     /// The messages that an operator wants to discard.
     unwanted: BTreeSet<u64>,
     jobs: BTreeMap<u64, Job>,
-    /// The jobs in each committed version of a record.
-    job_records: BTreeMap<EntityId, Vec<Jobs>>,
+    /// The attempts that a committed row has named.
+    named: BTreeSet<AttemptId>,
+    /// The messages that an operator wants to correct.
+    corrected: BTreeSet<u64>,
+    /// By the number of each reply: the number of its question, and the life that has asked.
+    asks: BTreeMap<u64, (u64, u64)>,
+    timers: BTreeMap<EntityId, BTreeMap<String, Timer>>,
+    /// The timers that an operator may have corrected or discarded, at an unknown moment.
+    repaired_timers: BTreeSet<(EntityId, String)>,
+    /// It goes back with the store, so a turn that runs again names the same methods.
+    pub(super) last_number: u64,
     /// In the order in which the entities have learnt them.
     pub(super) endings: Vec<Ending>,
 }
 
 pub(super) fn number_of(call: &StoredCall) -> u64 {
     call.method.parse().unwrap()
+}
+
+fn name_in(row: &[u8]) -> String {
+    String::from_utf8_lossy(Generation::split(row).1).into()
 }
 
 pub(super) fn entity_of(kind: &str, key: &Key, shard_count: u32) -> EntityId {
@@ -85,26 +108,106 @@ pub(super) fn entity_of(kind: &str, key: &Key, shard_count: u32) -> EntityId {
 impl StoredCalls {
     pub(super) fn commit_turn(&mut self, entity: &EntityId, traffic: &Traffic) {
         let life = self.life(entity);
-        let reply = traffic.handled.as_ref().and_then(|delivery| self.handle(entity, delivery));
-        for Message { to, call, reply_to } in &traffic.messages {
-            let question = reply_to.as_ref().map(|reply_to| (number_of(reply_to), life));
-            let receiver = entity_of(&to.kind, &to.key, entity.shard.count());
-            let letter = Letter { number: number_of(call), question, answer: None };
-            self.push((Some(entity.clone()), receiver), letter);
+        let mut reply = None;
+        if let Some(delivery) = &traffic.handled {
+            let accepts_error = delivery.wants_reply || delivery.call.ignores_error;
+            assert!(accepts_error || !traffic.has_erred, "nobody sees the error of a message");
+            reply = self.handle(entity, delivery);
+        }
+        if let Some((timer, at)) = &traffic.fired {
+            assert!(timer.call.ignores_error || !traffic.has_erred, "a timer hides its error");
+            self.fire(entity, timer, *at);
+        }
+        for order in &traffic.orders {
+            match order {
+                Order::Send(message) => self.send(entity, message),
+                Order::SetTimer(timer) => self.set_timer(entity, timer.clone(), traffic.woken_at),
+                Order::CancelTimer(name) => drop(self.timers_of(entity).remove(name)),
+                Order::StartJob(new) => {
+                    let entity = entity.clone();
+                    let job = Job { entity, life, id: None, results: Vec::new(), ending: None };
+                    self.jobs.insert(number_of(&new.call), job);
+                }
+                Order::CancelJob(_) => (),
+            }
         }
         if let Some((asker, (number, life))) = reply {
-            let letter =
-                Letter { number, question: None, answer: Some((traffic.reply.clone(), life)) };
+            let answer = Some(traffic.reply.clone());
+            let letter = Letter { number, question: None, answer, life: Some(life) };
             self.push((Some(entity.clone()), asker), letter);
         }
-        for number in &traffic.jobs {
-            let entity = entity.clone();
-            let job = Job { entity, life, id: None, results: Vec::new(), ending: None };
-            self.jobs.insert(*number, job);
-        }
         if traffic.deletes {
+            for number in self.inbox_of(entity) {
+                assert!(!traffic.follows.contains(&number), "a deletion overtakes {number}");
+            }
             self.lives.insert(entity.clone(), life + 1);
+            self.timers.remove(entity);
         }
+    }
+
+    fn send(&mut self, entity: &EntityId, Message { to, call, reply_to }: &Message) {
+        let life = self.life(entity);
+        let number = number_of(call);
+        let question = reply_to.as_ref().map(|reply_to| (number_of(reply_to), life));
+        self.asks.extend(question.map(|(reply, _)| (reply, (number, life))));
+        let receiver = entity_of(&to.kind, &to.key, entity.shard.count());
+        let life = (receiver == *entity).then_some(life);
+        self.push(
+            (Some(entity.clone()), receiver),
+            Letter { number, question, answer: None, life },
+        );
+    }
+
+    /// Returns the messages to `entity` that would outlast its deletion.
+    pub(super) fn inbox_of(&self, entity: &EntityId) -> Vec<u64> {
+        let lanes = self.lanes.iter().filter(|((_, receiver), _)| receiver == entity);
+        let letters = lanes.flat_map(|(_, letters)| letters);
+        let lasting =
+            letters.filter(|letter| letter.life.is_none() && self.must_arrive(letter, entity));
+        lasting.map(|letter| letter.number).collect()
+    }
+
+    fn timers_of(&mut self, entity: &EntityId) -> &mut BTreeMap<String, Timer> {
+        self.timers.entry(entity.clone()).or_default()
+    }
+
+    pub(super) fn is_repaired(&self, entity: &EntityId, timer: &str) -> bool {
+        self.repaired_timers.contains(&(entity.clone(), timer.into()))
+    }
+
+    fn set_timer(&mut self, entity: &EntityId, mut timer: Timer, woken_at: Option<WallTime>) {
+        let timers = self.timers_of(entity);
+        if let Some(old) = timers.get(&timer.name) {
+            let repeats_alike = old.repeat == timer.repeat && old.repeat != Repeat::Never;
+            if repeats_alike || Some(old.due) <= woken_at {
+                timer.due = old.due;
+            }
+        }
+        timers.insert(timer.name.clone(), timer);
+    }
+
+    fn fire(&mut self, entity: &EntityId, timer: &Timer, at: WallTime) {
+        let set = self.timers_of(entity).remove(&timer.name).expect("the timer is not set");
+        assert!(set == *timer || self.is_repaired(entity, &timer.name), "{timer:?} is not {set:?}");
+        assert!(timer.due <= at, "{timer:?} fires early");
+        if let Some(due) = timer.repeat.next(timer.due, at, Model::next_moment) {
+            self.timers_of(entity).insert(set.name, Timer { due, ..timer.clone() });
+        }
+    }
+
+    /// Compares the first `rows` of the timers of an entity with what its turns have ordered.
+    pub(super) fn check_timers(&self, entity: &EntityId, rows: impl Iterator<Item = (Blob, Blob)>) {
+        let stored = rows.map(|(row, bytes)| {
+            let CallRow { call, role, .. } = CallRow::decode(&row, &bytes).unwrap();
+            let Role::Timer { due, repeat } = role else { panic!("{row:?} is no timer") };
+            Timer { name: name_in(&row), call, due, repeat }
+        });
+        let ordered = self.timers.get(entity).into_iter().flat_map(BTreeMap::values).cloned();
+        let is_known = |timer: &Timer| !self.is_repaired(entity, &timer.name);
+        assert_eq!(
+            Vec::from_iter(stored.filter(is_known).take(16)),
+            Vec::from_iter(ordered.filter(is_known).take(16))
+        );
     }
 
     fn life(&self, entity: &EntityId) -> u64 {
@@ -121,7 +224,7 @@ impl StoredCalls {
     fn handle(&mut self, entity: &EntityId, delivery: &Delivery) -> Option<(EntityId, (u64, u64))> {
         let number = number_of(&delivery.call);
         if self.jobs.contains_key(&number) {
-            self.end_job(entity, number, delivery.argument.as_ref().unwrap());
+            self.end_job(entity, number, delivery.argument.as_ref());
             return None;
         }
         let lane = self.lane_of.get(&number).expect("no committed turn has sent it").clone();
@@ -132,33 +235,39 @@ impl StoredCalls {
         let overtaken = letters.range(..index).find(|letter| self.must_arrive(letter, entity));
         assert!(overtaken.is_none(), "message {number} overtakes {overtaken:?}");
         let letter = self.lanes.get_mut(&lane).unwrap().drain(..=index).next_back().unwrap();
-        let argument = letter.answer.map(|(reply, life)| {
-            assert_eq!(life, self.life(entity), "reply {number} reaches another life");
-            Argument::Encoded(reply)
-        });
-        assert_eq!(delivery.argument, argument);
+        assert!(!self.is_stale(&letter, entity), "message {number} reaches another life");
+        if delivery.argument.is_some() || !self.corrected.contains(&number) {
+            assert_eq!(delivery.argument, letter.answer.map(Argument::Encoded));
+        }
         lane.0.zip(letter.question)
     }
 
     fn must_arrive(&self, letter: &Letter, receiver: &EntityId) -> bool {
-        let is_stale = letter.answer.as_ref().is_some_and(|(_, life)| *life != self.life(receiver));
-        !is_stale && !self.unwanted.contains(&letter.number)
+        !self.is_stale(letter, receiver) && !self.unwanted.contains(&letter.number)
     }
 
-    fn end_job(&mut self, entity: &EntityId, number: u64, outcome: &Argument) {
+    fn is_stale(&self, letter: &Letter, receiver: &EntityId) -> bool {
+        letter.life.is_some_and(|life| life != self.life(receiver))
+    }
+
+    fn end_job(&mut self, entity: &EntityId, number: u64, outcome: Option<&Argument>) {
         let life = self.life(entity);
         let job = self.jobs.get_mut(&number).unwrap();
         assert_eq!((&job.entity, job.life), (entity, life), "an outcome reaches another life");
         let ending = match outcome {
-            Argument::Encoded(result) => {
+            None => {
+                assert!(self.corrected.contains(&number), "job {number} ends without an outcome");
+                Ending::Done
+            }
+            Some(Argument::Encoded(result)) => {
                 assert!(job.results.contains(result), "no attempt has returned this result");
                 Ending::Done
             }
-            Argument::Unfinished(end) if end.has_begun => {
+            Some(Argument::Unfinished(end)) if end.has_begun => {
                 assert_eq!(job.id.unwrap_or(end.id), end.id, "a job changes its id");
                 Ending::InDoubt(end.cause.clone())
             }
-            Argument::Unfinished(end) => {
+            Some(Argument::Unfinished(end)) => {
                 assert_eq!(job.id, None, "job {number} has begun, and its outcome denies that");
                 Ending::NeverBegan(end.cause.clone())
             }
@@ -169,13 +278,27 @@ impl StoredCalls {
 
     /// Follows the write of a message. With `exists`, the store has that row.
     pub(super) fn write_row(&mut self, to: &EntityId, id: &RowId, bytes: &[u8], exists: bool) {
-        let number = number_of(&Envelope::decode(bytes).unwrap().delivery(id.row.clone()).call);
+        let message = CallRow::decode(&id.row, bytes).unwrap();
+        let number = number_of(&message.call);
         if let Some(earlier) = self.rows.insert(id.clone(), number) {
             assert_eq!(earlier, number, "two messages have one id");
             return assert!(exists, "the row of message {number} returns");
         }
         if self.from_outside.contains(&number) {
-            self.push((None, to.clone()), Letter { number, question: None, answer: None });
+            self.push((None, to.clone()), Letter { number, ..Letter::default() });
+        }
+        let exchange = &message.envelope().exchange;
+        if let Some(&(question, life)) = self.asks.get(&number)
+            && !matches!(exchange, Exchange::Reply { .. })
+        {
+            assert!(self.unwanted.contains(&question), "question {question} gets no reply");
+            if *exchange == Exchange::OneWay {
+                // The replies that operators supply have no order relative to other messages.
+                let operator = EntityId { key: to.shard.own_key(), shard: to.shard.clone() };
+                let letter = Letter { number, life: Some(life), ..Letter::default() };
+                self.push((Some(operator), to.clone()), letter);
+            }
+            return;
         }
         let is_known = self.is_stored(number) || self.jobs.contains_key(&number);
         assert!(is_known, "no committed turn has sent message {number}");
@@ -185,20 +308,31 @@ impl StoredCalls {
         self.lane_of.contains_key(&number)
     }
 
-    pub(super) fn allow_loss(&mut self, row: &RowId) {
-        self.unwanted.extend(self.rows.get(row));
+    pub(super) fn is_repaired_message(&self, call: &StoredCall) -> bool {
+        self.unwanted.contains(&number_of(call)) || self.corrected.contains(&number_of(call))
     }
 
-    pub(super) fn write_jobs(&mut self, entity: &EntityId, jobs: &Jobs) {
-        if !jobs.is_empty() {
-            self.job_records.entry(entity.clone()).or_default().push(jobs.clone());
+    pub(super) fn allow_repair(&mut self, entity: &EntityId, row: &Blob, repair: &Repair) {
+        let message = self.rows.get(&entity.shard.row_id(entity.key.clone(), row.clone()));
+        match repair {
+            Repair::Restart => return,
+            Repair::Correct(_) => self.corrected.extend(message),
+            Repair::Discard => self.unwanted.extend(message),
+        }
+        if CallRole::of(row) == Some(CallRole::Timer) {
+            self.repaired_timers.insert((entity.clone(), name_in(row)));
         }
     }
 
-    pub(super) fn begin_attempt(&mut self, entity: &EntityId, attempt: AttemptId, run: &JobRun) {
-        let mut records = self.job_records.get(entity).into_iter().flatten().rev();
-        let is_named = records.any(|jobs| jobs.verdict(attempt) != JobVerdict::Superseded);
-        assert!(is_named, "{attempt:?} begins before the commit that names it");
+    pub(super) fn write_job(&mut self, row: &[u8], bytes: &[u8]) {
+        self.named.extend(CallRow::decode(row, bytes).unwrap().run().map(|run| run.attempt));
+    }
+
+    pub(super) fn begin_attempt(&mut self, attempt: AttemptId, run: &JobRun) {
+        assert!(
+            self.named.contains(&attempt),
+            "{attempt:?} begins before the commit that names it"
+        );
         let job = self.jobs.get_mut(&number_of(&run.call)).expect("no committed turn started it");
         assert!(!matches!(job.ending, Some(Ending::NeverBegan(_))), "{job:?} begins after all");
         assert_eq!(*job.id.get_or_insert(run.id), run.id, "a job changes its id");

@@ -5,9 +5,10 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use ordu_core::internal::Random;
-use ordu_core::{Blob, DiscardCause, Time};
+use ordu_core::{Blob, Time};
 
 use crate::commits::request_queue::{Batched, RequestQueue};
+use crate::rollback::RollbackCause;
 use crate::store::{Failure, Key, Operation, Row, Shard};
 use crate::tests::model::{Do, code, push, read};
 use crate::tests::turns::commits;
@@ -43,10 +44,10 @@ fn idle_node_makes_as_many_operations_for_thirty_kinds_as_for_one() {
         let mut world = World::new(&config(kinds), 1, 4);
         world.pass(31_000);
         // One open, the own records, ten checks of the epochs, and a poll in each second. Two
-        // polls have the pages of timers and jobs, and the first one those of attempts.
+        // polls have the pages of the three queues with times, and the first one the watched rows.
         assert_eq!(world.operations.len(), 12 + 32);
         let requests: usize = batches(&world).iter().map(|(_, length)| length).sum();
-        assert_eq!(requests, (12 + 32 + 5) * 4 * kinds);
+        assert_eq!(requests, (12 + 32 + 7) * 4 * kinds);
         assert_eq!(world.report().shards, 4 * kinds);
     }
 }
@@ -217,8 +218,10 @@ fn damaged_record_fails_the_calls_that_need_it_and_stays() {
         world.store.records.insert(damaged.clone(), record.clone());
         world.own(0, &world.shard());
         let response = world.call(0, &push(1));
-        assert!(matches!(response, Response::Discarded(DiscardCause::Undecodable { .. })));
-        assert_eq!(world.times(|kind| matches!(kind, EventKind::RecordDamaged(_))).len(), 1);
+        assert!(matches!(response, Response::RolledBack(RollbackCause::Undecodable { .. })));
+        // The shard reports its own record, and so does each entity that needs it.
+        let reports = world.times(|kind| matches!(kind, EventKind::RecordDamaged(_)));
+        assert_eq!(reports.len(), 1 + usize::from(is_own));
         assert_eq!(world.call(1, &push(1)), if is_own { response } else { reply(&[1]) });
         assert_eq!(world.store.records.remove(&damaged), Some(record));
         world.pass(1_000);
@@ -274,7 +277,21 @@ fn operation_has_at_most_4096_shards() {
     let mut world = World::new(&config(1), 1, 4_097);
     world.pass(3_000);
     let lengths = Vec::from_iter(batches(&world).into_iter().map(|(_, length)| length));
-    // The first queries of a shard, for four bands, share operations.
-    let first_queries = vec![4_096, 4_096, 4_096, 4_096, 4];
+    // The first queries of a shard, for five queues, share operations.
+    let first_queries = vec![4_096, 4_096, 4_096, 4_096, 4_096, 5];
     assert_eq!(lengths, [[4_096, 1].repeat(2), first_queries, [4_096, 1].repeat(4)].concat());
+}
+
+#[test]
+fn read_does_not_wait_for_the_slow_commits_of_other_shards() {
+    let (mut world, keys) = spread();
+    world.fate = Box::new(|operation| {
+        let Operation::Commit(commits) = operation else { return Fate::Answer(0, 0) };
+        Fate::Answer(if commits.iter().all(|commit| commit.writes.is_empty()) { 1 } else { 500 }, 0)
+    });
+    for key in &keys[..3] {
+        world.begin(*key, &push(1));
+        world.pass(1);
+    }
+    assert_eq!((world.call(keys[3], &read()), world.millis()), (reply(&[]), 4));
 }

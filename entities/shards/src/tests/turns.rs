@@ -3,8 +3,7 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use ordu_core::DiscardCause;
-
+use crate::rollback::RollbackCause;
 use crate::store::Operation;
 use crate::tests::model::{Code, Do, code, failure, push, read, refusal};
 use crate::tests::world::{Fate, STORE_ID, World, action, config, keyed, ms, reply};
@@ -63,21 +62,24 @@ fn turns_do_not_wait_for_a_commit_and_share_the_next_one() {
 }
 
 #[test]
-fn turn_that_changes_nothing_creates_no_entity() {
+fn only_a_successful_write_creates_an_entity() {
     let mut world = World::simple();
+    world.start_hook = code([Do::Pad(0)]);
     for (key, steps, exists) in [
         (0, read(), false),
-        (1, code([Do::Pad(0)]), false),
+        (1, code([Do::Pad(0)]), true),
         (2, code([Do::Send]), false),
         (3, push(1), true),
         (4, code([Do::Arm(1, 9_000_000, read())]), true),
+        (5, code([Do::Push(1), Do::Err]), false),
+        (6, code([Do::Push(1), Do::Fail]), false),
     ] {
         world.call(key, &steps);
         assert_eq!(world.ask(key, Action::Exists), Response::Exists(exists), "{steps:?}");
     }
     world.pass(601_000);
     let keys = world.store.records.keys().filter(|entity| !entity.key.bytes().is_empty());
-    assert_eq!(keys.count(), 2);
+    assert_eq!(keys.count(), 3);
 }
 
 #[test]
@@ -90,6 +92,8 @@ fn repeated_call_runs_again_only_if_it_does_nothing_but_read() {
         (action(&code([Do::Call])), 1),
         (action(&code([Do::Arm(1, 9_000, read())])), 1),
         (with_key(&read()), 1),
+        (action(&code([Do::Err])), 2),
+        (action(&code([Do::Push(1), Do::Err])), 1),
     ] {
         let call = world.prepare(0, action, 0);
         assert_eq!([world.repeat(call), world.repeat(call)], [reply(&[]), reply(&[])]);
@@ -125,13 +129,13 @@ fn repeated_deletion_gets_its_first_answer_and_is_refused_once_the_record_is_gon
 #[test]
 fn discarded_turn_leaves_no_trace_and_keeps_the_unconfirmed_turn_before_it() {
     let state =
-        DiscardCause::StateTooLarge { bytes: ENTITY_BYTES_MAX + 45, limit: ENTITY_BYTES_MAX };
-    let large = DiscardCause::ReplyTooLarge { bytes: REPLY_BYTES_MAX + 1, limit: REPLY_BYTES_MAX };
+        RollbackCause::StateTooLarge { bytes: ENTITY_BYTES_MAX + 8, limit: ENTITY_BYTES_MAX };
+    let large = RollbackCause::ReplyTooLarge { bytes: REPLY_BYTES_MAX + 1, limit: REPLY_BYTES_MAX };
     for (end, takes_ms, cause) in [
         (Do::Fail, 0, failure()),
         (Do::Pad(ENTITY_BYTES_MAX), 0, state),
         (Do::PadReply(REPLY_BYTES_MAX + 1), 0, large),
-        (Do::Send, 99, DiscardCause::TimedOut { limit: ms(5) }),
+        (Do::Send, 99, RollbackCause::TimedOut { limit: ms(5) }),
     ] {
         let mut world = World::with(|config| config.kinds[0].turn_timeout = ms(5));
         world.set_fate(Fate::Answer(10, 10));
@@ -139,9 +143,9 @@ fn discarded_turn_leaves_no_trace_and_keeps_the_unconfirmed_turn_before_it() {
         let steps = [Do::Push(2), Do::Send, Do::Arm(1, 0, push(9)), end];
         let failing = world.begin(0, &code(steps).taking(takes_ms));
         assert_eq!(world.call(0, &push(3)), reply(&[1, 3]));
-        assert_eq!(world.wait(failing), Response::Discarded(cause.clone()));
+        assert_eq!(world.wait(failing), Response::RolledBack(cause.clone()));
         world.pass(1_000);
-        assert_eq!(world.times_of(&EventKind::TurnDiscarded(cause)).len(), 1);
+        assert_eq!(world.times_of(&EventKind::TurnRolledBack(cause)).len(), 1);
         assert_eq!(world.tokens(0), [1, 3]);
         assert!(world.sent.is_empty());
         assert_eq!(world.alive, 1);
@@ -179,11 +183,11 @@ fn request_must_name_the_store_and_the_shard() {
 fn start_hook_fails_the_call_that_wakes_its_entity_and_cannot_sleep_before_it() {
     let mut world = World::simple();
     world.start_hook = code([Do::Fail]);
-    assert_eq!(world.call(0, &push(1)), Response::Discarded(failure()));
+    assert_eq!(world.call(0, &push(1)), Response::RolledBack(failure()));
     world.start_hook = code([Do::Delete]);
     assert!(matches!(
         world.call(0, &push(1)),
-        Response::Discarded(DiscardCause::StartFailed { .. })
+        Response::RolledBack(RollbackCause::StartFailed { .. })
     ));
     world.start_hook = code([Do::Push(5), Do::Sleep]);
     assert_eq!(world.call(0, &push(1)), reply(&[5, 1]));
@@ -197,7 +201,7 @@ fn edit_replaces_the_value_in_memory_and_needs_no_start() {
     world.call(0, &push(1));
     world.start_hook = code([Do::Fail]);
     assert_eq!(world.ask(0, edit(2)), reply(&[1, 2]));
-    assert_eq!(world.call(0, &read()), Response::Discarded(failure()));
+    assert_eq!(world.call(0, &read()), Response::RolledBack(failure()));
     assert_eq!(world.ask(0, edit(3)), reply(&[1, 2, 3]));
     world.start_hook = read();
     assert_eq!(world.call(0, &read()), reply(&[1, 2, 3]));

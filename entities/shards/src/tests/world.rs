@@ -9,20 +9,21 @@ use core::time::Duration;
 
 use ordu_core::internal::{Random, decode_state};
 use ordu_core::wire::encode;
-use ordu_core::{CallError, Name, Time};
+use ordu_core::{Blob, Name, Time};
 
+use crate::rows::DEADLINES;
 use crate::store::{Attempt, CommitId, Failure, Key, Operation, Shard};
 use crate::tests::model::{
-    Caller, Code, Model, ModelStore, Tokens, Transition, all_of, failure, mirror, pack, stored,
-    tokens_in, unpack,
+    Caller, Code, Model, ModelStore, Tokens, Transition, all_of, mirror, pack, stored, tokens_in,
+    unpack,
 };
-use crate::tests::runners::JobAttempt;
+use crate::tests::runners::RunnerAttempt;
 use crate::tests::stored_calls::{Traffic, entity_of, number_of};
 use crate::{
-    Action, Arrival, CallId, CallIds, Change, Config, Correction, Delivery, EntityId, Event,
-    EventKind, FeedReply, Finished, Input, JobOrder, JobReport, KindConfig, Next, Now, Outcome,
-    Output, Receiver, Reply, Report, Request, Response, Retries, ShardId, Shards, StoredCall, Turn,
-    TurnId, Work,
+    Action, Arrival, CallId, CallIds, CallRole, CallView, Change, Config, Control, Correction,
+    Delivery, EntityError, EntityId, Event, EventKind, FeedReply, Input, JobReport, KindConfig,
+    Next, Now, Order, Outcome, Output, Receiver, Repair, Repeat, Reply, Report, Request, Response,
+    Retries, ShardId, Shards, StoredCall, Turn, TurnId, UnknownCause, Work,
 };
 
 pub(super) const STORE_ID: u64 = 7;
@@ -41,6 +42,10 @@ pub(super) fn keyed(code: &Code, key: impl ToString) -> Action {
 
 pub(super) fn action(code: &Code) -> Action {
     Action::Call { message: encode(code).into(), idempotency_key: None }
+}
+
+pub(super) fn key_of(call: &CallView) -> u64 {
+    call.entity.key.bytes().to_string().parse().unwrap()
 }
 
 /// What happens to one attempt. Times are in milliseconds.
@@ -63,6 +68,8 @@ pub(super) struct Call {
     deadline: Time,
     /// How many turns of its entity were durable when it began.
     turns_before: usize,
+    /// The messages that a deletion must follow.
+    follows: Vec<u64>,
     /// With these, the call repeats itself on random nodes.
     retries: Option<Retries>,
     /// Whether its caller has a result, or has stopped waiting for one.
@@ -71,7 +78,7 @@ pub(super) struct Call {
     pub(super) waits_on: Option<usize>,
     pub(super) response: Option<Response>,
     pub(super) answered_at: u64,
-    pub(super) error: Option<CallError>,
+    pub(super) error: Option<EntityError>,
     /// How often its method has begun.
     pub(super) runs: usize,
 }
@@ -87,6 +94,9 @@ pub(super) enum Step {
     /// The code of the attempt of a job returns, or is dropped.
     EndAttempt(usize, JobReport),
     Report(usize, JobReport),
+    /// Code kills this node, which then restarts with its shards.
+    Kill(usize),
+    Restart(usize, Vec<Shard>),
 }
 
 pub(super) struct World {
@@ -94,7 +104,7 @@ pub(super) struct World {
     /// How far the wall clock of each node is ahead.
     pub(super) ahead: Vec<Duration>,
     pub(super) random: Random,
-    config: Config,
+    pub(super) config: Config,
     machines: Vec<Shards<Model>>,
     /// The member that each node is.
     pub(super) members: Vec<u64>,
@@ -111,8 +121,8 @@ pub(super) struct World {
     pub(super) store: ModelStore,
     /// The highest commit that any node has seen. After a loss, each request names it.
     pub(super) seen: BTreeMap<Shard, CommitId>,
-    /// Whether a test has let the store go back. Otherwise no shard may halt.
-    pub(super) has_lost_commits: bool,
+    /// How often code has killed its process.
+    pub(super) kills: usize,
     pub(super) fate: Box<dyn FnMut(&Operation) -> Fate>,
     /// Returns the delay of each copy of a hint to another node.
     pub(super) hint_delays: Box<dyn FnMut() -> Vec<u64>>,
@@ -137,7 +147,7 @@ pub(super) struct World {
     pub(super) sent: Vec<Tokens>,
     /// Each turn that has begun for a message, with its time in milliseconds.
     pub(super) deliveries: Vec<(u64, EntityId, Delivery)>,
-    pub(super) attempts: Vec<JobAttempt>,
+    pub(super) attempts: Vec<RunnerAttempt>,
     /// The values and the effects that have not been dropped or sent.
     pub(super) alive: usize,
 }
@@ -181,7 +191,7 @@ impl World {
             origin: 1,
             store: ModelStore::default(),
             seen: BTreeMap::new(),
-            has_lost_commits: false,
+            kills: 0,
             fate: Box::new(|_| Fate::Answer(0, 0)),
             hint_delays: Box::new(|| vec![0]),
             is_broken: false,
@@ -260,9 +270,16 @@ impl World {
     }
 
     pub(super) fn own(&mut self, node: usize, shard: &Shard) {
+        self.take_over(node, shard, false);
+    }
+
+    fn take_over(&mut self, node: usize, shard: &Shard, is_planned_move: bool) {
         let id = ShardId(self.next_number());
         self.owned.insert((node, shard.clone()), id);
-        self.input(node, Input::Own { id, shard: shard.clone(), store_id: STORE_ID });
+        self.input(
+            node,
+            Input::Own { id, shard: shard.clone(), store_id: STORE_ID, is_planned_move },
+        );
     }
 
     pub(super) fn release(&mut self, node: usize, shard: &Shard, grace: u64) {
@@ -279,7 +296,7 @@ impl World {
         while !self.owners(shard).is_empty() {
             self.pass(1);
         }
-        self.own(node, shard);
+        self.take_over(node, shard, true);
         self.node = node;
         self.pass(0);
     }
@@ -297,12 +314,16 @@ impl World {
             attempt.is_over = true;
         }
         self.steps.retain(|_, step| match step {
-            Step::Input(owner, _) | Step::EndTurn(owner, _) => *owner != node,
+            Step::Input(owner, _) | Step::EndTurn(owner, _) | Step::Kill(owner) => *owner != node,
             Step::Apply(owner, _, way_back) => {
                 way_back.take_if(|_| *owner == node);
                 true
             }
-            Step::Attempt(_) | Step::Hint(..) | Step::EndAttempt(..) | Step::Report(..) => true,
+            Step::Attempt(_)
+            | Step::Hint(..)
+            | Step::EndAttempt(..)
+            | Step::Report(..)
+            | Step::Restart(..) => true,
         });
         self.running.retain(|(owner, _), turn| {
             self.alive -= usize::from(*owner == node && turn.value.is_some());
@@ -319,18 +340,75 @@ impl World {
         self.schedule(0, Step::Hint(shard, vec![key]));
     }
 
-    /// Waits until all messages and jobs have ended, and have left nothing behind.
+    /// Waits until all stored calls but repeating timers have ended, and have left nothing behind.
+    #[track_caller]
     pub(super) fn settle(&mut self) {
+        self.settle_with(|_| ());
+    }
+
+    /// Like [`Self::settle`], with an operator who keeps looking.
+    #[track_caller]
+    pub(super) fn settle_with(&mut self, operator: fn(&mut Self)) {
         let end = self.millis() + 300_000;
         self.pass(0);
-        while self.store.calls.unsettled().is_some()
-            || !self.store.due.is_empty()
-            || self.machines.iter().any(|machine| 0 < machine.attempts())
-        {
+        loop {
             let open = self.store.calls.unsettled();
-            assert!(self.millis() < end, "call {open:?} and rows {:?} remain", self.store.due);
+            let row = self.store.views().find(|view| view.repeat == Repeat::Never);
+            if open.is_none()
+                && row.is_none()
+                && self.machines.iter().all(|machine| machine.attempts() == 0)
+            {
+                break;
+            }
+            assert!(self.millis() < end, "call {open:?} and row {row:?} remain");
+            operator(self);
             self.pass(250);
         }
+        assert!(self.store.due.keys().all(|(_, row)| row[0] != DEADLINES), "a deadline remains");
+    }
+
+    /// Returns the first stored call with this role.
+    #[track_caller]
+    pub(super) fn view(&self, role: CallRole) -> CallView {
+        self.store.views().find(|view| view.role == role).unwrap()
+    }
+
+    pub(super) fn repair(&mut self, call: &CallView, repair: Repair) -> Response {
+        self.ask(key_of(call), Action::Repair(call.id.clone(), repair))
+    }
+
+    /// Passes `control` to an owner of the shard of the entity `key`, and returns its call.
+    pub(super) fn begin_control(&mut self, key: u64, control: Control) -> usize {
+        let call = self.prepare(key, Action::Exists, 0);
+        let (node, id) = self.owners(&self.entity(key).shard).pop().unwrap_or((0, ShardId(0)));
+        self.calls[call].waits_on = Some(node);
+        let deadline = self.calls[call].deadline;
+        self.input(node, Input::Control { id, control, caller: Caller::Call(call), deadline });
+        call
+    }
+
+    pub(super) fn control(&mut self, control: Control) -> Response {
+        let call = self.begin_control(0, control);
+        self.wait(call)
+    }
+
+    /// Returns the key and the size of each row that the operations have written or removed.
+    pub(super) fn writes(&self) -> Vec<(Blob, usize)> {
+        let mut writes = Vec::new();
+        for (_, operation) in &self.operations {
+            let Operation::Commit(commits) = operation else { continue };
+            for (id, row) in commits.iter().flat_map(|commit| &commit.writes) {
+                writes.push((id.row.clone(), row.as_ref().map_or(0, |row| row.bytes.len())));
+            }
+        }
+        writes
+    }
+
+    /// Crashes the first node, and gives it the shard of the entity 0 again.
+    pub(super) fn restart(&mut self) {
+        self.crash(0);
+        self.announce_members();
+        self.own(0, &self.shard());
     }
 
     /// Returns the request that stores a message from outside.
@@ -347,7 +425,8 @@ impl World {
     }
 
     fn give_number(&mut self, call: &mut StoredCall) -> u64 {
-        let number = self.next_number();
+        self.store.calls.last_number += 1;
+        let number = self.store.calls.last_number;
         call.method = number.to_string();
         number
     }
@@ -359,9 +438,11 @@ impl World {
         let id =
             self.call_ids.entry(self.origin).or_default().open(self.origin, &entity.key, wall, 0);
         let key = Name::new(key.to_string()).unwrap();
-        if let Action::Repair { message, discards: true } = &action {
-            self.store.calls.allow_loss(&entity.shard.row_id(entity.key.clone(), message.clone()));
+        if let Action::Repair(row, repair) = &action {
+            self.store.calls.allow_repair(&entity, row, repair);
         }
+        let follows =
+            if action == Action::Delete { self.store.calls.inbox_of(&entity) } else { Vec::new() };
         self.calls.push(Call {
             request: Request {
                 store_id: Some(STORE_ID),
@@ -375,6 +456,7 @@ impl World {
             deadline: self.now + ms(self.timeout),
             turns_before: self.store.history(&entity).len(),
             entity,
+            follows,
             retries: None,
             is_over: false,
             waits_on: None,
@@ -415,7 +497,7 @@ impl World {
         let call = &mut self.calls[index];
         if !call.is_over {
             call.is_over = true;
-            call.error = Some(CallError::InDoubt { reason: "its caller has given up".into() });
+            call.error = Some(UnknownCause::Interrupted.into());
             let id = call.request.id;
             self.call_ids.entry(id.origin).or_default().close(&call.entity.key, id);
         }
@@ -453,7 +535,7 @@ impl World {
         let id = self.owned.get(&(node, call.entity.shard.clone())).copied().unwrap_or(ShardId(0));
         let Call { method, deadline, .. } = *call;
         // A commit of a later epoch would spare a fenced owner its other checks.
-        let names_commit = self.has_lost_commits || call.retries.is_some() && caller % 4 == 1;
+        let names_commit = self.store.has_gone_back || call.retries.is_some() && caller % 4 == 1;
         let seen = self.seen.get(&call.entity.shard).filter(|_| names_commit);
         let seen = seen.copied().unwrap_or_default();
         let request = Request { seen, ..call.request.clone() };
@@ -511,6 +593,17 @@ impl World {
             }
             Step::EndAttempt(attempt, report) => self.end_attempt(attempt, report),
             Step::Report(attempt, report) => self.send_report(attempt, report),
+            Step::Kill(node) => {
+                let owned = self.owned.keys().filter(|(owner, _)| *owner == node);
+                let shards = owned.map(|(_, shard)| shard.clone()).collect();
+                self.kills += 1;
+                self.crash(node);
+                self.schedule(100, Step::Restart(node, shards));
+            }
+            Step::Restart(node, shards) => {
+                self.announce_members();
+                shards.iter().for_each(|shard| self.own(node, shard));
+            }
         }
         true
     }
@@ -552,7 +645,9 @@ impl World {
                 if let Work::Message(delivery) = &turn.work {
                     self.deliveries.push((self.millis(), turn.entity.clone(), *delivery.clone()));
                 }
-                if self.code_of(&turn.work).reads() {
+                if self.is_broken && self.code_of(&turn.work).kills() {
+                    self.schedule(0, Step::Kill(node));
+                } else if self.code_of(&turn.work).reads() {
                     let rows = all_of(mirror(turn.generation).rows());
                     self.schedule(0, Step::Input(node, Input::Read { turn: id, number: 7, rows }));
                     self.schedule(self.until(turn.deadline), Step::EndTurn(node, id));
@@ -606,7 +701,10 @@ impl World {
             Output::DropValue(_) | Output::DropEffect(_) => self.alive -= 1,
             Output::Released(id) => self.owned.retain(|_, owned| *owned != id),
             Output::Event(event) => {
-                assert!(event.kind != EventKind::Halted || self.has_lost_commits, "a false alarm");
+                assert!(
+                    event.kind != EventKind::Halted || self.store.has_gone_back,
+                    "a false alarm"
+                );
                 self.note_staging(node, &event);
                 self.events.push(*event);
             }
@@ -623,7 +721,7 @@ impl World {
             Work::Start => self.start_hook.clone(),
             Work::Stop => self.stop_hook.clone(),
             Work::Call { message, .. } => decode_state(message).unwrap(),
-            Work::Timer(firing) => decode_state(&firing.message).unwrap(),
+            Work::Timer(timer, _) => decode_state(&timer.call.message).unwrap(),
             Work::Message(delivery) => decode_state(&delivery.call.message).unwrap(),
             Work::Edit(edit) => decode_state(edit).unwrap(),
         }
@@ -636,58 +734,67 @@ impl World {
 
     fn end_turn(&mut self, node: usize, id: TurnId) {
         let Some(turn) = self.running.remove(&(node, id)) else { return };
-        let Turn { entity, work, value, state, timers, generation, deadline, .. } = *turn;
+        let Turn { entity, work, value, state, generation, deadline, .. } = *turn;
         let before = unpack(state.as_ref());
         match work {
             Work::Start => assert_eq!(value, None),
             Work::Edit(_) if value.is_none() => (),
-            Work::Call { .. } | Work::Timer(_) | Work::Message(_) | Work::Stop | Work::Edit(_) => {
+            Work::Call { .. } | Work::Timer(..) | Work::Message(_) | Work::Stop | Work::Edit(_) => {
                 assert_eq!(value.as_ref(), Some(&before), "the value differs from its record");
             }
         }
         self.alive += usize::from(work == Work::Start);
         let mut after = before.clone();
         let code = self.code_of(&work);
-        let mut outcome = code.run(generation, self.clock(node).wall(), &mut after, timers);
-        if self.is_broken && code.can_break() {
-            outcome = Outcome::Failed(failure());
-        }
+        let wall = self.clock(node).wall();
+        let mut outcome = code.run(generation, wall, &mut after, self.is_broken);
         if deadline <= self.now {
             outcome = Outcome::TimedOut;
         }
-        let mut traffic = Traffic::default();
-        if let Outcome::Finished(finished) = &mut outcome {
-            traffic = self.number_calls(&work, finished);
+        let mut traffic = self.number_calls(&mut outcome);
+        match &work {
+            Work::Message(delivery) => traffic.handled = Some(*delivery.clone()),
+            Work::Timer(timer, at) => traffic.fired = Some((*timer.clone(), *at)),
+            Work::Start => traffic.woken_at = Some(wall),
+            Work::Call { .. } | Work::Stop | Work::Edit(_) => (),
+        }
+        if let Outcome::Finished(finished) = &outcome {
             self.alive += finished.effects.len();
         }
         let value = (value.is_some() || work == Work::Start).then(|| after.clone());
+        if traffic.has_erred {
+            after.clone_from(&before);
+        }
         let transition =
             Transition { entity, call: self.call_of(&work), before: Some(before), after, traffic };
         self.ended.insert((node, id.number), transition);
         self.input(node, Input::TurnEnded { turn: id, value, outcome });
     }
 
-    fn number_calls(&mut self, work: &Work, finished: &mut Finished<Model>) -> Traffic {
-        let mut traffic =
-            Traffic { deletes: finished.change == Change::Delete, ..Traffic::default() };
-        if let (Work::Message(delivery), Reply::Now(reply)) = (work, &finished.reply) {
-            traffic.handled = Some(*delivery.clone());
-            traffic.reply = reply.clone();
+    fn number_calls(&mut self, outcome: &mut Outcome<Model>) -> Traffic {
+        if let Outcome::Erred { reply, .. } = outcome {
+            return Traffic { reply: reply.clone(), has_erred: true, ..Traffic::default() };
         }
-        for message in &mut finished.messages {
-            self.give_number(&mut message.call);
-            if let Some(reply_to) = &mut message.reply_to {
-                self.give_number(reply_to);
+        let Outcome::Finished(finished) = outcome else { return Traffic::default() };
+        for order in &mut finished.orders {
+            match order {
+                Order::Send(message) => {
+                    self.give_number(&mut message.call);
+                    if let Some(reply_to) = &mut message.reply_to {
+                        self.give_number(reply_to);
+                    }
+                }
+                Order::StartJob(job) => {
+                    self.give_number(&mut job.call);
+                    job.reply_to.method.clone_from(&job.call.method);
+                }
+                Order::SetTimer(_) | Order::CancelTimer(_) | Order::CancelJob(_) => (),
             }
-            traffic.messages.push(message.clone());
         }
-        for order in &mut finished.jobs {
-            if let JobOrder::Start { call, reply_to, .. } = order {
-                traffic.jobs.push(self.give_number(call));
-                reply_to.method.clone_from(&call.method);
-            }
-        }
-        traffic
+        let reply =
+            if let Reply::Now(reply) = &finished.reply { reply.clone() } else { Blob::default() };
+        let deletes = finished.change == Change::Delete;
+        Traffic { reply, orders: finished.orders.clone(), deletes, ..Traffic::default() }
     }
 
     fn note_staging(&mut self, node: usize, event: &Event) {
@@ -700,7 +807,8 @@ impl World {
         if let EventKind::DeletionStaged { call: id, epoch, sequence } = event.kind {
             let call = self.calls.iter().rposition(|call| call.request.id == id);
             let entity = self.calls[call.unwrap()].entity.clone();
-            let traffic = Traffic { deletes: true, ..Traffic::default() };
+            let follows = self.calls[call.unwrap()].follows.clone();
+            let traffic = Traffic { deletes: true, follows, ..Traffic::default() };
             let deletion = Transition { entity, call, before: None, after: Vec::new(), traffic };
             stage(epoch, sequence, deletion);
         }

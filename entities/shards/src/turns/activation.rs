@@ -3,7 +3,7 @@
 //! ```text
 //!   loading ──▶ asleep ──(start hook)──▶ awake ◀──(turn)──▶ running
 //!                │  ▲                      │
-//!     removed ◀──┘  └──(stop hook, deletion or discarded turn)
+//!     removed ◀──┘  └──(stop hook, deletion or rollback)
 //! ```
 
 use alloc::string::String;
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
-use ordu_core::{Blob, WallTime};
+use ordu_core::Blob;
 
 use crate::records::entity_record::EntityRecord;
 use crate::turns::idle::{IdleEntities, IdleEntity};
@@ -32,14 +32,16 @@ pub(crate) struct Activation<V> {
     last_write: u64,
     value: Value<V>,
     wants_to_sleep: bool,
-    /// Whether a step of its cleanup waits for the store.
+    /// Whether a step of its cleanup waits in its mailbox, or for the store.
     is_cleaning: bool,
     /// Its ticket among the idle entities.
     idle: Option<u64>,
     /// Its own times, so that a slow entity makes no call to another one late.
     service_times: ServiceTimes,
-    /// The rows of the index of its jobs, as they were read or staged last.
-    job_index: Vec<(Blob, WallTime)>,
+    /// The rows with its large replies, as they were read or staged last.
+    reply_rows: Vec<Blob>,
+    /// Its next turn waits for the commit with this sequence, which records that turn.
+    recorded_in: u64,
     /// How many microseconds its messages may take before the next call, while both wait.
     message_credit: i32,
 }
@@ -63,7 +65,8 @@ impl<V> Activation<V> {
             is_cleaning: false,
             idle: None,
             service_times: ServiceTimes::default(),
-            job_index: Vec::new(),
+            reply_rows: Vec::new(),
+            recorded_in: 0,
             message_credit: 0,
         }
     }
@@ -80,7 +83,8 @@ impl<V> Activation<V> {
 
     pub(crate) fn load(&mut self, ticket: u64, record: Result<EntityRecord, String>, bytes: usize) {
         assert!(self.accepts_read(ticket), "rule 1: a read follows all earlier writes");
-        self.job_index = record.as_ref().map(|record| record.jobs().index()).unwrap_or_default();
+        self.reply_rows =
+            record.as_ref().map(|record| record.calls().reply_rows()).unwrap_or_default();
         self.record = Some(record);
         self.record_bytes = bytes;
         self.read_after = ticket;
@@ -122,15 +126,20 @@ impl<V> Activation<V> {
         self.record_bytes = bytes;
     }
 
-    /// Returns the rows that bring the index of its jobs up to date, each with its due time.
-    pub(crate) fn update_job_index(&mut self) -> Vec<(Blob, Option<WallTime>)> {
-        let new = self.record().jobs().index();
-        let old = mem::replace(&mut self.job_index, new);
-        let new = &self.job_index;
-        let gone = old.iter().filter(|(row, _)| new.iter().all(|(other, _)| other != row));
-        let changed = new.iter().filter(|entry| !old.contains(entry));
-        let gone = gone.map(|(row, _)| (row.clone(), None));
-        gone.chain(changed.map(|(row, due)| (row.clone(), Some(*due)))).collect()
+    /// Returns the rows of the large replies that the record has forgotten since its last write.
+    pub(crate) fn take_forgotten_replies(&mut self) -> Vec<Blob> {
+        let kept = self.record().calls().reply_rows();
+        let mut forgotten = mem::replace(&mut self.reply_rows, kept);
+        forgotten.retain(|row| !self.reply_rows.contains(row));
+        forgotten
+    }
+
+    pub(crate) fn recorded_in(&self) -> u64 {
+        self.recorded_in
+    }
+
+    pub(crate) fn set_recorded_in(&mut self, sequence: u64) {
+        self.recorded_in = sequence;
     }
 
     /// Returns whether a message precedes the next call. Each side gets half of the time, so

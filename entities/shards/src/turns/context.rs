@@ -11,6 +11,7 @@ use crate::commits::store_client::StoreClient;
 use crate::interface::event::{Event, EventKind, Totals};
 use crate::interface::{Config, EntityId, Output, Shell};
 use crate::store::{Key, Shard};
+use crate::stored_calls::suspects::Trials;
 use crate::turns::effects::Outboxes;
 use crate::turns::job_attempts::Attempts;
 use crate::turns::kind::KindState;
@@ -50,11 +51,17 @@ pub(crate) struct Outputs<S: Shell> {
     queue: VecDeque<Output<S>>,
     outboxes: Outboxes<S::Effect>,
     attempts: Attempts,
+    trials: Trials,
 }
 
 impl<S: Shell> Outputs<S> {
     pub(crate) fn new() -> Self {
-        Self { queue: VecDeque::new(), outboxes: Outboxes::new(), attempts: Attempts::default() }
+        Self {
+            queue: VecDeque::new(),
+            outboxes: Outboxes::new(),
+            attempts: Attempts::default(),
+            trials: Trials::default(),
+        }
     }
 
     pub(crate) fn push(&mut self, output: Output<S>) {
@@ -86,6 +93,10 @@ impl<S: Shell> Outputs<S> {
 
     pub(crate) fn outboxes(&mut self) -> &mut Outboxes<S::Effect> {
         &mut self.outboxes
+    }
+
+    pub(crate) fn trials(&mut self) -> &mut Trials {
+        &mut self.trials
     }
 
     pub(crate) fn attempts(&self) -> &Attempts {

@@ -8,7 +8,7 @@ use crate::calls::protocol::Response;
 use crate::interface::event::{EventKind, Loss};
 use crate::interface::{EntityId, JobStep, Output, Shell, TurnId};
 use crate::store::{Key, Shard};
-use crate::stored_calls::jobs::{AttemptId, JobRun};
+use crate::stored_calls::job::{AttemptId, JobAttempt, JobRun};
 use crate::turns::context::Outputs;
 
 /// The caller of a request that has left its mailbox.
@@ -29,9 +29,12 @@ pub(crate) enum Held<S: Shell> {
     /// Stands for a turn of this entity, so that its loss is reported.
     Turn(Key),
     /// The start of an attempt of a job of this entity.
-    Attempt(AttemptId, Key, Box<JobRun>),
-    /// The news that an attempt must stop.
-    Stop(AttemptId),
+    Attempt(JobAttempt, Key, Box<JobRun>),
+    /// The news that an attempt must stop, or must ask its entity.
+    News(AttemptId, JobStep),
+    /// The end of a trial with so many shares. Until its commit, a crash would still count against
+    /// that call, so the next suspect must wait.
+    TrialEnd(usize),
 }
 
 impl<S: Shell> Held<S> {
@@ -45,15 +48,16 @@ impl<S: Shell> Held<S> {
             Self::Calls(turn) => outputs.push(Output::CallsAllowed(turn)),
             Self::LaterReply(turn) => outputs.push(Output::AwaitReply(turn)),
             Self::Turn(_) => (),
-            Self::Attempt(id, key, run) => {
+            Self::TrialEnd(shares) => outputs.trials().end(shares),
+            Self::Attempt(JobAttempt { id, job }, key, run) => {
                 let entity = EntityId { key, shard: shard.clone() };
-                let step = outputs.attempts_mut().begin(id, entity, run);
+                let step = outputs.attempts_mut().begin(id, entity, job, run);
                 outputs.push(Output::Job(id, step));
             }
             // An attempt on another node asks its entity.
-            Self::Stop(id) => {
+            Self::News(id, step) => {
                 if outputs.attempts().is_running(id) {
-                    outputs.push(Output::Job(id, JobStep::Stop));
+                    outputs.push(Output::Job(id, step));
                 }
             }
         }
@@ -77,13 +81,14 @@ impl<S: Shell> Held<S> {
                 }
             }
             Self::Turn(key) => outputs.report(now, shard, Some(&key), EventKind::TurnLost(loss)),
-            // The record may name the attempt, and would wait for it while this node is up.
-            Self::Attempt(id, key, _) => {
+            Self::TrialEnd(shares) => outputs.trials().end(shares),
+            // The row may name the attempt, and would wait for it while this node is up.
+            Self::Attempt(JobAttempt { id, job }, key, _) => {
                 let entity = EntityId { key, shard: shard.clone() };
-                outputs.push(Output::Job(id, JobStep::Withdraw(entity)));
+                outputs.push(Output::Job(id, JobStep::Withdraw(entity, job)));
             }
             // The end of the epoch cancels these turns, and lets that attempt ask its entity.
-            Self::Calls(_) | Self::LaterReply(_) | Self::Stop(_) => (),
+            Self::Calls(_) | Self::LaterReply(_) | Self::News(..) => (),
         }
     }
 }

@@ -4,11 +4,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
+use ordu_core::Blob;
 use ordu_core::internal::{Map, Set};
 
 use crate::commits::store_client::EpochId;
 use crate::interface::{EntityId, JobStep};
-use crate::stored_calls::jobs::{AttemptId, JobRun};
+use crate::stored_calls::job::{AttemptId, JobRun};
 
 #[derive(Default)]
 pub(crate) struct Attempts {
@@ -45,7 +46,16 @@ impl Attempts {
     }
 
     pub(crate) fn is_gone(&self, runner: u64) -> bool {
-        self.knows_members() && !self.members.contains(&runner)
+        self.knows_members() && !self.is_up(runner)
+    }
+
+    pub(crate) fn is_up(&self, runner: u64) -> bool {
+        self.members.contains(&runner)
+    }
+
+    /// Returns the member that this node is; 0 until the shell has said it.
+    pub(crate) fn own(&self) -> u64 {
+        self.own.unwrap_or_default()
     }
 
     pub(crate) fn may_begin(&self) -> bool {
@@ -64,12 +74,18 @@ impl Attempts {
     }
 
     /// Returns what follows from the commit that names the attempt `id`.
-    pub(crate) fn begin(&mut self, id: AttemptId, entity: EntityId, run: Box<JobRun>) -> JobStep {
+    pub(crate) fn begin(
+        &mut self,
+        id: AttemptId,
+        entity: EntityId,
+        job: Blob,
+        run: Box<JobRun>,
+    ) -> JobStep {
         if self.is_leaving {
-            return JobStep::Withdraw(entity);
+            return JobStep::Withdraw(entity, job);
         }
         self.local.get_mut(&id).expect("the attempt is claimed").is_running = true;
-        JobStep::Run(entity, run)
+        JobStep::Run(entity, job, run)
     }
 
     pub(crate) fn is_running(&self, id: AttemptId) -> bool {

@@ -20,9 +20,9 @@ pub(crate) struct KindState {
     idle: IdleEntities,
     service_times: ServiceTimes,
     /// The entities that handle a timer.
-    timers: Places,
+    timers: Permits,
     /// The attempts of jobs, and the entities that are about to begin one.
-    jobs: Places,
+    jobs: Permits,
     /// How many run their stop hook.
     stopping: usize,
 }
@@ -32,8 +32,8 @@ impl KindState {
         Self {
             idle: IdleEntities::default(),
             service_times: ServiceTimes::default(),
-            timers: Places::new(config.max_concurrent_timers),
-            jobs: Places::new(config.max_concurrent_jobs),
+            timers: Permits::new(config.max_concurrent_timers),
+            jobs: Permits::new(config.max_concurrent_jobs),
             stopping: 0,
             config,
         }
@@ -61,11 +61,11 @@ impl KindState {
         &mut self.service_times
     }
 
-    pub(crate) fn timers(&mut self) -> &mut Places {
+    pub(crate) fn timers(&mut self) -> &mut Permits {
         &mut self.timers
     }
 
-    pub(crate) fn jobs(&mut self) -> &mut Places {
+    pub(crate) fn jobs(&mut self) -> &mut Permits {
         &mut self.jobs
     }
 
@@ -84,13 +84,13 @@ impl KindState {
 }
 
 /// Limits how much of some work runs at once.
-pub(crate) struct Places {
+pub(crate) struct Permits {
     free: usize,
     /// The shards with such work. They take turns, so that no backlog starves another shard.
     waiting: VecDeque<ShardId>,
 }
 
-impl Places {
+impl Permits {
     fn new(free: usize) -> Self {
         Self { free, waiting: VecDeque::new() }
     }
@@ -99,7 +99,7 @@ impl Places {
         self.waiting.push_back(shard);
     }
 
-    /// Returns the shard that may take one place now.
+    /// Returns the shard that may take one permit now.
     pub(crate) fn pop_shard(&mut self) -> Option<ShardId> {
         if self.has_room() { self.waiting.pop_front() } else { None }
     }

@@ -1,6 +1,4 @@
-//! The requests and the timers that wait for the entities of a shard.
-//!
-//! An **errand** needs the record of its entity, but no turn. So it overtakes the other mail.
+//! Queues of work for each entity of a shard, with the bounds and the deadlines of requests.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -11,11 +9,12 @@ use ordu_core::internal::Map;
 use ordu_core::messages::shedding::latest_start;
 use ordu_core::{Blob, Time};
 
-use crate::calls::idempotency::{IdempotencyKey, Lookup};
+use crate::calls::idempotency::IdempotencyKey;
 use crate::calls::protocol::Action;
 use crate::interface::event::Routine;
 use crate::interface::{Arrival, Config, Shell};
-use crate::store::Key;
+use crate::rows::Rows;
+use crate::store::{Key, RowRange};
 
 /// What a request costs beside its message.
 pub(crate) const REQUEST_BYTES: usize = 1_024;
@@ -30,12 +29,12 @@ pub(crate) struct Mailboxes<S: Shell> {
 struct Mailbox<S: Shell> {
     /// In the order of their tickets.
     mail: VecDeque<Mail<S>>,
-    /// The tickets of the errands among that mail.
-    errands: VecDeque<u64>,
+    /// How much of that mail is requests. Permits bound the rest.
+    requests: usize,
     bytes: usize,
 }
 
-/// One reason for a turn.
+/// One piece of work for an entity.
 pub(crate) struct Mail<S: Shell> {
     pub(crate) ticket: u64,
     pub(crate) since: Time,
@@ -44,19 +43,40 @@ pub(crate) struct Mail<S: Shell> {
 
 pub(crate) enum Content<S: Shell> {
     Request(Box<Queued<S>>),
-    /// A timer of the entity may be due, or a step of its cleanup.
+    /// The first of the entity's due timers. This mail has a permit of its kind.
     Timer,
-    /// A job of the entity may begin. This mail has a place of its kind.
-    JobDue,
-    /// A job of the entity may have lost its node.
-    JobLost,
+    /// A step of the cleanup may be due, or the removal of the record.
+    Cleanup,
+    /// A step of the cleanup has read these rows of this range.
+    CleanupPage(Box<(RowRange, Rows)>),
+    /// The job in this row may begin. This mail has a permit of its kind.
+    Job(Blob),
+    /// This row may have expired, reached its deadline or lost its node, or may be paused.
+    Inspection(Blob),
 }
 
 pub(crate) struct Queued<S: Shell> {
     pub(crate) arrival: Arrival<S>,
-    pub(crate) idempotency: Option<(IdempotencyKey, Lookup)>,
+    pub(crate) idempotency_key: Option<IdempotencyKey>,
+    /// The rows that the request has pinned. It runs once all of them are known.
+    pub(crate) rows: Vec<Blob>,
+    pub(crate) drain: Drain,
     /// Whether other work was ahead of it. Only then does a slow method make it late.
     pub(crate) is_delayed: bool,
+}
+
+/// How far a deletion has come with the messages that it must follow.
+///
+/// It walks backwards through the inbox, and waits for the last message of each sender. So it ends
+/// even while further messages keep arriving.
+#[derive(Clone)]
+pub(crate) enum Drain {
+    /// It must still look at the messages before this key.
+    Before(Blob),
+    Reading,
+    /// It waits until this message is gone.
+    Awaiting(Blob),
+    Done,
 }
 
 /// The memory of the mailboxes of a node.
@@ -80,24 +100,19 @@ impl<S: Shell> Mailboxes<S> {
     /// leave room for the others (Choudhury and Hahne, "Dynamic Queue Length Thresholds", 1998).
     pub(crate) fn has_room(&self, budget: &MailboxBudget, key: &Key, new: &Arrival<S>) -> bool {
         let mailbox = self.by_key.get(key);
-        // Calls that fill the mailbox must not keep out the errands, which never wait for them.
-        let length = mailbox.map_or(0, |Mailbox { mail, errands, .. }| {
-            if new.request.action.is_errand() { errands.len() } else { mail.len() - errands.len() }
-        });
+        let length = mailbox.map_or(0, |mailbox| mailbox.requests);
         let bytes = mailbox.map_or(0, |mailbox| mailbox.bytes) + bytes_of(new);
         length < budget.capacity && bytes <= budget.free_bytes
     }
 
     pub(crate) fn push(&mut self, budget: &mut MailboxBudget, key: &Key, mail: Mail<S>) {
-        let empty = || Mailbox { mail: VecDeque::new(), errands: VecDeque::new(), bytes: 0 };
+        let empty = || Mailbox { mail: VecDeque::new(), requests: 0, bytes: 0 };
         let mailbox = self.by_key.get_or_insert_with(key.clone(), empty);
         if let Content::Request(queued) = &mail.content {
+            mailbox.requests += 1;
             mailbox.bytes += bytes_of(&queued.arrival);
             budget.free_bytes -= bytes_of(&queued.arrival);
             self.expiries.insert((expiry_of(&queued.arrival), mail.ticket), key.clone());
-        }
-        if mail.content.is_errand() {
-            mailbox.errands.push_back(mail.ticket);
         }
         mailbox.mail.push_back(mail);
     }
@@ -106,49 +121,21 @@ impl<S: Shell> Mailboxes<S> {
         self.by_key.get(key)?.mail.front()
     }
 
-    pub(crate) fn first_errand(&self, key: &Key) -> Option<&Mail<S>> {
-        self.get(key, *self.by_key.get(key)?.errands.front()?)
-    }
-
-    pub(crate) fn get(&self, key: &Key, ticket: u64) -> Option<&Mail<S>> {
-        let mailbox = self.by_key.get(key)?;
-        mailbox.mail.get(mailbox.index_of(ticket)?)
-    }
-
-    /// Returns whether the mail with `ticket` is the first one, or the first errand.
-    pub(crate) fn is_next(&self, key: &Key, ticket: u64) -> bool {
-        let next = [self.first(key), self.first_errand(key)];
-        next.into_iter().flatten().any(|mail| mail.ticket == ticket)
-    }
-
     pub(crate) fn contains(&self, key: &Key, ticket: u64) -> bool {
         self.by_key.get(key).is_some_and(|mailbox| mailbox.index_of(ticket).is_some())
     }
 
-    /// Returns the idempotency key of the request with `ticket`, if it waits and has one.
-    pub(crate) fn idempotency(
-        &mut self,
-        key: &Key,
-        ticket: u64,
-    ) -> Option<&mut (IdempotencyKey, Lookup)> {
-        let mailbox = self.by_key.get_mut(key)?;
-        let index = mailbox.index_of(ticket)?;
-        mailbox.mail[index].content.idempotency()
+    /// Returns the first mail of an entity, if that is a request.
+    pub(crate) fn first_request(&mut self, key: &Key) -> Option<&mut Queued<S>> {
+        let Content::Request(queued) = &mut self.by_key.get_mut(key)?.mail.front_mut()?.content
+        else {
+            return None;
+        };
+        Some(queued)
     }
 
-    pub(crate) fn tickets(&self, key: &Key) -> Vec<u64> {
-        let mail = self.by_key.get(key).into_iter().flat_map(|mailbox| &mailbox.mail);
-        mail.map(|mail| mail.ticket).collect()
-    }
-
-    /// Tells the waiting requests with the idempotency key of `row` that a turn has written it.
-    pub(crate) fn handle_keyed_call(&mut self, key: &Key, row: &Blob, bytes: &Blob) {
-        let mail = self.by_key.get_mut(key).into_iter().flat_map(|mailbox| &mut mailbox.mail);
-        for (own, lookup) in mail.filter_map(|mail| mail.content.idempotency()) {
-            if own.row() == row {
-                *lookup = Lookup::Known(Some(bytes.clone()));
-            }
-        }
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.by_key.keys()
     }
 
     /// Returns `None` if that mail has expired meanwhile.
@@ -162,12 +149,10 @@ impl<S: Shell> Mailboxes<S> {
         let index = mailbox.index_of(ticket)?;
         let content = mailbox.mail.remove(index)?.content;
         if let Content::Request(queued) = &content {
+            mailbox.requests -= 1;
             mailbox.bytes -= bytes_of(&queued.arrival);
             budget.free_bytes += bytes_of(&queued.arrival);
             self.expiries.remove(&(expiry_of(&queued.arrival), ticket));
-        }
-        if let Ok(index) = mailbox.errands.binary_search(&ticket) {
-            mailbox.errands.remove(index);
         }
         if mailbox.mail.is_empty() {
             self.by_key.remove(key);
@@ -205,17 +190,6 @@ impl<S: Shell> Mailbox<S> {
 }
 
 impl<S: Shell> Content<S> {
-    /// Returns what a request knows about its idempotency key, if it has one.
-    pub(crate) fn lookup(&self) -> Option<&Lookup> {
-        let Self::Request(queued) = self else { return None };
-        queued.idempotency.as_ref().map(|(_, lookup)| lookup)
-    }
-
-    fn idempotency(&mut self) -> Option<&mut (IdempotencyKey, Lookup)> {
-        let Self::Request(queued) = self else { return None };
-        queued.idempotency.as_mut()
-    }
-
     /// Returns the method that it runs, for which the entity must be awake.
     pub(crate) fn method(&self) -> Option<Routine> {
         match self {
@@ -224,22 +198,17 @@ impl<S: Shell> Content<S> {
                 is_call.then_some(Routine::Method(queued.arrival.method))
             }
             Self::Timer => Some(Routine::Timer),
-            Self::JobDue | Self::JobLost => None,
+            Self::Cleanup | Self::CleanupPage(_) | Self::Job(_) | Self::Inspection(_) => None,
         }
     }
 
-    pub(crate) fn is_errand(&self) -> bool {
+    /// Returns the rows that this mail has pinned.
+    pub(crate) fn rows(&self) -> &[Blob] {
         match self {
-            Self::Request(queued) => queued.arrival.request.action.is_errand(),
-            Self::Timer => false,
-            Self::JobDue | Self::JobLost => true,
+            Self::Request(queued) => &queued.rows,
+            Self::Job(row) | Self::Inspection(row) => core::slice::from_ref(row),
+            Self::Timer | Self::Cleanup | Self::CleanupPage(_) => &[],
         }
-    }
-
-    /// Returns the row of its idempotency key, if it has one.
-    pub(crate) fn idempotency_row(&self) -> Option<&Blob> {
-        let Self::Request(queued) = self else { return None };
-        queued.idempotency.as_ref().map(|(key, _)| key.row())
     }
 }
 

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::admin::{Copied, CopyError, copy_store};
-use ordu::store::{Commit, DueQuery, Key, Manifest, MemoryStore, Read, Row, Shard, Store};
+use ordu::store::{Commit, Due, DueQuery, Key, Manifest, MemoryStore, Read, Row, Shard, Store};
 use ordu::{Node, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 
 use crate::{NO_FSYNC, TIMEOUT, Tally, TallyHandle, assert_refused, eventually, node};
 
 const DAY: Duration = Duration::from_secs(86_400);
+const TIMER_QUEUE: u8 = 1;
 
 fn tally(node: &Node, key: u64) -> TallyHandle {
     node.entity::<Tally>(key.to_string())
@@ -36,8 +37,8 @@ async fn filled() -> (MemoryStore, Node) {
 async fn assert_whole(store: impl Store, shards: u32) -> Node {
     let mut timers = 0;
     for shard in (0..shards).map(|number| Shard::new("tally", number, shards)) {
-        let query =
-            DueQuery { shard, after: None, until: WallTime::from_millis(1 << 60), limit: 99 };
+        let until = Due { queue: TIMER_QUEUE, at: WallTime::from_millis(1 << 60) };
+        let query = DueQuery { shard, after: None, until, limit: 99 };
         timers += store.due(&[query]).await.unwrap()[0].len();
     }
     assert_eq!(timers, 20);
@@ -48,7 +49,7 @@ async fn assert_whole(store: impl Store, shards: u32) -> Node {
             Ok(key)
         );
         let other = tally(&node, key).add(key + 1).idempotency_key("first").timeout(TIMEOUT);
-        assert_eq!(other.await, Err(ordu::CallError::IdempotencyKeyReused));
+        assert_eq!(other.await, Err(ordu::NotRunCause::IdempotencyKeyReused.into()));
         assert_eq!(tally(&node, key).add(0).timeout(TIMEOUT).await, Ok(key));
         assert_eq!(tally(&node, key).last_notes().timeout(TIMEOUT).await, Ok(vec![key]));
     }
@@ -85,7 +86,7 @@ async fn each_new_shard_gets_the_floor_of_removed_records() {
     let shard = Shard::new("tally", id.key.shard(4), 4);
     let writes = vec![(id, Some(Row::plain(bytes.into())))];
     let epoch = from.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
-    from.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
+    from.commit(&[Commit::new(shard, epoch, 1, writes)]).await.unwrap();
 
     copy_now(&from, &to, 3).await.unwrap();
     let floors = own_records(&to).await.into_iter().map(|(id, row)| (id.key, row.bytes[1]));

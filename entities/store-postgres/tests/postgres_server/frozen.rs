@@ -2,8 +2,7 @@
 
 use std::convert::Infallible;
 
-use ordu::WallTime;
-use ordu::store::{Commit, DueQuery, Key, Read, Row, RowRange, Selection, Shard, Store};
+use ordu::store::{Commit, Due, DueQuery, Key, Read, Row, RowRange, Selection, Shard, Store};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -107,7 +106,7 @@ async fn server_holds_nothing_after_any_byte_of_any_operation() {
     let range = RowRange { start: "".into(), end: "z".into() };
     let rows = Selection::Range { range, is_reversed: false, limit: 9 };
     let record = Read::record(shard(), Key::new("7"));
-    let query = DueQuery { shard: shard(), after: None, until: WallTime::default(), limit: 1 };
+    let query = DueQuery { shard: shard(), after: None, until: Due::default(), limit: 1 };
     let operations = async {
         store.prepare(&manifest(7)).await.unwrap();
         assert_eq!(commit(&store, &["7"]).await, Ok(vec![true]));
@@ -151,7 +150,7 @@ async fn server_holds_nothing_while_a_client_does_not_take_its_answer() {
     let mut link = proxy.link(&store).await;
     let writes =
         vec![(shard().record_id(Key::new("7")), Some(Row::plain(vec![7; 7 << 20].into())))];
-    let large = Commit { shard: shard(), epoch: 1, sequence: 1, writes };
+    let large = Commit::new(shard(), 1, 1, writes);
     Postgres::new(proxy.server.url()).commit(&[large]).await.unwrap();
     let reads = vec![Read::record(shard(), Key::new("7")); 3];
     let freeze = async {
@@ -189,7 +188,7 @@ async fn largest_batches_fill_no_buffer_while_they_hold_locks() {
 
     let removal = |shard: Shard| {
         let writes = vec![(shard.record_id(Key::new("7")), None)];
-        Commit { shard, epoch: 1, sequence: 1, writes }
+        Commit::new(shard, 1, 1, writes)
     };
     let commits = Vec::from_iter(shards.into_iter().map(removal));
     let link = proxy.link(&store).await;

@@ -15,8 +15,8 @@ mod urls;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use ordu::store::{Commit, DueQuery, Key, Manifest, Read, Row, Shard, Store, StoreError};
-use ordu::{Log, Node, NodeBuilder, StartNodeError, Turn, WallTime};
+use ordu::store::{Commit, Due, DueQuery, Key, Manifest, Read, Row, Shard, Store, StoreError};
+use ordu::{EntityError, Log, Node, NodeBuilder, StartNodeError, Turn, UnknownCause, WallTime};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::{sleep, timeout};
 
@@ -81,11 +81,11 @@ async fn commit(store: &Postgres, keys: &[&str]) -> Result<Vec<bool>, StoreError
     let record = Row { bytes: "x".into(), due: None, is_listed: true };
     let write = |key| (shard().record_id(Key::new(key)), Some(record.clone()));
     let writes = keys.iter().map(write).collect();
-    store.commit(&[Commit { shard: shard(), epoch: 1, sequence: 1, writes }]).await
+    store.commit(&[Commit::new(shard(), 1, 1, writes)]).await
 }
 
 async fn errors_of_all_operations(store: &Postgres) -> [String; 7] {
-    let query = DueQuery { shard: shard(), after: None, until: WallTime::default(), limit: 1 };
+    let query = DueQuery { shard: shard(), after: None, until: Due::default(), limit: 1 };
     let errors = [
         store.open(&[shard()], 1).await.unwrap_err(),
         store.read(&[Read::record(shard(), Key::new("7"))]).await.unwrap_err(),
@@ -117,11 +117,11 @@ async fn golden_database_is_opened_and_written_again() {
     };
     let clear = || server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
     clear();
-    let due = Some(WallTime::from_millis(5));
+    let due = Some(Due { queue: 3, at: WallTime::from_millis(5) });
     let id = shard().row_id(Key::new("ordu"), "row".into());
     let row = Row { bytes: "xyz".into(), due, is_listed: false };
     let writes = vec![(id.clone(), Some(row.clone()))];
-    let commit = Commit { shard: shard(), epoch: 1, sequence: 1, writes };
+    let commit = Commit::new(shard(), 1, 1, writes);
     opened(server.url()).await.commit(&[commit]).await.unwrap();
     let written = dump();
 
@@ -249,7 +249,8 @@ async fn calls_name_the_trouble_and_continue_after_it() {
         }
         eventually(async || {
             let error = add(Duration::from_millis(200)).await.unwrap_err();
-            matches!(error, ordu::CallError::StoreUnavailable { reason } if reason.contains(cause))
+            matches!(error, EntityError::Unknown(UnknownCause::StoreUnavailable { reason })
+                if reason.contains(cause))
         })
         .await;
         eventually(is_reported).await;
@@ -276,9 +277,9 @@ async fn lock_blocks_no_check_and_keeps_no_abandoned_backend() {
 
     let other = Shard::new("other", 0, 1);
     store.open(std::slice::from_ref(&other), 1).await.unwrap();
-    let check = Commit { shard: shard(), epoch: 1, sequence: 1, writes: Vec::new() };
+    let check = Commit::new(shard(), 1, 1, Vec::new());
     let writes = vec![(other.record_id(Key::new("7")), None)];
-    let write = Commit { shard: other, epoch: 1, sequence: 1, writes };
+    let write = Commit::new(other, 1, 1, writes);
     assert_eq!(store.commit(&[check, write]).await, Ok(vec![true, true]));
 
     drop(timeout(Duration::from_millis(100), commit(&store, &["7"])).await);
@@ -301,7 +302,7 @@ async fn failed_commit_leaves_no_key_and_no_state_in_the_log() {
     server.sql("BEGIN; SELECT FROM ordu_shards FOR UPDATE; PREPARE TRANSACTION 'lock'");
     let id = shard().row_id(Key::new("hush"), "hush".into());
     let writes = vec![(id, Some(Row::plain("hush".into())))];
-    let commit = Commit { shard: shard(), epoch: 1, sequence: 1, writes };
+    let commit = Commit::new(shard(), 1, 1, writes);
     let error = store.commit(&[commit]).await.unwrap_err().to_string();
     assert!(error.contains("look in pg_locks"), "{error}");
     let log = server.run("/bin/cat", &["log"]);

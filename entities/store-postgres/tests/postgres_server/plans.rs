@@ -2,7 +2,7 @@
 
 use ordu::WallTime;
 use ordu::store::{
-    Commit, DueQuery, DueRow, Key, Read, Row, RowId, RowRange, Selection, Shard, Store,
+    Commit, Due, DueQuery, DueRow, Key, Read, Row, RowId, RowRange, Selection, Shard, Store,
 };
 use ordu_store_postgres::{Postgres, TestServer};
 
@@ -11,10 +11,10 @@ use crate::{NO_FSYNC, opened, shard};
 /// An entity with 50,000 rows precedes 50,000 entities. All rows are due at one moment.
 const FILL: &str = "
     INSERT INTO ordu_shards SELECT n, 'a', 1, 0 FROM generate_series(0, 8191) AS n;
-    INSERT INTO ordu_rows (hash, shard, due, is_listed, kind, key, row_key, bytes)
-    SELECT 5, 0, 5, false, 'tally', 'k'::bytea, int4send(n), ''::bytea
+    INSERT INTO ordu_rows (hash, shard, queue, due, is_listed, kind, key, row_key, bytes)
+    SELECT 5, 0, 1, 5, false, 'tally', 'k'::bytea, int4send(n), ''::bytea
     FROM generate_series(1, 50000) AS n
-    UNION ALL SELECT n, 0, 5, true, 'tally', 'k', '', '' FROM generate_series(10, 50009) AS n";
+    UNION ALL SELECT n, 0, 1, 5, true, 'tally', 'k', '', '' FROM generate_series(10, 50009) AS n";
 
 fn key(hash: u32) -> Key {
     Key::from_parts(hash, "k".into())
@@ -26,9 +26,11 @@ fn id(row: u32) -> RowId {
 
 async fn run_all_operations(store: &Postgres, sequence: u64) {
     store.open(&[Shard::new("other", 0, 1)], 1).await.unwrap();
-    let check = Commit { shard: shard(), epoch: 1, sequence, writes: Vec::new() };
+    let check = Commit::new(shard(), 1, sequence, Vec::new());
     let writes = vec![(id(40_000), None), (id(41_000), Some(Row::plain("x".into())))];
-    let write = Commit { writes, ..check.clone() };
+    // The first commit creates the row that the later ones expect.
+    let expected = Vec::from_iter((1 < sequence).then_some(1));
+    let write = Commit { writes, expected, ..check.clone() };
     let late_check = Commit { epoch: 0, ..check.clone() };
     for commits in [vec![check], vec![write.clone()], vec![write, late_check]] {
         assert!(store.commit(&commits).await.unwrap()[0]);
@@ -42,9 +44,13 @@ async fn run_all_operations(store: &Postgres, sequence: u64) {
         store.read(&[Read { shard: shard(), key: key(5), rows }]).await.unwrap();
     }
 
-    let due = WallTime::from_millis(5);
+    let due = Due { queue: 1, at: WallTime::from_millis(5) };
     let after = Some(DueRow { due, key: key(5), row: id(30_000).row });
-    for (after, until) in [(after, WallTime::from_millis(9)), (None, due)] {
+    for (after, until) in [
+        (after, Due { queue: 1, at: WallTime::from_millis(9) }),
+        (None, due),
+        (None, Due { queue: 2, ..due }),
+    ] {
         store.due(&[DueQuery { shard: shard(), after, until, limit: 10 }]).await.unwrap();
     }
     for (kind, after) in [("tally", None), ("tally", Some(&key(40_000))), ("rare", None)] {

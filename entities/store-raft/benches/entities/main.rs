@@ -128,7 +128,7 @@ impl Cluster {
         keys.sort_unstable();
         let (hashes, keys): (Vec<_>, Vec<_>) = keys.into_iter().unzip();
         let copy =
-            "INSERT INTO ordu_rows SELECT h, h >> 26, NULL, true, 'page', k::text::bytea, '',
+            "INSERT INTO ordu_rows SELECT h, h >> 26, NULL, NULL, true, 'page', k::text::bytea, '',
             (SELECT bytes FROM ordu_rows WHERE hash = $3 AND key = $4 AND row_key = '')
             FROM unnest($1::bigint[], $2::oid[]) AS new(h, k)";
         client.execute(copy, &[&hashes, &keys, &hash(&model), &model.as_bytes()]).await.unwrap();
@@ -259,7 +259,7 @@ async fn fill(store: &Raft, count: u32) {
         for (sequence, keys) in (1..).zip(keys.chunks(400)) {
             let writes =
                 keys.iter().map(|key| (shard.record_id(key.clone()), record.clone())).collect();
-            let commit = Commit { shard: shard.clone(), epoch, sequence, writes };
+            let commit = Commit::new(shard.clone(), epoch, sequence, writes);
             assert_eq!(store.commit(&[commit]).await, Ok(vec![true]));
         }
     }
@@ -281,7 +281,8 @@ async fn timers(server: &TestServer) {
     cluster.stop().await;
     let cluster = Cluster::start(server.url()).await;
     sleep(due - UNIX_EPOCH.elapsed().unwrap()).await;
-    let pending = "SET enable_seqscan = off; SELECT 1 FROM ordu_rows WHERE 0 < due LIMIT 1";
+    let pending =
+        "SET enable_seqscan = off; SELECT 1 FROM ordu_rows WHERE queue = 1 AND 0 < due LIMIT 1";
     while !server.sql(pending).is_empty() {
         sleep(SECOND / 4).await;
     }

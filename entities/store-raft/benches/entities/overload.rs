@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use ordu::{CallError, Node};
+use ordu::{EntityError, Node};
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -66,7 +66,7 @@ pub(crate) async fn run(server: &TestServer) {
 
 async fn measure<F>(row: &str, serve: impl Fn(u32) -> F)
 where
-    F: Future<Output = Result<(), CallError>> + Send + 'static,
+    F: Future<Output = Result<(), EntityError>> + Send + 'static,
 {
     let capacity = capacity(&serve).await;
     println!("{row}: a capacity of {capacity:.1} calls/s");
@@ -91,7 +91,7 @@ where
 /// Returns the calls a second in a closed loop. Its callers keep the queue short, but never empty.
 async fn capacity<F>(serve: impl Fn(u32) -> F) -> f64
 where
-    F: Future<Output = Result<(), CallError>>,
+    F: Future<Output = Result<(), EntityError>>,
 {
     const CALLERS: u32 = 8;
     const CALLS: u32 = 25;
@@ -109,7 +109,7 @@ where
 /// the loop to its answer, or `None` if it has failed.
 async fn offer<F>(rate: f64, serve: impl Fn(u32) -> F) -> Vec<Option<Duration>>
 where
-    F: Future<Output = Result<(), CallError>> + Send + 'static,
+    F: Future<Output = Result<(), EntityError>> + Send + 'static,
 {
     let began = Instant::now();
     let count = (rate * (WARM_UP + MEASURED).as_secs_f64()) as u32;

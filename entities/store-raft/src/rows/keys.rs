@@ -2,16 +2,16 @@
 //!
 //! | tag | rest of the key | value |
 //! |---|---|---|
-//! | `d` | kind, shard, due time, entity, row | none; the index by due time |
+//! | `d` | kind, shard, queue, due time, entity, row | none; the index by due time |
 //! | `h` | none | the head |
 //! | `l` | kind, entity | none; the index of listed records |
-//! | `r` | kind, entity, row | the bytes, the due time, and flags |
+//! | `r` | kind, entity, row | the bytes, the queue, the due time, and flags |
 //! | `t` | kind, entity, row | the key of that row in the index by due time |
 
 use std::io;
 
 use ordu::WallTime;
-use ordu::store::{DueRow, Key, Row, RowId};
+use ordu::store::{Due, DueRow, Key, Row, RowId};
 
 use crate::engine::damage;
 
@@ -23,6 +23,9 @@ const TIMER: u8 = b't';
 
 const IS_LISTED: u8 = 1;
 const IS_DUE: u8 = 2;
+
+/// The size of a queue and a due time.
+const DUE_BYTES: usize = 9;
 
 /// In a text, this byte follows each zero. Two zeros end the text.
 const ESCAPE: u8 = 0xff;
@@ -60,6 +63,16 @@ fn push_entity(bytes: &mut Vec<u8>, key: &Key) {
 fn take_entity(bytes: &mut &[u8]) -> Option<Key> {
     let hash = u32::from_be_bytes(take_array(bytes)?);
     Some(Key::from_parts(hash, take_text(bytes)?.into()))
+}
+
+fn push_due(bytes: &mut Vec<u8>, Due { queue, at }: Due) {
+    bytes.push(queue);
+    bytes.extend(at.as_millis().to_be_bytes());
+}
+
+fn take_due(bytes: &mut &[u8]) -> Option<Due> {
+    let [queue] = take_array(bytes)?;
+    Some(Due { queue, at: WallTime::from_millis(u64::from_be_bytes(take_array(bytes)?)) })
 }
 
 fn prefix(tag: u8, kind: &str) -> Vec<u8> {
@@ -112,16 +125,16 @@ pub(super) fn timer(row_key: &[u8]) -> Vec<u8> {
     [&[TIMER], &row_key[1..]].concat()
 }
 
-/// Returns the lowest key of the rows of a shard that are due at `time`.
-pub(super) fn due_at(kind: &str, shard: u32, time: WallTime) -> Vec<u8> {
+/// Returns the lowest key of the rows of a shard with the queue and the time of `due`.
+pub(super) fn due_at(kind: &str, shard: u32, due: Due) -> Vec<u8> {
     let mut bytes = prefix(DUE, kind);
     bytes.extend(shard.to_be_bytes());
-    bytes.extend(time.as_millis().to_be_bytes());
+    push_due(&mut bytes, due);
     bytes
 }
 
-pub(super) fn due(kind: &str, shard: u32, time: WallTime, key: &Key, row: &[u8]) -> Vec<u8> {
-    let mut bytes = due_at(kind, shard, time);
+pub(super) fn due(kind: &str, shard: u32, due: Due, key: &Key, row: &[u8]) -> Vec<u8> {
+    let mut bytes = due_at(kind, shard, due);
     push_entity(&mut bytes, key);
     bytes.extend_from_slice(row);
     bytes
@@ -132,7 +145,7 @@ pub(super) fn parse_due(key: &[u8]) -> io::Result<DueRow> {
         let mut rest = key.get(1..)?;
         take_text(&mut rest)?;
         take_array::<4>(&mut rest)?;
-        let due = WallTime::from_millis(u64::from_be_bytes(take_array(&mut rest)?));
+        let due = take_due(&mut rest)?;
         let key = take_entity(&mut rest)?;
         Some(DueRow { due, key, row: rest.into() })
     };
@@ -140,11 +153,11 @@ pub(super) fn parse_due(key: &[u8]) -> io::Result<DueRow> {
 }
 
 pub(super) fn value(Row { bytes, due, is_listed }: &Row) -> Vec<u8> {
-    let mut value = Vec::with_capacity(bytes.len() + 9);
+    let mut value = Vec::with_capacity(bytes.len() + DUE_BYTES + 1);
     value.extend_from_slice(bytes);
     let mut flags = if *is_listed { IS_LISTED } else { 0 };
     if let Some(due) = due {
-        value.extend(due.as_millis().to_be_bytes());
+        push_due(&mut value, *due);
         flags |= IS_DUE;
     }
     value.push(flags);
@@ -158,8 +171,8 @@ pub(super) fn parse_value(value: &[u8]) -> io::Result<Row> {
         if flags & IS_DUE == 0 {
             return Some(Row { bytes: rest.into(), due: None, is_listed });
         }
-        let (bytes, due) = rest.split_last_chunk()?;
-        let due = Some(WallTime::from_millis(u64::from_be_bytes(*due)));
+        let (bytes, due) = rest.split_last_chunk::<DUE_BYTES>()?;
+        let due = Some(take_due(&mut due.as_slice())?);
         Some(Row { bytes: bytes.into(), due, is_listed })
     };
     parse().ok_or_else(|| damage("a row is invalid"))
@@ -175,7 +188,7 @@ mod tests {
     fn golden_keys_and_values_keep_their_bytes() {
         // A zero needs an escape.
         let key = Key::new("a\0b");
-        let time = WallTime::from_millis(5);
+        let time = Due { queue: 6, at: WallTime::from_millis(5) };
         let row_key = row("jar", &key, b"r");
         let mut samples = Samples::default();
         samples.add("row", &row_key);

@@ -34,7 +34,10 @@ enum Step {
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
-    let due = prop::option::of((0..3_u64).prop_map(WallTime::from_millis));
+    // Most rows are in the queue that the test queries.
+    let due = (prop::sample::select(vec![0, 1, 1, 1, 2]), 0..3_u64);
+    let due = due.prop_map(|(queue, at)| Due { queue, at: WallTime::from_millis(at) });
+    let due = prop::option::of(due);
     let row = (any_text(), due, any::<bool>());
     let row = row.prop_map(|(bytes, due, is_listed)| Row { bytes, due, is_listed });
     let write = (any_id(), prop::option::weighted(0.7, row));
@@ -78,11 +81,11 @@ fn check_indices(layers: &Layers, model: &BTreeMap<RowId, Row>, after: &RowId, l
     let mut all = Vec::from_iter(of_kind.filter_map(|(id, row)| Some(due_row(id, row.due?))));
     all.sort();
     let shard = Shard::new(&after.kind, 0, 1);
-    let until = WallTime::from_millis(2);
-    for after in [None, Some(due_row(after, WallTime::from_millis(0)))] {
-        let due = all.iter().filter(|row| after.as_ref() < Some(row) && row.due < until);
-        let expected = Vec::from_iter(due.take(limit).cloned());
+    let until = Due { queue: 1, at: WallTime::from_millis(2) };
+    for after in [None, Some(due_row(after, Due { queue: 1, at: WallTime::from_millis(0) }))] {
         let query = DueQuery { shard: shard.clone(), after, until, limit };
+        let expected =
+            Vec::from_iter(all.iter().filter(|row| query.matches(row)).take(limit).cloned());
         assert_eq!(layers.due(&[query]).unwrap(), [expected]);
     }
 }

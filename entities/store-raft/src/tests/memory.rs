@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use ordu::config::{BoxFuture, Runtime};
-use ordu::store::{Commit, Key, Payload, Peers, Row, Shard};
+use ordu::store::{Commit, Due, Key, Payload, Peers, Row, Shard};
 use ordu::{NodeId, Time, WallTime};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -28,14 +28,14 @@ fn log_id(index: u64) -> LogId {
 fn entry(index: u64, rows: Range<u64>, bytes: Option<usize>) -> Entry {
     let shard = Shard::new("account", 0, 1);
     let write = |number: u64| {
-        let due = Some(WallTime::from_millis(0));
+        let due = Some(Due::default());
         let row = bytes.map(|bytes| Row { bytes: vec![7; bytes].into(), due, is_listed: false });
         (shard.row_id(Key::new("0"), number.to_be_bytes().repeat(4).into()), row)
     };
     let writes = rows.map(write).collect();
     let command = match index {
         0 => Command::Open(vec![shard], 1),
-        sequence => Command::Commit([Commit { shard, epoch: 1, sequence, writes }].into()),
+        sequence => Command::Commit([Commit::new(shard, 1, sequence, writes)].into()),
     };
     Entry { log_id: log_id(index), payload: EntryPayload::Normal(command) }
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use ordu::config::{BoxFuture, Runtime};
 use ordu::inspect::Problem;
 use ordu::store::Store;
-use ordu::{Address, Blob, CallError, Node, NodeBuilder, NodeId, Time, Turn, WallTime};
+use ordu::{
+    Address, Blob, EntityError, Node, NodeBuilder, NodeId, Time, Turn, UnknownCause, WallTime,
+};
 use ordu_store_raft::{Raft, SimulatedDisk};
 use ordu_transport_mem::{Config, Hub, Mem};
 use ordu_transport_tcp::TokioNet;
@@ -57,7 +59,7 @@ pub(crate) async fn add(node: &Node, expected: u64) {
 /// Checks that a read fails, and returns the cause.
 pub(crate) async fn refusal(node: &Node) -> String {
     match node.entity::<Counter>("0").count().timeout(Duration::from_secs(20)).await {
-        Err(CallError::StoreUnavailable { reason }) => reason,
+        Err(EntityError::Unknown(UnknownCause::StoreUnavailable { reason })) => reason,
         other => panic!("the call must wait for the store: {other:?}"),
     }
 }

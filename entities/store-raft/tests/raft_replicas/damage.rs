@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use ordu::store::{
-    DueQuery, Embedded, Read, Row, RowId, RowRange, Selection, Store, StoreError, StoreErrorKind,
+    Due, DueQuery, Embedded, Read, Row, RowId, RowRange, Selection, Store, StoreError,
+    StoreErrorKind,
 };
 use ordu::{Blob, Node, WallTime};
 use ordu_store_raft::{Backup, Raft};
@@ -36,7 +37,8 @@ async fn write_version(raft: &Raft, version: u8, content: &mut Content) {
         for number in (0..ROWS).step_by(version.into()) {
             let id = if number == 0 { id(entity, "") } else { id(entity, [number]) };
             let is_removed = 2 < version && number == 2 * version;
-            let due = (number == 1).then(|| WallTime::from_millis(entity.into()));
+            let due =
+                (number == 1).then(|| Due { queue: 1, at: WallTime::from_millis(entity.into()) });
             let bytes = [entity, number, version].repeat(150).into();
             let row = (!is_removed).then_some(Row { bytes, due, is_listed: number == 0 });
             match &row {
@@ -181,7 +183,7 @@ async fn check(store: &dyn Store, content: &Content, what: &str) -> Result<(), S
         let singles = store.read(&singles).await?.into_iter().flat_map(|page| page.rows);
         assert!(singles.eq(rows), "a row is wrong after {what}");
     }
-    let until = WallTime::from_millis(99);
+    let until = Due { queue: 1, at: WallTime::from_millis(99) };
     let due = store.due(&[DueQuery { shard: shard(), after: None, until, limit: 99 }]).await?;
     assert_eq!(due[0].len(), ENTITIES.into(), "a timer is lost after {what}");
     for (kind, count) in [("raw", ENTITIES.into()), ("counter", KEYS as usize)] {

@@ -336,7 +336,7 @@ async fn key_beyond_the_limit_is_refused_and_stops_nothing() {
     let write = |length| vec![(raw::id(0, vec![0; length]), Some(Row::plain("row".into())))];
     raw::Writer::open(&backup).await.commit(write(ROW_KEY_BYTES_MAX)).await;
     let writes = write(ROW_KEY_BYTES_MAX + 1);
-    let commit = Commit { shard: raw::shard(), epoch: 1, sequence: 2, writes };
+    let commit = Commit::new(raw::shard(), 1, 2, writes);
     assert!(backup.commit(&[commit]).await.unwrap_err().to_string().contains("too long"));
     assert_eq!(backup.export(Some(&raw::id(0, vec![0; 70_000])), 9).await, Ok(Vec::new()));
     assert_eq!(raw::export(&backup).await.unwrap().len(), 1);

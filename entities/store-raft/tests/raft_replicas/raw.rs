@@ -45,8 +45,7 @@ impl<'a> Writer<'a> {
 
     pub(crate) async fn commit(&mut self, writes: Writes) {
         self.sequence += 1;
-        let commits =
-            [Commit { shard: shard(), epoch: self.epoch, sequence: self.sequence, writes }];
+        let commits = [Commit::new(shard(), self.epoch, self.sequence, writes)];
         assert_eq!(persist(async || self.store.commit(&commits).await).await, [true]);
     }
 }

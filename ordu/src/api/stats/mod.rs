@@ -7,6 +7,7 @@ mod table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::{MemberStatus, NodeId};
 
 use crate::engine::lifecycle::Phase;

@@ -210,11 +210,6 @@ const TABLE: &[Definition] = &[
     one("ordu_entities_awake_bytes", "Estimated memory of the idle ones among them.", |stats| {
         stats.entities.awake_bytes as f64
     }),
-    one(
-        "ordu_entities_overdue",
-        "Entities with a timer that fails, or is more than 10 s late.",
-        |stats| stats.entities.overdue_timers as f64,
-    ),
     one("ordu_entity_messages_sent_total", "Messages that the node has stored.", |stats| {
         stats.entities.sent_messages as f64
     }),
@@ -224,8 +219,8 @@ const TABLE: &[Definition] = &[
     one("ordu_entity_message_delay_seconds", "Age of the oldest message that is next.", |stats| {
         stats.entities.message_delay.as_secs_f64()
     }),
-    one("ordu_entity_messages_failed", "Messages that wait for another attempt.", |stats| {
-        stats.entities.failed_messages as f64
+    one("ordu_entity_calls_stuck", "Stored calls that fail, are paused, or are late.", |stats| {
+        stats.entities.stuck_calls as f64
     }),
     one("ordu_jobs_running", "Attempts of jobs on the node.", |stats| {
         stats.entities.running_jobs as f64

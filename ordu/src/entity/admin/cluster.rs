@@ -1,12 +1,16 @@
 //! The methods of [`Admin`] that concern entities.
 
-use ordu_core::CallError;
-
 use crate::api::admin::Admin;
+use crate::call::options::CallOptions;
 use crate::entity::admin::EntityAdmin;
-use crate::entity::cluster::lost_writes;
+use crate::entity::call::shard;
+use crate::entity::cluster::placement::all_shards;
+use crate::node::Node;
 use crate::node::operation::{Operation, TIMEOUT};
-use crate::telemetry::entity_reports::FailedMessage;
+use crate::telemetry::entity_reports::StuckCall;
+use futures_util::future::join_all;
+use ordu_core::RequestError;
+use ordu_shards::{Control, EntityError, NotRunCause};
 
 impl Admin {
     /// Returns the operations that show and repair the entities of `kind`, without their type.
@@ -14,11 +18,11 @@ impl Admin {
         EntityAdmin::new(&self.node, kind)
     }
 
-    /// Returns the failed messages to the entities of this node, the oldest first: up to 64 for
-    /// each shard. It also has the first message to each kind that no member runs, if an entity of
-    /// this node has sent to that kind.
-    pub fn failed_messages(&self) -> Vec<FailedMessage> {
-        self.node.entity_store().failed_messages(self.node.cluster_time())
+    /// Returns the stored calls on this node that need attention, up to 64 for each shard: first
+    /// the paused ones, then those that fail, and then those that are late. It also has the first
+    /// message to each kind that no member runs, if an entity of this node has sent to that kind.
+    pub fn stuck_calls(&self) -> Vec<StuckCall> {
+        self.node.entity_store().stuck_calls(self.node.cluster_time())
     }
 
     /// Lets all shards of the cluster serve again that have halted because the store has
@@ -30,12 +34,59 @@ impl Admin {
     ///
     /// The operation makes one call to each shard, and fails if one of them does. Some shards may
     /// serve again by then, so repeat it. After a failover, the result can lack names.
-    pub fn accept_lost_writes(&self) -> Operation<Result<Vec<String>, CallError>> {
-        let node = self.node.clone();
-        Operation::new((), TIMEOUT, |(), timeout| async move {
-            let own = node.clone();
-            let accept = async move { lost_writes::accept(&own, timeout).await };
-            node.scheduler().on_machine(accept).await
-        })
+    pub fn accept_lost_writes(&self) -> Operation<Result<Vec<String>, EntityError>> {
+        control_shards(&self.node, None, Control::AcceptLoss)
     }
+
+    /// Pauses the timers, messages and jobs of all kinds that the cluster has now, until they are
+    /// [resumed](Self::resume_calls). The pause is stored, so it survives restarts. Attempts that
+    /// are running finish, and entities still answer calls and store new work.
+    ///
+    /// Returns the names of the shards that were not paused yet. It fails like
+    /// [`accept_lost_writes`](Self::accept_lost_writes). Default timeout: 5 s.
+    pub fn pause_calls(&self) -> Operation<Result<Vec<String>, EntityError>> {
+        control_shards(&self.node, None, Control::SetPaused(true))
+    }
+
+    /// Ends the pause of all kinds, and returns the names of the shards that were paused. Entities
+    /// that were [paused one by one](EntityAdmin::pause) stay paused. Default timeout: 5 s.
+    pub fn resume_calls(&self) -> Operation<Result<Vec<String>, EntityError>> {
+        control_shards(&self.node, None, Control::SetPaused(false))
+    }
+}
+
+/// Sends `control` to the shards of one kind or of all, and returns those that it has changed.
+pub(super) fn control_shards(
+    node: &Node,
+    kind: Option<String>,
+    control: Control,
+) -> Operation<Result<Vec<String>, EntityError>> {
+    let node = node.clone();
+    Operation::new((), TIMEOUT, move |(), timeout| async move {
+        node.clone()
+            .scheduler()
+            .on_machine(async move {
+                let options = CallOptions::new(node.runtime().now(), timeout);
+                node.lifecycle().ready_by(options.deadline).await.ok_or(RequestError::NotReady)?;
+                // Right after the start of a cluster, the list of shards is still incomplete.
+                node.layer().warm_up(&node, options.deadline).await;
+                let mut shards = all_shards(&node);
+                if let Some(kind) = kind {
+                    shards.retain(|shard| shard.kind() == kind);
+                    if shards.is_empty() {
+                        return Err(NotRunCause::NoShard { kind }.into());
+                    }
+                }
+                let requests =
+                    shards.iter().map(|shard| shard::control(&node, shard, control, &options));
+                let mut changed = Vec::new();
+                for (shard, has_changed) in shards.iter().zip(join_all(requests).await) {
+                    if has_changed? {
+                        changed.push(shard.to_string());
+                    }
+                }
+                Ok(changed)
+            })
+            .await
+    })
 }

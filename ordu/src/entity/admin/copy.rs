@@ -282,7 +282,7 @@ impl<'a> CopyEnd<'a> {
             let epochs = self.epochs.get(&*id.kind).expect("the kind is fenced");
             let epoch = epochs[shard.number() as usize];
             let sequence = self.next_sequence(&shard);
-            let commit = Commit { shard: shard.clone(), epoch, sequence, writes: Vec::new() };
+            let commit = Commit::new(shard.clone(), epoch, sequence, Vec::new());
             commits.get_or_insert_with(shard, || commit).writes.push((id, row));
         }
         for (shard, commit) in &commits {
@@ -299,7 +299,7 @@ impl<'a> CopyEnd<'a> {
         for (kind, epochs) in &self.epochs {
             let check = |(shard, &epoch)| {
                 let sequence = self.next_sequence(&shard);
-                Commit { shard, epoch, sequence, writes: Vec::new() }
+                Commit::new(shard, epoch, sequence, Vec::new())
             };
             let checks = Vec::from_iter(self.shards_of(kind).zip(epochs).map(check));
             self.commit(&checks).await?;

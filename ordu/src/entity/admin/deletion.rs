@@ -79,7 +79,7 @@ impl KindDeletion {
         if self.commits.is_empty() {
             let shards = self.admin.shards();
             let epochs = self.admin.limited(store.open(&shards, 1)).await?;
-            let first = |(shard, epoch)| Commit { shard, epoch, sequence: 1, writes: Vec::new() };
+            let first = |(shard, epoch)| Commit::new(shard, epoch, 1, Vec::new());
             self.commits = shards.into_iter().zip(epochs).map(first).collect();
         }
         let mut writes = Map::<u32, Vec<_>>::new();

@@ -1,6 +1,7 @@
 //! Why an operation of an operator on entities has failed.
 
-use ordu_core::{CallError, NameError};
+use ordu_core::NameError;
+use ordu_shards::EntityError;
 
 /// Why an operation of an [`EntityAdmin`](super::EntityAdmin) has failed. Only after
 /// [`Call`](Self::Call) and [`Store`](Self::Store) can it have taken effect.
@@ -35,7 +36,7 @@ pub enum EntityAdminError {
     Store(String),
     /// The request to the entity has failed.
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(#[from] EntityError),
 }
 
 impl EntityAdminError {

@@ -4,7 +4,7 @@ use std::{fmt, mem};
 
 use ordu_core::internal::{Set, Sort as _};
 use ordu_core::{Blob, Name};
-use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, Generation, TimerView};
+use ordu_shards::{ENTITY_BYTES_MAX, ENTRY_BYTES_MAX, Generation, Timer};
 
 use crate::encoding::decode_own;
 use crate::entity::admin::error::EntityAdminError;
@@ -42,7 +42,7 @@ pub struct EntityImport {
     key: Name,
     version: u32,
     state: Blob,
-    timers: Vec<TimerView>,
+    timers: Vec<Timer>,
     decoded: Decoded,
     collections: Vec<Filling>,
     step: ImportStep,
@@ -80,7 +80,7 @@ impl EntityImport {
         if let Some(second) = collections.iter().find(|collection| !ids.insert(collection.id())) {
             return Err(invalid(format!("{} needs an id of its own in `$rows`", second.path())));
         }
-        let timers = Vec::from_iter(timers.into_iter().map(|timer| timer.into_view(&admin.kind)));
+        let timers = Vec::from_iter(timers.into_iter().map(|timer| timer.into_timer(&admin.kind)));
         for timer in &timers {
             let invalid =
                 |reason| EntityAdminError::invalid("timer", format!("{}: {reason}", timer.name));
@@ -141,12 +141,21 @@ impl EntityImport {
                 return Err(EntityAdminError::invalid("entries", reason));
             }
         }
+        // A timer that falls due before the last step fails, and is retried.
+        for timer in mem::take(&mut self.timers) {
+            let bytes = 2 * ENTRY_BYTES + timer.name.len() + timer.call.message.len();
+            if STEP_BYTES <= self.step_bytes + bytes {
+                self.send().await?;
+            }
+            self.step_bytes += bytes;
+            self.step.timers.push(timer);
+        }
         let state = self.state.clone();
         let mut parts = state.chunks(STEP_BYTES).peekable();
         while let Some(part) = parts.next() {
             self.step.state_part = part.into();
             if parts.peek().is_none() {
-                self.step.end = Some((self.version, mem::take(&mut self.timers)));
+                self.step.end = Some(self.version);
             }
             self.send().await?;
         }

@@ -16,19 +16,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::{Blob, Name, NameError};
-use ordu_shards::Action;
+use ordu_shards::{Action, CallRole, CallView, Control, Repair};
 
 use crate::encoding::{Data, encode};
+use crate::entity::admin::cluster::control_shards;
 pub use crate::entity::admin::deletion::KindDeletion;
 pub use crate::entity::admin::error::EntityAdminError;
 pub use crate::entity::admin::import::{EntityImport, EntryKey};
-pub use crate::entity::admin::reads::{Backlog, Entries};
+pub use crate::entity::admin::reads::{Backlog, Entries, Pending};
 pub use crate::entity::admin::stored::{
-    MethodCall, StoredEntity, StoredEntry, StoredJob, StoredMessage, StoredState, StoredTimer,
+    MethodCall, StoredCall, StoredEntity, StoredEntry, StoredState, StoredTimer,
 };
 use crate::entity::admin::versions::Sweeper;
 pub use crate::entity::admin::versions::VersionReport;
-use crate::entity::call::fence::check_write;
+use crate::entity::call::fence::{Origin, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::call::shard::EntityPlace;
 use crate::entity::cluster::placement::has_kind;
@@ -40,7 +41,6 @@ pub use crate::entity::execution::kind::PublicMethod;
 use crate::entity::execution::sweep::Sweep;
 use crate::entity::store::{Key, Shard, Store, StoreError};
 use crate::entity::store_calls;
-use crate::entity::telemetry::failed_message::parse_id;
 use crate::node::Node;
 use crate::node::operation::TIMEOUT;
 
@@ -149,7 +149,7 @@ impl EntityAdmin {
         let checked = method.check_arguments(&self.node, &call.arguments);
         checked.map_err(|reason| EntityAdminError::invalid("arguments", reason))?;
         if !method.only_reads() {
-            check_write(&self.kind, method.name(), idempotency_key.is_some())?;
+            check_write(&Origin::Outside, &self.kind, method.name(), idempotency_key.is_some())?;
         }
         let query =
             Query::Entity(Action::Call { message: call.encode(&self.kind), idempotency_key });
@@ -179,73 +179,99 @@ impl EntityAdmin {
         self.ask(Name::new(key)?, Query::Entity(Action::Delete)).await
     }
 
-    /// Ends the pause of a timer that has failed. Returns whether there is one. This is a turn like
-    /// [`replace`](Self::replace).
-    pub async fn retry_timer(
-        &self,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        name: &str,
-    ) -> Result<bool> {
-        Ok(self.edit(Name::new(key)?, &Edit::RetryTimer(name.into())).await? == Verdict::Done)
-    }
-
-    /// Like [`retry_timer`](Self::retry_timer), but removes any timer.
-    pub async fn cancel_timer(
-        &self,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        name: &str,
-    ) -> Result<bool> {
-        Ok(self.edit(Name::new(key)?, &Edit::CancelTimer(name.into())).await? == Verdict::Done)
-    }
-
-    /// Ends the pause of a job between two attempts. Returns whether such a job waits.
-    pub async fn retry_job(
-        &self,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        name: &str,
-    ) -> Result<bool> {
-        self.ask(Name::new(key)?, Query::Entity(Action::RetryJob(name.into()))).await
-    }
-
-    /// Cancels a job, as [`Turn::cancel_job`](crate::Turn::cancel_job) does. It also reaches the
-    /// jobs of a deleted entity. Returns whether there is such a job.
-    pub async fn cancel_job(
-        &self,
-        key: impl TryInto<Name, Error: Into<NameError>>,
-        name: &str,
-    ) -> Result<bool> {
-        self.ask(Name::new(key)?, Query::Entity(Action::CancelJob(name.into()))).await
-    }
-
-    /// Ends the pause of the [failed message](crate::inspect::FailedMessage) `id`. Returns whether
-    /// that message still waits.
-    pub async fn retry_message(
+    /// Runs the [stored call](StoredCall::id) `id` again now: it ends a backoff or a pause, and
+    /// drops the running attempt of a job. The attempts count from zero again. A job keeps its id,
+    /// and a timer never fires before its due time. Returns whether there is such a call.
+    ///
+    /// A repair of a timer or a message waits while a turn runs for that very call.
+    pub async fn restart_call(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
         id: &str,
     ) -> Result<bool> {
-        let action = Action::Repair { message: parse_id(id), discards: false };
-        self.ask(Name::new(key)?, Query::Entity(action)).await
+        self.repair(Name::new(key)?, id, Repair::Restart).await
     }
 
-    /// Like [`retry_message`](Self::retry_message), but removes the message. **It never takes
-    /// effect, and its sender gets no reply.** The later messages of that sender then run.
+    /// Like [`restart_call`](Self::restart_call), with other [arguments](MethodCall::arguments),
+    /// which this node must be able to decode. For an `ask` whose message was discarded, they
+    /// supply the reply.
+    pub async fn correct_call(
+        &self,
+        key: impl TryInto<Name, Error: Into<NameError>>,
+        id: &str,
+        arguments: Blob,
+    ) -> Result<bool> {
+        let key = Name::new(key)?;
+        let kind = self.code()?;
+        let Some(old) = self.stored_call(&key, id).await? else { return Ok(false) };
+        let call = MethodCall { arguments, ..old.call };
+        let message = call.encode(&self.kind);
+        let checked = match old.role {
+            CallRole::Job => kind.check_job(&self.node, &call.method, &call.arguments),
+            CallRole::Message | CallRole::Timer | CallRole::Ask => {
+                kind.check_message(&self.node, &message)
+            }
+        };
+        checked.map_err(|reason| EntityAdminError::invalid("arguments", reason))?;
+        self.repair(key, id, Repair::Correct(message)).await
+    }
+
+    /// Removes the stored call `id`, so that **it never takes effect**. Returns whether it was
+    /// there, but after a failover the result can be `false` although this operation has removed
+    /// it.
+    ///
+    /// * A job is cancelled, as by [`Turn::cancel_job`](crate::Turn::cancel_job).
+    /// * After a message, the later ones of its sender run. If it was an `ask`, that `ask` is
+    ///   paused on the waiting entity, and health reports it until it is corrected or discarded
+    ///   too.
     ///
     /// If no member has the kind, this needs a node with the store.
-    /// After a failover, the result can be `false` although this operation has removed the message.
-    pub async fn discard_message(
+    pub async fn discard_call(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
         id: &str,
     ) -> Result<bool> {
         let key = Name::new(key)?;
-        let message = parse_id(id);
         if self.is_in_use() || !self.node.is_ready() {
-            return self.ask(key, Query::Entity(Action::Repair { message, discards: true })).await;
+            return self.repair(key, id, Repair::Discard).await;
         }
-        let row = (&*self.kind, Key::new(key.as_bytes()), message);
+        if self.stored_call(&key, id).await?.is_none() {
+            return Ok(false);
+        }
+        let shard = self.shard_of(&Key::new(key.as_bytes()));
         let deadline = self.node.runtime().now() + self.timeout;
-        Ok(stranded::discard(&self.node, &*self.store()?, row, deadline).await?)
+        Ok(stranded::discard(
+            &self.node,
+            &*self.store()?,
+            shard,
+            key,
+            CallView::parse_id(id),
+            deadline,
+        )
+        .await?)
+    }
+
+    /// Pauses the timers, messages and jobs of one entity, as
+    /// [`Admin::pause_calls`](crate::admin::Admin::pause_calls) does for all. Returns whether they
+    /// were not paused yet. Up to 256 entities of each shard can be paused one by one.
+    pub async fn pause(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> Result<bool> {
+        self.ask(Name::new(key)?, Query::Entity(Action::SetPaused(true))).await
+    }
+
+    /// Ends the pause of one entity, and returns whether it was paused. Fails while its whole kind
+    /// is paused.
+    pub async fn resume(&self, key: impl TryInto<Name, Error: Into<NameError>>) -> Result<bool> {
+        self.ask(Name::new(key)?, Query::Entity(Action::SetPaused(false))).await
+    }
+
+    /// Like [`pause`](Self::pause), for all entities of the kind.
+    pub async fn pause_kind(&self) -> Result<bool> {
+        self.set_kind_paused(true).await
+    }
+
+    /// Ends the pause of the kind, and returns whether it was paused.
+    pub async fn resume_kind(&self) -> Result<bool> {
+        self.set_kind_paused(false).await
     }
 
     /// Prepares the creation of an entity with this state and these timers. Without a `version`,
@@ -265,9 +291,19 @@ impl EntityAdmin {
         KindDeletion::new(self)
     }
 
+    async fn set_kind_paused(&self, is_paused: bool) -> Result<bool> {
+        let changed =
+            control_shards(&self.node, Some(self.kind.clone()), Control::SetPaused(is_paused));
+        Ok(!changed.timeout(self.timeout).await?.is_empty())
+    }
+
+    async fn repair(&self, key: Name, id: &str, repair: Repair) -> Result<bool> {
+        self.ask(key, Query::Entity(Action::Repair(CallView::parse_id(id), repair))).await
+    }
+
     /// Turns a refusal into an error.
     async fn edit(&self, key: Name, edit: &Edit) -> Result<Verdict> {
-        check_write(&self.kind, "edit", false)?;
+        check_write(&Origin::Outside, &self.kind, "edit", false)?;
         let edit = encode(edit).expect("an edit has only plain fields");
         match self.ask(key, Query::Entity(Action::Edit(edit.into()))).await? {
             Verdict::Stale => Err(EntityAdminError::Stale),

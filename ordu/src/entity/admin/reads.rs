@@ -4,18 +4,18 @@ use std::cmp::Reverse;
 
 use ordu_core::internal::{Map, Sort as _};
 use ordu_core::{Blob, Name, NameError};
-use ordu_shards::{Pending, Rows, WaitingMessage};
+use ordu_shards::{CallRole, CallView, EntityName, Queue, Rows};
 
 use crate::encoding::encode;
-use crate::entity::admin::stored::{StoredEntity, StoredEntry, StoredState};
+use crate::entity::admin::stored::{StoredCall, StoredEntity, StoredEntry, StoredState};
 use crate::entity::admin::{EntityAdmin, Result};
 use crate::entity::collections::entry_number;
 use crate::entity::collections::stored::StoredCollection;
 use crate::entity::execution::decoded::Decoded;
-use crate::entity::store::{Key, Read, Selection};
+use crate::entity::store::{Key, ROW_KEY_BYTES_MAX, Read, RowRange, Selection};
 
 const PAGE_MAX: usize = 1_000;
-const MESSAGES_SHOWN: usize = 100;
+const CALLS_SHOWN: usize = 100;
 
 /// So many records share an operation of the store. Each can have megabytes.
 const RECORDS_AT_ONCE: usize = 32;
@@ -33,6 +33,15 @@ pub enum Entries {
     After(Blob),
     /// Those with the highest keys.
     Last,
+}
+
+/// What [`EntityAdmin::backlog`] counts.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Pending {
+    /// The messages that have not taken effect.
+    Messages,
+    /// The jobs that have no outcome.
+    Jobs,
 }
 
 /// The entities with messages or with jobs, from [`EntityAdmin::backlog`].
@@ -56,7 +65,7 @@ impl EntityAdmin {
         Ok(keys.iter().flat_map(|key| Name::new(key.bytes().clone())).collect())
     }
 
-    /// Reads the state, the timers, the jobs and the first 100 messages of an entity.
+    /// Reads the state and the first stored calls of an entity.
     pub async fn read(
         &self,
         key: impl TryInto<Name, Error: Into<NameError>>,
@@ -67,22 +76,88 @@ impl EntityAdmin {
     /// Like [`read`](Self::read), with one round trip for 32 entities.
     pub async fn read_many(&self, keys: &[Name]) -> Result<Vec<StoredEntity>> {
         let store = self.store()?;
-        let range = WaitingMessage::rows();
-        let inbox = Selection::Range { range, is_reversed: false, limit: MESSAGES_SHOWN };
+        let range = RowRange { end: CallRole::Ask.rows().end, ..CallRole::Message.rows() };
+        let calls = Selection::Range { range, is_reversed: false, limit: CALLS_SHOWN };
         let mut entities = Vec::new();
         for keys in keys.chunks(RECORDS_AT_ONCE) {
             let record = Selection::One(Blob::default());
-            let both = |key| [&record, &inbox].map(|rows| self.read_of(key, rows.clone()));
+            let both = |key| [&record, &calls].map(|rows| self.read_of(key, rows.clone()));
             let reads = Vec::from_iter(keys.iter().flat_map(both));
             let mut pages = self.limited(store.read(&reads)).await?.into_iter();
             for key in keys {
                 let mut next = || pages.next().expect("a store answers each read");
                 let record = next().into_bytes();
-                let messages = Rows::from_page(&inbox, next().rows);
-                entities.push(StoredEntity::new(key.clone(), record, messages));
+                let mut entity = StoredEntity::new(key.clone(), record);
+                let mut page = Rows::from_page(&calls, next().rows);
+                if let Some(rest) = page.rest {
+                    entity.has_more_calls = true;
+                    // A long inbox must not hide the timers and the jobs.
+                    for range in CallRole::ALL
+                        .map(CallRole::rows)
+                        .into_iter()
+                        .filter(|range| rest.start < range.start)
+                    {
+                        page.found.extend(self.read_range(key, range, CALLS_SHOWN).await?.found);
+                    }
+                }
+                entity.calls = self.live_calls(&entity, page.found);
+                entities.push(entity);
             }
         }
         Ok(entities)
+    }
+
+    /// Returns the stored calls of `entity` with one `role` that follow the id `after`: up to
+    /// 1,000, and about 256 KiB. An empty page is the end.
+    pub async fn stored_calls(
+        &self,
+        entity: &StoredEntity,
+        role: CallRole,
+        after: Option<&str>,
+    ) -> Result<Vec<StoredCall>> {
+        let mut range = role.rows();
+        if let Some(after) = after {
+            range.start = range.start.max([&CallView::parse_id(after), &[0][..]].concat().into());
+        }
+        let mut rest = Some(range).filter(|range| !range.is_empty());
+        let mut calls = Vec::new();
+        while let Some(range) = rest.filter(|_| calls.is_empty()) {
+            let page = self.read_range(&entity.key, range, PAGE_MAX).await?;
+            calls = self.live_calls(entity, page.found);
+            rest = page.rest;
+        }
+        Ok(calls)
+    }
+
+    pub(super) async fn stored_call(&self, key: &Name, id: &str) -> Result<Option<StoredCall>> {
+        let row = CallView::parse_id(id);
+        if CallRole::of(&row).is_none() || ROW_KEY_BYTES_MAX < row.len() {
+            return Ok(None);
+        }
+        let pages =
+            self.limited(self.store()?.read(&[self.read_of(key, Selection::One(row))])).await?;
+        let found = pages.into_iter().flat_map(|page| page.rows).next();
+        Ok(found.map(|row| StoredCall::new(self.view(key, row))))
+    }
+
+    async fn read_range(&self, key: &Name, range: RowRange, limit: usize) -> Result<Rows> {
+        let selection = Selection::Range { range, is_reversed: false, limit };
+        let pages =
+            self.limited(self.store()?.read(&[self.read_of(key, selection.clone())])).await?;
+        Ok(Rows::from_page(&selection, pages.into_iter().flat_map(|page| page.rows).collect()))
+    }
+
+    fn live_calls(&self, entity: &StoredEntity, rows: Vec<(Blob, Blob)>) -> Vec<StoredCall> {
+        let views = rows.into_iter().map(|row| self.view(&entity.key, row));
+        views.filter(|view| entity.has_live(view)).map(StoredCall::new).collect()
+    }
+
+    fn view(&self, key: &Name, (row, bytes): (Blob, Blob)) -> CallView {
+        CallView::decode(
+            EntityName { kind: self.kind.as_str().into(), key: Key::new(key.as_bytes()) },
+            row,
+            &bytes,
+        )
     }
 
     /// Returns why the release of this node cannot decode `state`; `None` if it can.
@@ -138,11 +213,18 @@ impl EntityAdmin {
     pub async fn backlog(&self, pending: Pending) -> Result<Backlog> {
         let shards = self.shards();
         let limit = BACKLOG_MAX / shards.len();
-        let queries = Vec::from_iter(shards.iter().map(|shard| pending.query(shard, limit)));
+        let (role, queues) = match pending {
+            Pending::Messages => (CallRole::Message, &[Queue::Messages][..]),
+            Pending::Jobs => (CallRole::Job, &[Queue::Jobs, Queue::Watched][..]),
+        };
+        let queries = Vec::from_iter(
+            shards.iter().flat_map(|shard| queues.iter().map(|queue| queue.query(shard, limit))),
+        );
         let pages = self.limited(self.store()?.due(&queries)).await?;
         let is_complete = pages.iter().all(|page| page.len() < limit);
         let mut counts = Map::<Name, usize>::new();
-        for key in pages.iter().flatten().flat_map(|row| Name::new(row.key.bytes().clone())) {
+        let rows = pages.iter().flatten().filter(|found| CallRole::of(&found.row) == Some(role));
+        for key in rows.flat_map(|row| Name::new(row.key.bytes().clone())) {
             *counts.get_or_default(key) += 1;
         }
         let mut entities = Vec::from_iter(counts);

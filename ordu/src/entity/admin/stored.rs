@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use ordu_core::internal::Sort as _;
 use ordu_core::wire::PackedState;
 use ordu_core::{Blob, Name, WallTime, wire};
-use ordu_shards::{EntityRecord, Generation, JobId, JobView, Rows, TimerView, WaitingMessage};
+use ordu_shards::{
+    Argument, CallRole, CallState, CallView, EntityRecord, Generation, JobId, Repeat, Timer,
+};
 
 use crate::encoding::message::parts_of;
+use crate::entity::api::reply::NIL;
 use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::execution::edit::tag_of;
-use crate::entity::execution::turn::complete;
-use crate::entity::telemetry::failed_message::format_id;
+use crate::entity::execution::turn::with_argument;
 use crate::process::state::UNFINISHED_IMPORT;
 
 /// An entity as of its last commit, from [`EntityAdmin::read`](super::EntityAdmin::read).
@@ -24,16 +25,14 @@ pub struct StoredEntity {
     pub state: Option<StoredState>,
     /// Why no release can read it: its record is damaged, or its import has not finished.
     pub defect: Option<String>,
-    /// The size of its record, which also has its timers, its jobs and its recent replies.
+    /// The size of its record, which also has its recent replies.
     pub bytes: usize,
-    /// Its timers, the earliest first.
-    pub timers: Vec<StoredTimer>,
-    /// Its jobs that have no outcome yet.
-    pub jobs: Vec<StoredJob>,
-    /// The first messages that wait for it, in the order of their senders.
-    pub messages: Vec<StoredMessage>,
-    /// Whether further messages can follow those.
-    pub has_more_messages: bool,
+    /// Its first messages, timers, jobs and open asks, up to 100 of each. Messages are in the order
+    /// of their senders, and timers and jobs in the order of their names.
+    pub calls: Vec<StoredCall>,
+    /// Whether it can have further ones, which
+    /// [`EntityAdmin::stored_calls`](super::EntityAdmin::stored_calls) reads.
+    pub has_more_calls: bool,
 }
 
 /// The state of a [`StoredEntity`].
@@ -54,7 +53,7 @@ pub struct MethodCall {
     pub arguments: Blob,
 }
 
-/// A timer of a [`StoredEntity`].
+/// A timer for an [import](super::EntityAdmin::import).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct StoredTimer {
@@ -68,44 +67,40 @@ pub struct StoredTimer {
     pub period: Option<Duration>,
     /// Its cron expression with the zone, if it has one.
     pub schedule: Option<String>,
-    /// When it fires again, if its last turn has failed. An import ignores this.
-    pub retry_at: Option<WallTime>,
+    /// See [`EntityCall::ignore_error`](crate::EntityCall::ignore_error).
+    pub ignores_error: bool,
 }
 
-/// A job of a [`StoredEntity`].
+/// A message, a timer, a job or an open `ask` of a [`StoredEntity`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub struct StoredJob {
-    /// The same in each attempt.
-    pub id: JobId,
-    /// Its name within the entity.
+pub struct StoredCall {
+    /// Identifies it within the entity for a repair, in hexadecimal digits.
+    pub id: String,
+    /// What sort of call it is.
+    pub role: CallRole,
+    /// The name of a timer or a job; empty otherwise.
     pub name: String,
-    /// What it runs.
+    /// The kind and the key of the sender of a message, or of the receiver of an `ask`.
+    pub peer: Option<String>,
+    /// What it runs. An `ask` has its reply method, and its arguments only once it is paused.
     pub call: MethodCall,
+    /// When it was stored; `None` if its row is damaged.
+    pub created: Option<WallTime>,
+    /// Where it is in its life cycle, according to its row. Only
+    /// [its owner](super::EntityAdmin::locate) knows whether a turn runs for it at the moment, and
+    /// whether its whole entity is paused.
+    pub state: CallState,
     /// How many attempts have begun.
     pub attempts: u32,
-    /// When the next attempt may begin; `None` while one runs.
-    pub waits_until: Option<WallTime>,
-    /// Whether it is cancelled or too late, and only waits for the end of its attempt.
+    /// Why the last attempt has failed, or why it is paused.
+    pub last_error: Option<String>,
+    /// Set for a timer, unless its row is damaged.
+    pub timer: Option<StoredTimer>,
+    /// The id that each attempt of a job sees.
+    pub job_id: Option<JobId>,
+    /// Whether a job is cancelled or too late, and only waits for the end of its attempt.
     pub is_ending: bool,
-    /// Why the last attempt has ended; `None` before that, and once an attempt has run a minute.
-    pub failure: Option<String>,
-}
-
-/// A message that waits for a [`StoredEntity`].
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct StoredMessage {
-    /// Identifies it among those of the entity, in hexadecimal digits.
-    pub id: String,
-    /// The kind and the key of the sender; `None` for code outside entities.
-    pub sender: Option<String>,
-    /// What it runs.
-    pub call: MethodCall,
-    /// When it was sent; `None` if its row is damaged.
-    pub sent_at: Option<WallTime>,
-    /// Why its last turn has failed.
-    pub failure: Option<String>,
 }
 
 /// An entry of a map or a log.
@@ -123,33 +118,34 @@ pub struct StoredEntry {
 impl StoredEntity {
     /// Returns whether the store has nothing that an operator could look at.
     pub fn is_absent(&self) -> bool {
-        self.state.is_none()
-            && self.defect.is_none()
-            && self.jobs.is_empty()
-            && self.messages.is_empty()
+        self.state.is_none() && self.defect.is_none() && self.calls.is_empty()
     }
 
-    pub(super) fn new(key: Name, record: Option<Blob>, inbox: Rows) -> Self {
+    pub(super) fn new(key: Name, record: Option<Blob>) -> Self {
         let mut entity = Self {
             key,
             state: None,
             defect: None,
             bytes: record.as_ref().map_or(0, |bytes| bytes.len()),
-            timers: Vec::new(),
-            jobs: Vec::new(),
-            messages: inbox.found.into_iter().map(StoredMessage::new).collect(),
-            has_more_messages: inbox.rest.is_some(),
+            calls: Vec::new(),
+            has_more_calls: false,
         };
         entity.defect = record.and_then(|bytes| entity.read_record(&bytes).err());
         entity
     }
 
+    /// Returns whether `call` can still run. A deletion leaves the others to the cleanup.
+    pub(super) fn has_live(&self, call: &CallView) -> bool {
+        let generation = self.state.as_ref().map(StoredState::generation);
+        call.role == CallRole::Job
+            || self.defect.is_some()
+            || call.generation.is_none()
+            || call.generation == generation
+    }
+
     fn read_record(&mut self, bytes: &[u8]) -> Result<(), String> {
         let damaged = |reason| format!("its record is damaged: {reason}");
         let record = EntityRecord::decode(bytes).map_err(damaged)?;
-        self.timers = record.timers().views().into_iter().map(StoredTimer::from_record).collect();
-        self.timers.order_by_key(|timer| timer.due);
-        self.jobs = record.job_views().into_iter().map(StoredJob::new).collect();
         let Some(packed) = record.state().cloned() else { return Ok(()) };
         let unpacked = PackedState::decode(&packed).map_err(damaged)?;
         if unpacked.kind() == UNFINISHED_IMPORT {
@@ -193,11 +189,6 @@ impl StoredState {
 }
 
 impl MethodCall {
-    fn decode(message: &Blob) -> Self {
-        let (method, arguments) = parts_of(message).unwrap_or_default();
-        Self { method, arguments }
-    }
-
     pub(super) fn encode(&self, kind: &str) -> Blob {
         [&wire::encode(&(kind, &*self.method))[..], &self.arguments].concat().into()
     }
@@ -206,44 +197,53 @@ impl MethodCall {
 impl StoredTimer {
     /// Returns a timer for an import. It fires once, unless it gets a period or a schedule.
     pub const fn new(name: String, call: MethodCall, due: WallTime) -> Self {
-        Self { name, call, due, period: None, schedule: None, retry_at: None }
+        Self { name, call, due, period: None, schedule: None, ignores_error: false }
     }
 
-    fn from_record(
-        TimerView { name, due, message, period, schedule, retry_at }: TimerView,
-    ) -> Self {
-        Self { name, call: MethodCall::decode(&message), due, period, schedule, retry_at }
-    }
-
-    pub(super) fn into_view(self, kind: &str) -> TimerView {
-        let Self { name, call, due, period, schedule, retry_at } = self;
-        TimerView { name, due, message: call.encode(kind), period, schedule, retry_at }
-    }
-}
-
-impl StoredJob {
-    fn new(job: JobView) -> Self {
-        let JobView { id, name, message, attempts, waits_until, is_ending, last_error, .. } = job;
-        let call = MethodCall::decode(&message);
-        let failure = Some(last_error).filter(|error| !error.is_empty());
-        Self { id, name, call, attempts, waits_until, is_ending, failure }
+    pub(super) fn into_timer(self, kind: &str) -> Timer {
+        let Self { name, call, due, period, schedule, ignores_error } = self;
+        let repeat =
+            schedule.map(Repeat::Schedule).or(period.map(Repeat::Every)).unwrap_or_default();
+        let call = ordu_shards::StoredCall {
+            message: call.encode(kind),
+            method: call.method,
+            trace: None,
+            ignores_error,
+        };
+        Timer { name, call, due, repeat }
     }
 }
 
-impl StoredMessage {
-    fn new((row, bytes): (Blob, Blob)) -> Self {
-        let id = format_id(&row);
-        match WaitingMessage::decode(row, &bytes) {
-            Ok(message) => Self {
-                id,
-                sender: message.from.as_ref().map(ToString::to_string),
-                call: MethodCall::decode(&complete(&message.delivery)),
-                sent_at: Some(message.sent_at),
-                failure: message.failure,
+impl StoredCall {
+    pub(super) fn new(view: CallView) -> Self {
+        // `nil` stands for the reply that an `ask` lacks.
+        let missing = (view.role == CallRole::Ask).then(|| Argument::Encoded([NIL].into()));
+        let message = with_argument(&view.call, view.argument.as_ref().or(missing.as_ref()));
+        let arguments = parts_of(&message).map_or_else(|| [NIL].into(), |(_, arguments)| arguments);
+        let call = MethodCall { method: view.call.method.clone(), arguments };
+        let timer = (view.role == CallRole::Timer && view.created.is_some()).then(|| StoredTimer {
+            period: if let Repeat::Every(period) = view.repeat { Some(period) } else { None },
+            schedule: if let Repeat::Schedule(rule) = &view.repeat {
+                Some(rule.clone())
+            } else {
+                None
             },
-            Err(reason) => {
-                Self { id, failure: Some(format!("it is damaged: {reason}")), ..Self::default() }
-            }
+            ignores_error: view.call.ignores_error,
+            ..StoredTimer::new(view.name.clone(), call.clone(), view.due)
+        });
+        Self {
+            id: view.id_text(),
+            role: view.role,
+            name: view.name,
+            peer: view.peer.as_ref().map(ToString::to_string),
+            call,
+            created: view.created,
+            state: view.state,
+            attempts: view.attempts,
+            last_error: view.last_error,
+            timer,
+            job_id: view.job_id,
+            is_ending: view.is_ending,
         }
     }
 }

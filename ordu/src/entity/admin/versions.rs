@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{CallError, Name};
-use ordu_shards::Action;
+use ordu_shards::{Action, EntityError, NotRunCause, UnknownCause};
 
 use crate::encoding::Data;
 use crate::entity::call::route::{self, Query};
@@ -40,7 +40,7 @@ pub struct VersionReport {
     /// are complete only if this is 0**.
     pub failed: u64,
     /// The keys and the errors of the first 1,000 of those entities.
-    pub failures: Vec<(Name, CallError)>,
+    pub failures: Vec<(Name, EntityError)>,
 }
 
 impl VersionReport {
@@ -53,7 +53,7 @@ impl VersionReport {
         }
     }
 
-    fn add_failure(&mut self, key: Name, error: CallError) {
+    fn add_failure(&mut self, key: Name, error: EntityError) {
         self.failed += 1;
         if self.failures.len() < FAILURES_MAX {
             self.failures.push((key, error));
@@ -73,7 +73,7 @@ impl Sweeper {
         Self { node: node.clone(), kind: kind.to_owned(), sweep }
     }
 
-    pub(super) fn run(self) -> BoxFuture<Result<VersionReport, CallError>> {
+    pub(super) fn run(self) -> BoxFuture<Result<VersionReport, EntityError>> {
         Box::pin(async move {
             let mut report = VersionReport::default();
             let mut after = None;
@@ -88,7 +88,7 @@ impl Sweeper {
         })
     }
 
-    async fn keys(&self, after: Option<Name>) -> Result<Vec<Name>, CallError> {
+    async fn keys(&self, after: Option<Name>) -> Result<Vec<Name>, EntityError> {
         let any_key = Name::new(&self.kind).map_err(ordu_core::RequestError::from)?;
         self.ask(&any_key, Query::Keys(KeysQuery { after, limit: KEYS_PER_PAGE })).await
     }
@@ -97,7 +97,7 @@ impl Sweeper {
         &self,
         keys: Vec<Name>,
         report: &mut VersionReport,
-    ) -> Result<(), CallError> {
+    ) -> Result<(), EntityError> {
         let visit = |key: Name| async move {
             let result = self.visit(&key).await;
             (key, result)
@@ -113,7 +113,7 @@ impl Sweeper {
         Ok(())
     }
 
-    async fn visit(&self, key: &Name) -> Result<Tally, CallError> {
+    async fn visit(&self, key: &Name) -> Result<Tally, EntityError> {
         let mut tally = Tally::default();
         loop {
             let sweep = Sweep { from: tally.next.take(), ..self.sweep };
@@ -127,7 +127,7 @@ impl Sweeper {
     }
 
     /// Repeats `query` unless the entity itself has failed. A second sweep does no harm.
-    async fn ask<T: Data>(&self, key: &Name, query: Query) -> Result<T, CallError> {
+    async fn ask<T: Data>(&self, key: &Name, query: Query) -> Result<T, EntityError> {
         let attempt = || {
             route::operation(&self.node, &self.kind, Ok(key.clone()), query.clone())
                 .timeout(CALL_TIMEOUT)
@@ -136,7 +136,9 @@ impl Sweeper {
             let result = attempt().await;
             if matches!(
                 result,
-                Ok(_) | Err(CallError::Discarded { .. } | CallError::Refused { .. })
+                Ok(_)
+                    | Err(EntityError::RolledBack { .. }
+                        | EntityError::NotRun(NotRunCause::Refused { .. }))
             ) {
                 return result;
             }
@@ -145,9 +147,13 @@ impl Sweeper {
     }
 }
 
-fn concerns_all_entities(error: &CallError) -> bool {
+fn concerns_all_entities(error: &EntityError) -> bool {
+    if let EntityError::NotRun(NotRunCause::Undelivered(cause)) = error {
+        return matches!(**cause, CallError::Request(_));
+    }
     matches!(
         error,
-        CallError::StoreUnavailable { .. } | CallError::NoShard { .. } | CallError::Request(_)
+        EntityError::Unknown(UnknownCause::StoreUnavailable { .. } | UnknownCause::Interrupted)
+            | EntityError::NotRun(NotRunCause::NoShard { .. })
     )
 }

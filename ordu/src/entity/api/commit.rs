@@ -1,7 +1,7 @@
 //! Encodes what a turn leaves behind, and checks that each unknown field is still with its value.
 
-use ordu_core::{Blob, DiscardCause};
-use ordu_shards::RowChanges;
+use ordu_core::Blob;
+use ordu_shards::{RollbackCause, RowChanges};
 
 use crate::encoding::unknown::footprint::Footprint;
 use crate::encoding::{EncodingError, unknown};
@@ -15,7 +15,7 @@ pub(crate) fn finish<E: Entity>(
     cx: &mut Turn<E>,
     value: &E,
     rows: &TurnRows,
-) -> Result<(Blob, RowChanges), DiscardCause> {
+) -> Result<(Blob, RowChanges), RollbackCause> {
     let (state, changes) = rows.finish(|| visit(value), || pack(cx, value))?;
     let mut footprint = rows.footprints().finish(!changes.garbage.is_empty());
     match cx.take_footprint() {
@@ -31,7 +31,7 @@ pub(crate) fn finish<E: Entity>(
 pub(crate) fn check_deletion<E: Entity>(
     cx: &mut Turn<E>,
     rows: &TurnRows,
-) -> Result<(), DiscardCause> {
+) -> Result<(), RollbackCause> {
     let mut footprint = rows.footprints().finish(true);
     footprint.join(cx.unknown().copying());
     if cx.unknown().is_nested() {
@@ -40,32 +40,32 @@ pub(crate) fn check_deletion<E: Entity>(
     check(cx, &footprint)
 }
 
-fn check<E: Entity>(cx: &Turn<E>, footprint: &Footprint) -> Result<(), DiscardCause> {
+fn check<E: Entity>(cx: &Turn<E>, footprint: &Footprint) -> Result<(), RollbackCause> {
     let Some(doubt) = footprint.doubt() else { return Ok(()) };
-    cx.report_doubt(&format!("{} has discarded a turn that {doubt}", cx.describe()));
-    Err(DiscardCause::UnknownField { field: doubt.field().to_owned() })
+    cx.report_doubt(&format!("{} has rolled back a turn that {doubt}", cx.describe()));
+    Err(RollbackCause::UnknownField { field: doubt.field().to_owned() })
 }
 
 /// Fails unless the next wake can read the result.
-pub(crate) fn pack<E: Entity>(cx: &mut Turn<E>, value: &E) -> Result<Blob, DiscardCause> {
+pub(crate) fn pack<E: Entity>(cx: &mut Turn<E>, value: &E) -> Result<Blob, RollbackCause> {
     Ok(cx.pack(value, true).map_err(unencodable)?.expect("an entity has a state"))
 }
 
 /// Lets each collection in `value` meet the encoder exactly once.
-pub(crate) fn visit<E: Entity>(value: &E) -> Result<(), DiscardCause> {
+pub(crate) fn visit<E: Entity>(value: &E) -> Result<(), RollbackCause> {
     codec().encode_current(value).map(drop).map_err(unencodable)
 }
 
 /// Decodes a second copy of a state.
-pub(crate) fn read<E: Entity>(packed: &[u8], rows: &TurnRows) -> Result<E, DiscardCause> {
+pub(crate) fn read<E: Entity>(packed: &[u8], rows: &TurnRows) -> Result<E, RollbackCause> {
     match rows.with(Purpose::State, || codec().unpack(rows.node(), packed)) {
         Ok((value, _)) => Ok(value),
-        Err(error) => Err(DiscardCause::Undecodable { reason: error.to_string() }),
+        Err(error) => Err(RollbackCause::Undecodable { reason: error.to_string() }),
     }
 }
 
 /// Returns what the turn has done to the stored state.
-fn compare<E: Entity>(value: &E, rows: &TurnRows) -> Result<Footprint, DiscardCause> {
+fn compare<E: Entity>(value: &E, rows: &TurnRows) -> Result<Footprint, RollbackCause> {
     let stored = rows.stored_state().map(|packed| read(packed, rows)).transpose()?;
     let encode = |value| codec::<E>().encode_current(value).map_err(unencodable);
     let stored = stored.unwrap_or_default();
@@ -76,6 +76,6 @@ fn codec<E: Entity>() -> State<E> {
     E::STATE.expect("an entity has a state")
 }
 
-fn unencodable(error: EncodingError) -> DiscardCause {
-    DiscardCause::Unencodable { reason: error.to_string() }
+fn unencodable(error: EncodingError) -> RollbackCause {
+    RollbackCause::Unencodable { reason: error.to_string() }
 }

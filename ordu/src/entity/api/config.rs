@@ -45,7 +45,7 @@ impl EntityConfig {
         self
     }
 
-    /// Sets how long a turn may run before it is discarded: above zero, and at most one hour. The
+    /// Sets how long a turn may run before it is rolled back: above zero, and at most one hour. The
     /// entity answers no other call meanwhile. Default: 60 s.
     pub const fn turn_timeout(mut self, timeout: Duration) -> Self {
         self.turn_timeout = timeout;

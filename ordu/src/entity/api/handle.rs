@@ -4,8 +4,8 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use ordu_core::{CallError, Name, NameError};
-use ordu_shards::Action;
+use ordu_core::{Name, NameError};
+use ordu_shards::{Action, EntityError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use crate::encoding::message::{Message, open_pair};
@@ -14,7 +14,7 @@ use crate::entity::api::feed::LogMethod;
 use crate::entity::api::reply::ReplyTo;
 use crate::entity::api::reply_method::ReplyMethod;
 use crate::entity::call::entity_call::EntityCall;
-use crate::entity::call::fence::JobFence;
+use crate::entity::call::fence::{JobFence, Origin};
 use crate::entity::call::follow::Follower;
 use crate::entity::call::route::{self, Query};
 use crate::node::Node;
@@ -33,12 +33,19 @@ pub struct EntityHandle<E> {
     key: Result<Name, NameError>,
     /// Set in the handle that a job has for its entity.
     fence: Option<Arc<JobFence>>,
+    origin: Origin,
     kind: PhantomData<fn() -> E>,
 }
 
 impl<E> EntityHandle<E> {
     pub(crate) fn new(node: &Node, key: Result<Name, NameError>) -> Self {
-        Self { node: node.clone(), key, fence: None, kind: PhantomData }
+        Self {
+            node: node.clone(),
+            key,
+            fence: None,
+            origin: Origin::Outside.or_current(),
+            kind: PhantomData,
+        }
     }
 
     pub(super) fn fenced(self, fence: Arc<JobFence>) -> Self {
@@ -63,16 +70,21 @@ impl<E> EntityHandle<E> {
 impl<E: Entity> EntityHandle<E> {
     /// Returns whether the entity has a stored state. Runs no hook, and writes nothing. Default
     /// timeout: 5 s.
-    pub fn exists(&self) -> Operation<Result<bool, CallError>> {
+    pub fn exists(&self) -> Operation<Result<bool, EntityError>> {
         route::operation(&self.node, E::KIND, self.key.clone(), Query::Entity(Action::Exists))
     }
 
     /// Deletes the entity like [`Turn::delete`](crate::Turn::delete), even if its state cannot be
     /// decoded. Returns whether it had a state. Runs no hook. Default timeout: 5 s.
     ///
+    /// The messages that other senders have already stored run first, so that they cannot create
+    /// the entity again. If one of them fails or is too slow, the deletion is refused with
+    /// [`DeletionBlocked`](crate::NotRunCause::DeletionBlocked), which names that message.
+    ///
     /// A turn cannot await this, and a job only for its own entity.
-    pub fn delete(&self) -> Operation<Result<bool, CallError>> {
-        route::operation(
+    pub fn delete(&self) -> Operation<Result<bool, EntityError>> {
+        route::operation_from(
+            &self.origin,
             &self.node,
             E::KIND,
             self.key.clone(),
@@ -84,7 +96,7 @@ impl<E: Entity> EntityHandle<E> {
     pub fn call<M: Method<E>>(&self, arguments: M) -> EntityCall<E, M::Reply> {
         let message = Message::Moved(const { &(E::KIND, M::NAME) }, Box::new(arguments));
         let call = EntityCall::new(self.node.clone(), E::KIND, self.key.clone(), message);
-        call.with_guards(M::ONLY_READS, self.fence.clone())
+        call.with_guards(self.origin.or_current(), M::ONLY_READS, self.fence.clone())
     }
 
     /// Follows the log of a method that is [written by hand](crate::manual).
@@ -105,7 +117,11 @@ impl<E: Entity> EntityHandle<E> {
 
 impl<E> Clone for EntityHandle<E> {
     fn clone(&self) -> Self {
-        Self { fence: self.fence.clone(), ..Self::new(&self.node, self.key.clone()) }
+        Self {
+            fence: self.fence.clone(),
+            origin: self.origin.or_current(),
+            ..Self::new(&self.node, self.key.clone())
+        }
     }
 }
 

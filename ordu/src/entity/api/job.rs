@@ -76,6 +76,9 @@ impl<E: Entity> Job<E> {
 
     /// Returns the id of the job, which is the same in each attempt, and differs from that of each
     /// other job. Use it as the idempotency key of a request.
+    ///
+    /// If a timer or a message runs again after the restore of a backup, the job that it starts has
+    /// the same id as before.
     pub fn id(&self) -> JobId {
         self.scope.run.id
     }
@@ -127,9 +130,28 @@ impl<E: Entity> Job<E> {
         Clock::new(self.node())
     }
 
-    /// Waits for `duration`. The entity keeps answering meanwhile.
+    /// Waits for `duration`, which counts as [progress](Self::progress). The entity keeps answering
+    /// meanwhile.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<()> {
-        self.clock().sleep(duration)
+        let clock = self.clock();
+        let fence = Arc::clone(&self.scope.fence);
+        let step = (self.scope.run.timeout / 2).max(Duration::from_millis(1));
+        let end = clock.now() + duration;
+        Box::pin(async move {
+            loop {
+                fence.note_progress();
+                clock.sleep(step.min(end.since(clock.now()))).await;
+                if end <= clock.now() {
+                    return fence.note_progress();
+                }
+            }
+        })
+    }
+
+    /// Restarts the [timeout of this attempt](JobCall::attempt_timeout). It writes nothing, so call
+    /// it after each step of a long job. An answered call to [its entity](Self::handle) counts too.
+    pub fn progress(&self) {
+        self.scope.fence.note_progress();
     }
 
     /// Returns the trace of the turn that has started the job. The calls of the job continue it.

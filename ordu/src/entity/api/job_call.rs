@@ -1,5 +1,6 @@
 //! A job as its entity sees it: how it starts, and how it has ended.
 
+use std::any::type_name;
 use std::error::Error;
 use std::fmt;
 use std::iter::successors;
@@ -19,7 +20,8 @@ use crate::instance::current::current_trace;
 pub type JobResult<T, E = String> = Result<T, JobError<E>>;
 
 /// Why an attempt of a job has no result. The operator `?` turns each error into
-/// [`Retry`](Self::Retry), so only the code of the job decides that an error is final.
+/// [`Retry`](Self::Retry), because a timeout after a charge must not count as a refusal.
+/// [`or_fail`](OrFail::or_fail) makes an error final.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum JobError<E = String> {
     /// The job runs again after a pause. Health shows this text if it keeps failing.
@@ -32,7 +34,56 @@ impl<E, T: Into<Box<dyn Error + Send + Sync>>> From<T> for JobError<E> {
     fn from(error: T) -> Self {
         let error: Box<dyn Error> = error.into();
         let causes = successors(Some(&*error), |&error| error.source());
-        Self::Retry(Vec::from_iter(causes.map(ToString::to_string)).join(": "))
+        let mut text = Vec::from_iter(causes.map(ToString::to_string)).join(": ");
+        // `String` is only the default for `E`, and many passing errors have that type.
+        if type_name::<T>() == type_name::<E>() && type_name::<E>() != type_name::<String>() {
+            text +=
+                " (`?` retries even the job's own error type; write `.or_fail()?` to end the job)";
+        }
+        Self::Retry(text)
+    }
+}
+
+/// Makes the error of a `Result` final in a job, where a plain `?` would retry.
+///
+/// ```
+/// use ordu::{JobResult, OrFail};
+///
+/// # async fn charge() -> std::io::Result<Result<u64, String>> { Ok(Ok(1)) }
+/// async fn pay() -> JobResult<u64> {
+///     let answer = charge().await?; // A network error is retried.
+///     answer.or_fail() // A declined card ends the job.
+/// }
+/// ```
+pub trait OrFail<T, E> {
+    /// Ends the job with this error, which its entity gets as [`JobOutcome::Failed`].
+    ///
+    /// # Errors
+    ///
+    /// Turns an `Err` into [`JobError::Final`].
+    fn or_fail(self) -> JobResult<T, E>;
+
+    /// Like [`or_fail`](Self::or_fail), but keeps only the text. Use it for an error that cannot
+    /// be stored, such as `anyhow::Error`.
+    ///
+    /// # Errors
+    ///
+    /// Turns an `Err` into [`JobError::Final`].
+    fn or_fail_with_text(self) -> JobResult<T>
+    where
+        E: fmt::Display;
+}
+
+impl<T, E> OrFail<T, E> for Result<T, E> {
+    fn or_fail(self) -> JobResult<T, E> {
+        self.map_err(JobError::Final)
+    }
+
+    fn or_fail_with_text(self) -> JobResult<T>
+    where
+        E: fmt::Display,
+    {
+        self.map_err(|error| JobError::Final(format!("{error:#}")))
     }
 }
 
@@ -94,7 +145,8 @@ impl<T: Data, E: Data> JobOutput for JobResult<T, E> {
 /// A job of the entity `E` with its arguments, and with the outcome `O`. A handle returns it for
 /// each function with `#[ordu(job)]`, and [`Turn::start_job`](crate::Turn::start_job) starts it.
 ///
-/// By default, the job runs until it returns a result or a final error, however long that takes.
+/// By default, the job is retried until it returns a result or a final error, however long that
+/// takes.
 #[must_use = "nothing happens before it is passed to `Turn::start_job`"]
 pub struct JobCall<E, O> {
     key: Result<Name, NameError>,
@@ -130,6 +182,14 @@ impl<E, O> JobCall<E, O> {
         self
     }
 
+    /// Sets how long one attempt may run without [progress](crate::Job::progress). It is then
+    /// dropped and retried, so a request that hangs cannot block the job for ever. Default: 5
+    /// minutes.
+    pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.policy.attempt_timeout = timeout;
+        self
+    }
+
     /// Sets how long a running attempt may go on after a cancellation or the deadline. If it
     /// returns in that time, the entity learns its result. Default: 10 s.
     pub fn grace(mut self, grace: Duration) -> Self {
@@ -150,12 +210,15 @@ impl<E, O> JobCall<E, O> {
         if self.key.as_ref() != Ok(own) {
             return Err("a job belongs to the entity that starts it; use `cx.handle()`".into());
         }
+        if self.policy.attempt_timeout.is_zero() {
+            return Err("no attempt could finish; set an `attempt_timeout` above zero".into());
+        }
         let message = Blob::from(&*self.message.encode().map_err(|error| error.to_string())?);
         note_sent(&message);
         let mut policy = self.policy;
         policy.deadline = self.timeout.map(|timeout| now().saturating_add(timeout));
         let method = self.message.method().into();
-        Ok((StoredCall { method, message, trace: current_trace() }, policy))
+        Ok((StoredCall { method, message, trace: current_trace(), ignores_error: false }, policy))
     }
 }
 

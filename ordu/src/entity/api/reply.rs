@@ -13,7 +13,7 @@ use crate::entity::collections::value::note_sent;
 use crate::instance::current::current_trace;
 
 /// The MessagePack value `nil`.
-const NIL: u8 = 0xc0;
+pub(crate) const NIL: u8 = 0xc0;
 
 /// A method of the entity `E` that still lacks its last argument, a `V`. [`Turn::ask`] and
 /// [`Turn::start_job`] take it. A handle returns it for each method with `#[ordu(reply)]`.
@@ -54,7 +54,12 @@ impl<E, V> ReplyTo<E, V> {
         }
         let message = self.message.map_err(|error| error.to_string())?;
         note_sent(&[&message, &[NIL][..]].concat().into());
-        Ok(StoredCall { method: self.method.into(), message, trace: current_trace() })
+        Ok(StoredCall {
+            method: self.method.into(),
+            message,
+            trace: current_trace(),
+            ignores_error: false,
+        })
     }
 }
 

@@ -14,13 +14,13 @@ pub trait ReplyMethod<E: Entity>: Data {
     /// The reply or the outcome.
     type Value: Data;
 
-    /// Runs the method, as a turn.
+    /// Runs the method, as a turn. After an `Err`, the turn is rolled back and retried.
     fn run(
         self,
         value: Self::Value,
         entity: &mut E,
         cx: &mut E::Context,
-    ) -> impl Future<Output = ()> + Send;
+    ) -> impl Future<Output = Result<(), String>> + Send;
 }
 
 impl<E: Entity> Handler<E> {
@@ -32,11 +32,28 @@ impl<E: Entity> Handler<E> {
 
 impl<E: Entity, M: ReplyMethod<E>> Method<E> for Replied<M, M::Value> {
     const NAME: &'static str = M::NAME;
-    type Reply = ();
+    type Reply = Result<(), String>;
 
-    async fn run(self, entity: &mut E, cx: &mut E::Context) -> Later<()> {
+    async fn run(self, entity: &mut E, cx: &mut E::Context) -> Later<Self::Reply> {
         let Self(arguments, value) = self;
-        arguments.run(value, entity, cx).await;
-        Later::now(())
+        Later::now(arguments.run(value, entity, cx).await)
+    }
+
+    fn error_of(reply: &Self::Reply) -> Option<String> {
+        reply.clone().err()
     }
 }
+
+/// What a method with `#[ordu(reply)]` can return.
+#[diagnostic::on_unimplemented(
+    message = "nobody receives the `{Self}` that this reply method returns",
+    label = "return nothing, or `Result<(), E>`"
+)]
+pub trait ReplyOutput {}
+
+impl ReplyOutput for () {}
+
+impl<E> ReplyOutput for Result<(), E> {}
+
+/// Lets the compiler refuse a return value that would be dropped.
+pub fn check_reply_output(_output: &impl ReplyOutput) {}

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use croner::Cron;
-use croner::parser::{CronParser, Year};
+use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use ordu_core::WallTime;
@@ -60,7 +60,14 @@ impl Schedule {
     /// Fails if the expression is malformed or never matches, or if the zone is unknown.
     pub fn cron(expression: &str, zone: &str) -> Result<Self, ScheduleError> {
         let invalid = |reason| ScheduleError::Expression { expression: expression.into(), reason };
-        let parser = CronParser::builder().year(Year::Disallowed).build();
+        // Croner's default treats a list of fixed times, such as `30 2,14 * * *`, as an interval.
+        let mut hours_and_minutes = expression.split_whitespace().rev().skip(3).take(2);
+        let is_interval =
+            hours_and_minutes.any(|field| field.contains(['*', '?']) || field.starts_with('/'));
+        let is_nickname = expression.trim_start().starts_with('@');
+        let rule =
+            if is_interval || is_nickname { FixedTimeRule::NoWildcard } else { FixedTimeRule::All };
+        let parser = CronParser::builder().year(Year::Disallowed).fixed_time_rule(rule).build();
         let cron = parser
             .parse(expression)
             .map_err(|error| invalid(error.to_string().trim_end_matches('.').into()))?;

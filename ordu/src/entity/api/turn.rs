@@ -8,8 +8,8 @@ use std::{fmt, mem};
 use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::PACKED_BYTES_MAX;
-use ordu_core::{Blob, Name, NameError, Time, WallTime};
-use ordu_shards::{JobOrder, Message, Timers};
+use ordu_core::{Name, NameError, Time, WallTime};
+use ordu_shards::{Message, NewJob, Order, Repeat, Timer};
 
 use crate::encoding::unknown::Unknown;
 use crate::encoding::unknown::footprint::Footprint;
@@ -31,9 +31,10 @@ use crate::util::locks::lock;
 /// the clocks, the timers, the jobs and the other entities.
 ///
 /// The state, the collections, the timers, the messages and the jobs of a turn commit together, or
-/// not at all. Its reply waits for that commit. Its own I/O is never undone, so slow work with an
-/// effect belongs into a [job](Self::start_job). A turn can await the methods of other entities
-/// that only read. It changes them by [`send`](Self::send) and [`ask`](Self::ask).
+/// not at all: **a method that returns `Err` or panics is rolled back.** Its reply waits for that
+/// commit. Its own I/O is never undone, so slow work with an effect belongs into a
+/// [job](Self::start_job). A turn can await the methods of other entities that only read. It
+/// changes them by [`send`](Self::send) and [`ask`](Self::ask).
 pub struct Turn<E> {
     node: Node,
     /// Has the environment.
@@ -43,11 +44,10 @@ pub struct Turn<E> {
     /// What this turn has done to the values with unknown fields.
     footprint: Option<Footprint>,
     key: Name,
-    timers: Timers,
     missed_periods: u64,
+    commits_on_error: bool,
     end: Mutex<Option<TurnEnd>>,
-    messages: Vec<Message>,
-    jobs: Vec<JobOrder>,
+    orders: Vec<Order>,
     entity: PhantomData<fn() -> E>,
 }
 
@@ -68,11 +68,10 @@ impl<E: Entity> Turn<E> {
             unknown: Unknown::default(),
             footprint: None,
             key,
-            timers: Timers::default(),
+            commits_on_error: false,
             missed_periods: 0,
             end: Mutex::default(),
-            messages: Vec::new(),
-            jobs: Vec::new(),
+            orders: Vec::new(),
             entity: PhantomData,
         }
     }
@@ -140,24 +139,26 @@ impl<E: Entity> Turn<E> {
 
     /// Sends `call` as a message, which commits with this turn, and then **takes effect exactly
     /// once**. The receiver handles the messages of one sender in their order. The turn does not
-    /// wait, and the reply is dropped, also if it is an `Err`. To get it, use [`ask`](Self::ask).
+    /// wait, and gets no reply. To get one, use [`ask`](Self::ask).
     ///
     /// The message waits in the store, through any outage, and also after this entity is deleted.
-    /// If its turn fails, it runs again after 1 s, 2 s, and so on up to a minute, and health names
-    /// it.
+    /// If its method panics or returns `Err`, it is retried after 1 s, 2 s, and so on up to a
+    /// minute, and health names it. [`EntityCall::ignore_error`] drops an `Err` instead.
     ///
-    /// This turn is discarded if the call has an invalid key or an idempotency key, or cannot be
-    /// encoded. A turn can write and send 4 MiB, and each message counts about 150 bytes more.
+    /// This turn is rolled back if the call has an invalid key, a timeout or an idempotency key, or
+    /// cannot be encoded. A turn can write and send 4 MiB, and each message counts about 150 bytes
+    /// more.
     pub fn send<T: Entity, R>(&mut self, call: EntityCall<T, R>) {
         match call.into_stored() {
-            Ok(message) => self.messages.push(message),
+            Ok(message) => self.orders.push(Order::Send(message)),
             Err(reason) => self.fail(format!("cannot send to the kind {:?}: {reason}", T::KIND)),
         }
     }
 
     /// Like [`send`](Self::send), and then runs `reply_to` with the reply, exactly once and as a
     /// turn of its own. That is a method with `#[ordu(reply)]`, whose last parameter has the type
-    /// of the reply. If this entity is deleted before that, it gets no reply.
+    /// of the reply. An `Err` of the receiver is a reply too. If this entity is deleted before
+    /// that, it gets no reply.
     ///
     /// ```
     /// # use ordu::Turn;
@@ -188,10 +189,14 @@ impl<E: Entity> Turn<E> {
     /// ```
     pub fn ask<T: Entity, R>(&mut self, call: EntityCall<T, R>, reply_to: ReplyTo<E, R>) {
         let asked = call.into_stored().and_then(|message| {
+            if message.call.ignores_error {
+                return Err("its reply includes the error; remove `ignore_error`".into());
+            }
+
             Ok(Message { reply_to: Some(reply_to.into_stored(&self.key)?), ..message })
         });
         match asked {
-            Ok(message) => self.messages.push(message),
+            Ok(message) => self.orders.push(Order::Send(message)),
             Err(reason) => self.fail(format!("cannot ask the kind {:?}: {reason}", T::KIND)),
         }
     }
@@ -200,10 +205,10 @@ impl<E: Entity> Turn<E> {
     /// and `reply_to` gets that outcome exactly once**, as a turn. The entity keeps answering
     /// meanwhile, and can sleep or move. If it is deleted, the job runs on, and has no way back.
     ///
-    /// `name` serves to [cancel](Self::cancel_job) the job. The turn is discarded if a job of that
-    /// name has not ended. If that job is cancelled, the new one waits for its end instead. The
-    /// turn is also discarded if it is the start hook, or if the arguments cannot be encoded. They
-    /// count towards the 2 MiB of the entity, and each of its commits writes them.
+    /// `name` serves to [cancel](Self::cancel_job) the job. The turn is rolled back if a job of
+    /// that name has not ended. If that job is cancelled, the new one waits for its end instead.
+    /// The turn is also rolled back if it is the start hook, or if the arguments cannot be encoded.
+    /// They count towards the 4 MiB of the turn.
     ///
     /// ```
     /// use ordu::{Job, JobOutcome, JobResult, Turn};
@@ -236,10 +241,10 @@ impl<E: Entity> Turn<E> {
     pub fn start_job<O>(&mut self, name: &str, job: JobCall<E, O>, reply_to: ReplyTo<E, O>) {
         let order = job.into_stored(&self.key, || self.wall_time()).and_then(|(call, policy)| {
             let reply_to = reply_to.into_stored(&self.key)?;
-            Ok(JobOrder::Start { name: name.to_owned(), call, reply_to, policy })
+            Ok(Order::StartJob(NewJob { name: name.to_owned(), call, reply_to, policy }))
         });
         match order {
-            Ok(order) => self.jobs.push(order),
+            Ok(order) => self.orders.push(order),
             Err(reason) => self.fail(format!("cannot start the job {name:?}: {reason}")),
         }
     }
@@ -249,25 +254,23 @@ impl<E: Entity> Turn<E> {
     /// [grace](JobCall::grace). The [outcome](crate::JobOutcome) then says whether the job never
     /// began, has finished, or may have had an effect.
     pub fn cancel_job(&mut self, name: &str) {
-        self.jobs.push(JobOrder::Cancel(name.to_owned()));
+        self.orders.push(Order::CancelJob(name.to_owned()));
     }
 
     /// Makes `call` to this entity after `delay` by the wall clock, and replaces an earlier timer
     /// called `name`. The timer commits with the turn, and wakes the entity. It fires late after an
-    /// outage. If its turn fails, it fires again within 1 s, 2 s, and so on up to 5 minutes.
+    /// outage. If its method panics or returns `Err`, it is retried like a [message](Self::send).
     ///
-    /// The timer keeps only the method and the arguments of the call. The turn is discarded if the
-    /// call is for another key, or cannot be encoded.
+    /// Each timer is a row, so an entity can have any number. The turn is rolled back if the name
+    /// has more than 1,000 bytes, or if the call is for another key or could not be sent.
     pub fn set_timer<R>(&mut self, name: &str, delay: Duration, call: EntityCall<E, R>) {
-        let Some(message) = self.timer_message(name, call) else { return };
-        self.timers.set(name, self.wall_time().saturating_add(delay), message);
+        self.set_timer_at(name, self.wall_time().saturating_add(delay), call);
     }
 
     /// Like [`set_timer`](Self::set_timer), at the moment `due`. If that has passed, the timer
     /// fires at once.
     pub fn set_timer_at<R>(&mut self, name: &str, due: WallTime, call: EntityCall<E, R>) {
-        let Some(message) = self.timer_message(name, call) else { return };
-        self.timers.set(name, due, message);
+        self.add_timer(name, due, Repeat::Never, call);
     }
 
     /// Like [`set_timer`](Self::set_timer), at each moment of `schedule`. If the timer exists with
@@ -276,22 +279,21 @@ impl<E: Entity> Turn<E> {
     /// [missed moments](Self::missed_periods), up to 10,000.
     #[cfg(feature = "cron")]
     pub fn set_schedule<R>(&mut self, name: &str, schedule: &Schedule, call: EntityCall<E, R>) {
-        let Some(message) = self.timer_message(name, call) else { return };
         let due = schedule.next_after(self.wall_time()).unwrap_or(WallTime::MAX);
-        self.timers.set_scheduled(name, due, schedule.to_string(), message);
+        self.add_timer(name, due, Repeat::Schedule(schedule.to_string()), call);
     }
 
     /// Like [`set_timer`](Self::set_timer), once in every `period` of at least 1 ms. If the timer
     /// exists with this period, it keeps its schedule. A late timer fires once, and reports the
     /// [missed periods](Self::missed_periods).
     pub fn set_periodic_timer<R>(&mut self, name: &str, period: Duration, call: EntityCall<E, R>) {
-        let Some(message) = self.timer_message(name, call) else { return };
-        self.timers.set_periodic(name, self.wall_time(), period, message);
+        let period = period.max(Duration::from_millis(1));
+        self.add_timer(name, self.wall_time().saturating_add(period), Repeat::Every(period), call);
     }
 
     /// Removes the timer `name`, if it exists. It does not fire after this turn.
     pub fn cancel_timer(&mut self, name: &str) {
-        self.timers.cancel(name);
+        self.orders.push(Order::CancelTimer(name.to_owned()));
     }
 
     /// Returns how many periods the timer of this turn has skipped; 0 in other turns.
@@ -301,16 +303,26 @@ impl<E: Entity> Turn<E> {
 
     /// Deletes this entity with this turn. The next call finds the default value.
     ///
-    /// The state and the timers leave the store with the commit, the entries of maps and logs right
-    /// after it, and the replies to earlier calls after a minute. Idempotency keys stay for their
-    /// time, so a repeated call still does not run. Its messages still arrive, and its jobs run on.
-    /// A later message to it reaches the new entity, but a reply or an outcome does not.
+    /// Its timers, its messages to itself, and the replies that it waits for never run. Its
+    /// messages to others still arrive, and its jobs run on. A message from another sender is never
+    /// dropped, so it reaches a new entity.
+    ///
+    /// The state leaves the store with the commit, the other rows right after it, and the replies
+    /// to earlier calls after a minute. Idempotency keys stay for their time, so a retry still does
+    /// not run.
     pub fn delete(&mut self) {
         self.request(TurnEnd::Delete);
     }
 
-    /// Discards this turn once it has returned. The caller gets
-    /// [`CallError::Discarded`](crate::CallError::Discarded) with `reason`.
+    /// Commits this turn even if its method returns `Err`, for example to count failed logins. The
+    /// caller still gets the error. A timer or a message then counts as handled, and is not
+    /// retried.
+    pub fn commit_on_error(&mut self) {
+        self.commits_on_error = true;
+    }
+
+    /// Rolls this turn back once it has returned. The caller gets
+    /// [`EntityError::RolledBack`](crate::EntityError::RolledBack) with `reason`.
     pub fn fail(&self, reason: impl Into<String>) {
         self.request(TurnEnd::Fail(reason.into()));
     }
@@ -321,21 +333,20 @@ impl<E: Entity> Turn<E> {
     }
 
     /// Prepares the context for the next turn.
-    pub(crate) fn begin(&mut self, timers: Timers, missed_periods: u64) {
-        self.timers = timers;
+    pub(crate) fn begin(&mut self, missed_periods: u64) {
         self.footprint = None;
-        self.messages.clear();
-        self.jobs.clear();
+        self.orders.clear();
+        self.commits_on_error = false;
         self.missed_periods = missed_periods;
     }
 
-    pub(crate) fn timers(&self) -> &Timers {
-        &self.timers
+    pub(crate) fn commits_on_error(&self) -> bool {
+        self.commits_on_error
     }
 
-    /// Returns what the turn has sent, and what it has done to the jobs.
-    pub(crate) fn take_stored_calls(&mut self) -> (Vec<Message>, Vec<JobOrder>) {
-        (mem::take(&mut self.messages), mem::take(&mut self.jobs))
+    /// Returns what the turn has done to timers, messages and jobs.
+    pub(crate) fn take_orders(&mut self) -> Vec<Order> {
+        mem::take(&mut self.orders)
     }
 
     /// Returns what the turn has asked for.
@@ -358,9 +369,16 @@ impl<E: Entity> Turn<E> {
         *requested = requested.take().max(Some(end));
     }
 
-    fn timer_message<R>(&self, name: &str, call: EntityCall<E, R>) -> Option<Blob> {
-        let fail = |reason| self.fail(format!("cannot set the timer {name:?}: {reason}"));
-        call.into_timer(self.key()).map_err(fail).ok()
+    fn add_timer<R>(&mut self, name: &str, due: WallTime, repeat: Repeat, call: EntityCall<E, R>) {
+        match call.into_timer(self.key()) {
+            Ok(call) => self.orders.push(Order::SetTimer(Timer {
+                name: name.to_owned(),
+                call,
+                due,
+                repeat,
+            })),
+            Err(reason) => self.fail(format!("cannot set the timer {name:?}: {reason}")),
+        }
     }
 }
 

@@ -7,18 +7,20 @@ use std::time::Duration;
 
 use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, Name, NameError, RequestError};
-use ordu_shards::{self as machine, Action, EntityName, StoredCall};
+use ordu_core::{Blob, Name, NameError, RequestError};
+use ordu_shards::{
+    self as machine, Action, EntityError, EntityName, NotRunCause, StoredCall, UnknownCause,
+};
 
 use crate::call::options::CallOptions;
 use crate::call::simulate;
 use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
-use crate::entity::call::fence::{JobFence, check_write};
+use crate::entity::call::fence::{JobFence, Origin, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::collections::value::note_sent;
 use crate::entity::store::Key;
-use crate::instance::current::{Aside, current_aside, current_trace};
+use crate::instance::current::current_trace;
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::telemetry::observer::{Activity, Fact, Watch};
@@ -31,10 +33,10 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 /// [`Turn::send`](crate::Turn::send), [`Turn::ask`](crate::Turn::ask) or a
 /// [timer](crate::Turn::set_timer).
 ///
-/// A reply means that the turn has committed. The method's own `Err` is an ordinary reply. The call
-/// outlives a crash of the entity's node: the caller's node repeats it until the timeout, and it
-/// takes effect at most once. After an error, [`CallError::is_safe_to_retry`] tells whether the
-/// outcome is unknown.
+/// If the method returns `Ok`, or no `Result` at all, its turn has committed. If it returns `Err`,
+/// the turn was rolled back, and the caller gets that error as the reply. The call outlives a crash
+/// of the entity's node: the caller's node retries it until the timeout, and it takes effect at
+/// most once. An [`EntityError`] says whether it has not run, was rolled back, or may have run.
 ///
 /// The encoded arguments and the encoded reply can each have 1,020 KiB.
 #[must_use = "nothing happens before it is awaited, or passed to `Turn::send`"]
@@ -53,6 +55,8 @@ struct UntypedEntityCall {
     trace: Option<TraceContext>,
     idempotency_key: Option<Result<Name, NameError>>,
     only_reads: bool,
+    ignores_error: bool,
+    origin: Origin,
     fence: Option<Arc<JobFence>>,
 }
 
@@ -72,21 +76,29 @@ impl<E, R> EntityCall<E, R> {
             trace: None,
             idempotency_key: None,
             only_reads: false,
+            ignores_error: false,
+            origin: Origin::Outside,
             fence: None,
         };
         Self { untyped, types: PhantomData }
     }
 
     /// Records why code that can run twice may make this call.
-    pub(crate) fn with_guards(mut self, only_reads: bool, fence: Option<Arc<JobFence>>) -> Self {
+    pub(crate) fn with_guards(
+        mut self,
+        origin: Origin,
+        only_reads: bool,
+        fence: Option<Arc<JobFence>>,
+    ) -> Self {
         self.untyped.only_reads = only_reads;
         self.untyped.fence = fence;
+        self.untyped.origin = origin;
         self
     }
 
     /// Sets the maximum time to wait. Default: 5 s, and 60 s in a job. If a method calls while it
     /// handles a call, the default ends at the [deadline](crate::Turn::deadline) of that call at
-    /// the latest. A stored message has no timeout.
+    /// the latest. The messages and timers of a turn never expire, so they refuse a timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.untyped.timeout = Some(timeout);
         self
@@ -104,15 +116,24 @@ impl<E, R> EntityCall<E, R> {
     /// it after each error, while the entity remembers the key.
     ///
     /// A call with the same key and another method or other arguments fails with
-    /// [`CallError::IdempotencyKeyReused`]. The encodings are compared, so avoid a `HashMap` in the
-    /// arguments.
+    /// [`NotRunCause::IdempotencyKeyReused`]. The encodings are compared, so avoid a `HashMap` in
+    /// the arguments.
     ///
     /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig), at any rate and
     /// whatever the clocks of the nodes show. A call with a key costs a read and a further row. If
     /// the reply was [`Later`](crate::Later), or went with the deletion of the entity, a repetition
-    /// fails with [`CallError::InDoubt`], and does not run.
+    /// fails with [`UnknownCause::ReplyLost`], and does not run.
     pub fn idempotency_key(mut self, key: impl TryInto<Name, Error: Into<NameError>>) -> Self {
         self.untyped.idempotency_key = Some(Name::new(key));
+        self
+    }
+
+    /// Says that the sender of a one-way message or a timer does not care whether the method
+    /// returns `Err`. The turn is still rolled back, but it is neither retried nor reported.
+    ///
+    /// An awaited call and an `ask` get the error as their reply, so they refuse this option.
+    pub fn ignore_error(mut self) -> Self {
+        self.untyped.ignores_error = true;
         self
     }
 
@@ -122,7 +143,7 @@ impl<E, R> EntityCall<E, R> {
     ///
     /// This waits for one commit, and normally for no turn of the entity. It fails as an awaited
     /// call does, and an [idempotency key](Self::idempotency_key) lets you repeat it.
-    pub fn send(self) -> BoxFuture<Result<(), CallError>> {
+    pub fn send(self) -> BoxFuture<Result<(), EntityError>> {
         let mut call = self.untyped;
         if !call.node.runtime().is_simulated() {
             return Box::pin(call.store());
@@ -136,15 +157,13 @@ impl<E, R> EntityCall<E, R> {
         self.untyped.message
     }
 
-    /// Returns the encoded message, if the call goes to the entity `own`.
-    pub(crate) fn into_timer(self, own: &Name) -> Result<Blob, String> {
+    /// Returns the stored call, if it goes to the entity `own`.
+    pub(crate) fn into_timer(self, own: &Name) -> Result<StoredCall, String> {
         if self.untyped.key.as_ref() != Ok(own) {
             return Err("a timer calls its own entity; use `cx.handle()`".into());
         }
-        let message = self.untyped.message.encode().map_err(|error| error.to_string())?;
-        let message = Blob::from(&*message);
-        note_sent(&message);
-        Ok(message)
+        // A periodic timer would continue the trace of its turn for ever.
+        Ok(StoredCall { trace: self.untyped.trace, ..self.untyped.for_turn()? })
     }
 
     /// Returns the message that a turn commits.
@@ -157,18 +176,41 @@ impl UntypedEntityCall {
     fn stored_call(&self) -> Result<StoredCall, RequestError> {
         let message = Blob::from(&*self.message.encode()?);
         let trace = self.trace.or_else(current_trace);
-        Ok(StoredCall { method: self.message.method().into(), message, trace })
+        Ok(StoredCall {
+            method: self.message.method().into(),
+            message,
+            trace,
+            ignores_error: self.ignores_error,
+        })
+    }
+
+    /// Returns the call that a turn stores. Fails for an option that would be ignored.
+    fn for_turn(&self) -> Result<StoredCall, String> {
+        if self.idempotency_key.is_some() {
+            return Err("a stored call takes effect once; remove its idempotency key".into());
+        }
+        if self.timeout.is_some() {
+            return Err("a stored call waits as long as it takes; remove its timeout".into());
+        }
+        let call = self.stored_call().map_err(|error| error.to_string())?;
+        note_sent(&call.message);
+        Ok(call)
     }
 
     /// Returns the encoded reply. The borrow is exclusive because the arguments are not `Sync`.
-    async fn request(&mut self, is_send: bool, options: &CallOptions) -> Result<Blob, CallError> {
+    async fn request(&mut self, is_send: bool, options: &CallOptions) -> Result<Blob, EntityError> {
         let key = self.key.clone().map_err(RequestError::from)?;
         let idempotency_key =
             self.idempotency_key.clone().transpose().map_err(RequestError::from)?;
+        if self.ignores_error && !is_send {
+            let reason =
+                "an awaited call returns its error; remove `ignore_error`, or use `send`".into();
+            return Err(NotRunCause::Invalid { reason }.into());
+        }
         if is_send || !self.only_reads {
             // The next attempt of a job can read its entity before a message has run there.
             let is_guarded = idempotency_key.is_some() || self.fence.is_some() && !is_send;
-            check_write(self.kind, self.message.method(), is_guarded)?;
+            check_write(&self.origin, self.kind, self.message.method(), is_guarded)?;
         }
         let action = if is_send {
             Action::Send { call: self.stored_call()?, idempotency_key }
@@ -180,11 +222,11 @@ impl UntypedEntityCall {
     }
 
     fn options(&self) -> CallOptions {
-        let timeout = self.timeout.or((current_aside() == Some(Aside::Job)).then_some(JOB_TIMEOUT));
+        let timeout = self.timeout.or(self.origin.is_running_job().then_some(JOB_TIMEOUT));
         CallOptions::for_message(&self.node, Some(AnswerWhen::Handled), timeout, self.trace)
     }
 
-    async fn store(mut self) -> Result<(), CallError> {
+    async fn store(mut self) -> Result<(), EntityError> {
         let options = self.options();
         let stored = self.request(true, &options).await.map(drop);
         options.count_call(&self.node, stored.as_ref().err());
@@ -192,12 +234,8 @@ impl UntypedEntityCall {
     }
 
     fn into_stored(self) -> Result<machine::Message, String> {
-        if self.idempotency_key.is_some() {
-            return Err("a message takes effect once; remove its idempotency key".into());
-        }
         let key = self.key.as_ref().map_err(ToString::to_string)?;
-        let call = self.stored_call().map_err(|error| error.to_string())?;
-        note_sent(&call.message);
+        let call = self.for_turn()?;
         // A simulation has one outcome for each call of a turn, also when it repeats the turn.
         let watch = self.watch(true);
         drop(watch.substitute());
@@ -225,12 +263,14 @@ impl UntypedEntityCall {
         })
     }
 
-    fn report_malformed_reply(&self, error: &EncodingError) -> CallError {
+    fn report_malformed_reply(&self, error: &EncodingError) -> EntityError {
         let what = format!("a reply of {}: {error}", self.describe());
-        CallError::MalformedReply { reason: self.node.record_undecodable(what) }
+        EntityError::Unknown(UnknownCause::MalformedReply {
+            reason: self.node.record_undecodable(what),
+        })
     }
 
-    async fn reply<R: Data>(mut self) -> Result<R, CallError> {
+    async fn reply<R: Data>(mut self) -> Result<R, EntityError> {
         let options = self.options();
         let reply = self.request(false, &options).await.and_then(|reply| {
             decode_on(&self.node, &reply).map_err(|error| self.report_malformed_reply(&error))
@@ -241,7 +281,7 @@ impl UntypedEntityCall {
 }
 
 impl<E, R: Data> IntoFuture for EntityCall<E, R> {
-    type Output = Result<R, CallError>;
+    type Output = Result<R, EntityError>;
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
-use ordu_shards::FeedReply;
+use ordu_core::{Blob, Name, NameError, RequestError, Time};
+use ordu_shards::{EntityError, FeedReply, UnknownCause};
 use tokio::select;
 
 use crate::call::options::CallOptions;
@@ -26,7 +26,7 @@ use crate::encoding::{Data, decode_own, encode_onto};
 use crate::entity::call::route::{self, Query};
 use crate::entity::collections::value::decode_followed;
 use crate::entity::collections::{Cursor, LogHeader, Position, PositionError, entry_number};
-use crate::entity::node_state::tails::{LogName, Tail, TailWriter};
+use crate::entity::node_state::tails::{LogName, Page, Tail, TailWriter};
 use crate::node::Node;
 
 /// How long a follower tries to reach its entity before it reports an error.
@@ -75,7 +75,7 @@ pub enum FollowError {
     /// and misses nothing. The follower ends if its own node leaves or stops, or if the key or the
     /// arguments are invalid.
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(#[from] EntityError),
 }
 
 impl<T> Follower<T> {
@@ -91,7 +91,7 @@ impl<T> Follower<T> {
             Ok(name) => {
                 State::Ready(Box::new(Reader::new(Source { node: node.clone(), kind, name })))
             }
-            Err(error) => State::Ended(Some(CallError::from(error).into())),
+            Err(error) => State::Ended(Some(EntityError::from(error).into())),
         };
         Self { state, entry: PhantomData }
     }
@@ -151,7 +151,7 @@ impl FollowError {
     fn is_final(&self) -> bool {
         match self {
             Self::Position(_) | Self::Undecodable { .. } => true,
-            Self::Call(error) => matches!(error, CallError::Request(RequestError::Interrupted)),
+            Self::Call(error) => matches!(error, EntityError::Unknown(UnknownCause::Interrupted)),
         }
     }
 }
@@ -188,7 +188,7 @@ struct Reader {
     source: Source,
     /// The position that the page follows. `None` until the log has told where it begins.
     after: Option<Position>,
-    page: VecDeque<Blob>,
+    page: Page,
     tail: Option<Arc<Tail>>,
     /// When the entity has last answered a call of this follower.
     answered_at: Time,
@@ -210,9 +210,9 @@ impl Reader {
     }
 
     fn pop(&mut self) -> (&Node, Position, Blob) {
-        let after = self.after.as_mut().expect("a page follows a position");
-        *after = after.at(after.number() + 1);
-        (&self.source.node, *after, self.page.pop_front().expect("the page is filled"))
+        let (position, entry) = self.page.pop_front().expect("the page is filled");
+        self.after = Some(position);
+        (&self.source.node, position, entry)
     }
 
     async fn fill(&mut self) -> Result<(), FollowError> {
@@ -233,7 +233,7 @@ impl Reader {
                 self.tail = self.page.is_empty().then(|| self.source.join_tail(end));
                 continue;
             };
-            let (version, entries) = tail.read(after.place());
+            let (version, entries) = tail.read(after);
             match entries {
                 Some(entries) => self.page = entries,
                 None => _ = self.read_own_page().await?,
@@ -271,7 +271,7 @@ impl Source {
         &self,
         after: Option<Position>,
         waits: bool,
-    ) -> Result<(Position, VecDeque<Blob>), FollowError> {
+    ) -> Result<(Position, Page), FollowError> {
         let mut lacking = None;
         loop {
             let (header, rows) = self.call(Cursor { after, waits }).await?;
@@ -279,7 +279,9 @@ impl Source {
             let in_order = rows.into_iter().zip(start.number() + 1..);
             let in_order =
                 in_order.take_while(|((row, _), number)| entry_number(row) == Some(*number));
-            let entries = VecDeque::from_iter(in_order.map(|((_, bytes), _)| bytes));
+            let entries = VecDeque::from_iter(
+                in_order.map(|((_, bytes), number)| (header.at(number), bytes)),
+            );
             if !entries.is_empty() || start == header.end() {
                 return Ok((start, entries));
             }
@@ -293,7 +295,7 @@ impl Source {
         }
     }
 
-    async fn call(&self, cursor: Cursor) -> Result<(LogHeader, Vec<(Blob, Blob)>), CallError> {
+    async fn call(&self, cursor: Cursor) -> Result<(LogHeader, Vec<(Blob, Blob)>), EntityError> {
         let (key, method) = &self.name;
         let mut message = method.to_vec();
         encode_onto(&cursor, &mut message).map_err(RequestError::from)?;
@@ -301,13 +303,17 @@ impl Source {
         let options = CallOptions { delays_leave: false, ..CallOptions::new(now, TIMEOUT) };
         let query = Query::Feed(message.into());
         let reply = route::request(&self.node, self.kind.into(), key, query, &options).await?;
-        let malformed = |reason| CallError::MalformedReply { reason: format!("a log: {reason}") };
+        let malformed = |reason| {
+            EntityError::Unknown(UnknownCause::MalformedReply {
+                reason: format!("a log: {reason}"),
+            })
+        };
         let FeedReply { head, rows } = FeedReply::decode(&reply).map_err(malformed)?;
         Ok((decode_own(&head).map_err(|error| malformed(error.to_string()))?, rows))
     }
 
     fn join_tail(&self, end: Position) -> Arc<Tail> {
-        let (tail, is_new) = self.node.entity_store().tails().join(&self.name, end.place());
+        let (tail, is_new) = self.node.entity_store().tails().join(&self.name, end);
         if is_new {
             let source = self.clone();
             let writer = TailWriter::new(Arc::clone(&tail));
@@ -327,8 +333,8 @@ impl Source {
             // After a gap, the tail learns at once where the log continues.
             match self.read(after, after.is_some()).await {
                 Ok((start, entries)) => {
-                    after = Some(start.at(start.number() + entries.len() as u64));
-                    tail.push(start.place(), entries);
+                    after = Some(entries.back().map_or(start, |(last, _)| *last));
+                    tail.push(start, entries);
                 }
                 Err(FollowError::Call(error)) => {
                     tail.fail(began, error);
@@ -345,7 +351,7 @@ impl Source {
 }
 
 /// Ends `work` when the node stops, or begins to refuse calls for its leave.
-async fn while_running<T>(node: &Node, work: impl Future<Output = T>) -> Result<T, CallError> {
+async fn while_running<T>(node: &Node, work: impl Future<Output = T>) -> Result<T, EntityError> {
     let interrupted = || Err(RequestError::Interrupted.into());
     select! {
         biased;

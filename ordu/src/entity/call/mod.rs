@@ -2,6 +2,7 @@
 
 pub(crate) mod deadlock;
 pub(crate) mod entity_call;
+mod error;
 pub(crate) mod fence;
 pub(crate) mod follow;
 pub(crate) mod route;

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallError, Name, NameError, RequestError, wire};
+use ordu_core::{Blob, Name, NameError, RequestError, wire};
 use ordu_shards::{
-    Action, AttemptId, CallId, Correction, JobReport, JobVerdict, Next, Request, Retries,
+    Action, CallId, Correction, EntityError, JobAttempt, JobReport, JobVerdict, Next, NotRunCause,
+    Request, Retries, UnknownCause,
 };
 use tokio::select;
 
 use crate::call::options::CallOptions;
 use crate::encoding::{Data, decode_own, encode};
 use crate::entity::call::deadlock;
-use crate::entity::call::fence::{JobFence, check_write};
+use crate::entity::call::fence::{JobFence, Origin, check_write};
 use crate::entity::call::shard::{self, KeysQuery, ShardRequest, malformed};
 use crate::entity::node_state::call_ids::OpenId;
 use crate::entity::store::{Key, Shard};
@@ -64,15 +65,27 @@ pub(crate) fn operation<T: Data>(
     kind: &str,
     key: Result<Name, NameError>,
     query: Query,
-) -> Operation<Result<T, CallError>> {
+) -> Operation<Result<T, EntityError>> {
+    operation_from(&Origin::Outside, node, kind, key, query)
+}
+
+/// Like [`operation`], for a handle that a turn or a job may have made.
+pub(crate) fn operation_from<T: Data>(
+    origin: &Origin,
+    node: &Node,
+    kind: &str,
+    key: Result<Name, NameError>,
+    query: Query,
+) -> Operation<Result<T, EntityError>> {
     let node = node.clone();
     let kind = kind.to_owned();
+    let origin = origin.or_current();
     Operation::new((), TIMEOUT, |(), timeout| async move {
         let key = key.map_err(RequestError::from)?;
         if let Query::Entity(Action::Delete) | Query::Fenced(Action::Delete, _) = query {
-            check_write(&kind, "delete", matches!(query, Query::Fenced(..)))?;
+            check_write(&origin, &kind, "delete", matches!(query, Query::Fenced(..)))?;
         }
-        decode_own(&perform(&node, kind, key, query, timeout).await?).map_err(malformed)
+        Ok(decode_own(&perform(&node, kind, key, query, timeout).await?).map_err(malformed)?)
     })
 }
 
@@ -82,7 +95,7 @@ pub(crate) fn perform(
     key: Name,
     query: Query,
     timeout: Duration,
-) -> BoxFuture<Result<Blob, CallError>> {
+) -> BoxFuture<Result<Blob, EntityError>> {
     let scheduler = node.scheduler();
     let node = node.clone();
     Box::pin(scheduler.on_machine(async move {
@@ -96,7 +109,7 @@ pub(crate) async fn report(
     node: &Node,
     kind: &'static str,
     key: &Name,
-    attempt: AttemptId,
+    attempt: JobAttempt,
     report: JobReport,
 ) -> Option<JobVerdict> {
     let options = CallOptions::new(node.runtime().now(), TIMEOUT);
@@ -113,7 +126,7 @@ pub(super) async fn request_as_caller(
     name: &Name,
     query: Query,
     options: &CallOptions,
-) -> Result<Blob, CallError> {
+) -> Result<Blob, EntityError> {
     let is_read = !matches!(query, Query::Keys(_) | Query::Locate);
     let Some(reader) = current_gate().and_then(|_| current_process()).filter(|_| is_read) else {
         return request(node, kind, name, query, options).await;
@@ -124,7 +137,7 @@ pub(super) async fn request_as_caller(
             biased;
             reply = request(node, kind.clone(), name, query, options) => reply,
             () = deadlock::found(node, reader, (&kind, name)) => {
-                Err(CallError::EntityWouldDeadlock { kind: kind.to_string(), key: name.clone() })
+                Err(NotRunCause::WouldDeadlock { kind: kind.to_string(), key: name.clone() }.into())
             }
         }
     })
@@ -138,11 +151,14 @@ pub(super) async fn request(
     name: &Name,
     query: Query,
     options: &CallOptions,
-) -> Result<Blob, CallError> {
+) -> Result<Blob, EntityError> {
     if !matches!(query, Query::Keys(_) | Query::Locate)
         && is_entity_waiting(&kind, name, options.began)
     {
-        return Err(CallError::EntityWouldDeadlock { kind: kind.into_owned(), key: name.clone() });
+        return Err(EntityError::NotRun(NotRunCause::WouldDeadlock {
+            kind: kind.into_owned(),
+            key: name.clone(),
+        }));
     }
     let open = node.open_calls().open();
     let is_admitted = open.is_some() || options.is_admitted;
@@ -168,10 +184,13 @@ pub(super) async fn request(
         let response = shard::attempt(node, &shard, request, &once).await;
         match retries.handle(runtime.now(), response) {
             Next::Reply(reply) => {
+                if let Query::Fenced(_, fence) = &query {
+                    fence.note_progress();
+                }
                 node.note(|| Fact::Reply(reply.clone()));
                 return Ok(reply);
             }
-            Next::Exists(exists) => return encode(&exists).map(Blob::from).map_err(malformed),
+            Next::Exists(exists) => return Ok(encode(&exists).map_err(malformed)?.into()),
             Next::Fail(error) => {
                 if let Query::Fenced(_, fence) = &query {
                     fence.note(&error);
@@ -183,7 +202,9 @@ pub(super) async fn request(
                     Some(Correction::Renumber(min)) => call = Some(open_id(min)),
                     Some(Correction::Shards(count)) => store.set_shards(count),
                     Some(Correction::Store(id)) => {
-                        store.meet(id).map_err(|reason| CallError::StoreUnavailable { reason })?;
+                        store.meet(id).map_err(|reason| {
+                            EntityError::Unknown(UnknownCause::StoreUnavailable { reason })
+                        })?;
                         // A node without a store needs the tasks of a caller from now on.
                         node.layer().start(node);
                     }
@@ -196,15 +217,15 @@ pub(super) async fn request(
 }
 
 /// Names the store as the cause of a vague error, if this node has trouble with it too.
-fn explain(node: &Node, error: CallError) -> CallError {
+fn explain(node: &Node, error: EntityError) -> EntityError {
     let store = node.entity_store();
     let now = node.runtime().now();
-    let trouble = if matches!(error, CallError::TimedOut { .. }) {
+    let trouble = if matches!(error, EntityError::Unknown(UnknownCause::TimedOut { .. })) {
         store.store_trouble(now)
-    } else if matches!(error, CallError::NoShard { .. }) {
+    } else if matches!(error, EntityError::NotRun(NotRunCause::NoShard { .. })) {
         store.delay(now).or_else(|| store.standing().store_mismatch())
     } else {
         None
     };
-    trouble.map_or(error, |reason| CallError::StoreUnavailable { reason })
+    trouble.map_or(error, |reason| EntityError::Unknown(UnknownCause::StoreUnavailable { reason }))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::{CallError, Name, NodeId, RequestError};
-use ordu_shards::{Next, Presence, Request, Response, Retries};
+use ordu_shards::{Control, EntityError, Next, Presence, Request, Response, Retries};
 use serde::{Deserialize, Serialize};
 
 use crate::call::options::CallOptions;
@@ -52,7 +52,7 @@ pub(crate) enum ShardRequest {
         store_id: u64,
         commit: CommitId,
     },
-    AcceptLoss,
+    Control(Control),
     /// Asks for the [`EntityPlace`] of this key.
     Locate(Name),
 }
@@ -137,22 +137,25 @@ async fn notify(node: &Node, shard: &Shard, request: ShardRequest) -> bool {
     attempt(node, shard, request, &options).await.is_ok()
 }
 
-/// Lets `shard` serve again, and returns whether it was halted.
-pub(crate) async fn accept_loss(
+/// Changes a whole shard for an operator, and returns whether anything has changed.
+pub(crate) async fn control(
     node: &Node,
     shard: &Shard,
+    control: Control,
     options: &CallOptions,
-) -> Result<bool, CallError> {
+) -> Result<bool, EntityError> {
     let runtime = node.runtime();
     let name = Name::new(shard.to_string()).map_err(RequestError::from)?;
     let kind = shard.kind().to_owned().into();
     let mut retries = Retries::new(kind, name, options.began, options.deadline, 0);
     loop {
-        let response = attempt(node, shard, ShardRequest::AcceptLoss, options).await;
+        let response = attempt(node, shard, ShardRequest::Control(control), options).await;
         match retries.handle(runtime.now(), response) {
-            Next::Exists(was_halted) => return Ok(was_halted),
+            Next::Exists(has_changed) => return Ok(has_changed),
             Next::Reply(_) => {
-                return Err(CallError::MalformedReply { reason: "a reply of a shard".into() });
+                return Err(
+                    CallError::MalformedReply { reason: "a reply of a shard".into() }.into()
+                );
             }
             Next::Fail(error) => return Err(error),
             Next::Repeat { at, .. } => runtime.sleep_until(at).await,

@@ -1,4 +1,4 @@
-//! Tells the owners of shards which commits this node has seen, and that a loss is accepted.
+//! Tells the owners of shards which commits this node has seen.
 //!
 //! Each reply and each request names the last commit of its shard, which the node keeps in
 //! `node_state/seen_commits.rs`. The shard machine tells whether the shard has that commit.
@@ -6,12 +6,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ordu_core::ProcessId;
 use ordu_core::internal::Map;
-use ordu_core::{CallError, ProcessId, RequestError};
 
-use crate::call::options::CallOptions;
-use crate::entity::call::shard::{accept_loss, tell_seen};
-use crate::entity::cluster::placement::all_shards;
+use crate::entity::call::shard::tell_seen;
 use crate::entity::store::Shard;
 use crate::node::Node;
 use crate::node::shard_kind::SHARDS;
@@ -56,20 +54,4 @@ async fn tell_new_owners(node: &Node) {
             }
         }
     }
-}
-
-/// Lets all halted shards of the cluster serve again, and returns their names.
-pub(crate) async fn accept(node: &Node, timeout: Duration) -> Result<Vec<String>, CallError> {
-    let began = node.runtime().now();
-    let options = CallOptions::new(began, timeout);
-    node.lifecycle().ready_by(began + timeout).await.ok_or(RequestError::NotReady)?;
-    let shards = all_shards(node);
-    let results = join_all(shards.iter().map(|shard| accept_loss(node, shard, &options))).await;
-    let mut halted = Vec::new();
-    for (shard, was_halted) in shards.iter().zip(results) {
-        if was_halted? {
-            halted.push(shard.to_string());
-        }
-    }
-    Ok(halted)
 }

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use ordu_core::{Blob, CallError, Time};
-use ordu_shards::{FailedMessage, Pending};
+use ordu_core::{Blob, Name, Time};
+use ordu_shards::{
+    Action, Arrival, CallId, CallView, Config, EntityError, EntityName, Input, KindConfig, Next,
+    Output, Queue, Repair, Request, Retries, ShardId, Shards, Shell, UnknownCause,
+};
 
 use crate::entity::cluster::placement::has_kind;
-use crate::entity::store::{Commit, Key, Read, Selection, Shard, Store, StoreError};
+use crate::entity::store::{Read, Selection, Shard, Store, StoreError};
 use crate::entity::store_calls;
 use crate::node::Node;
 
@@ -33,41 +36,100 @@ pub(crate) async fn watch(node: &Node, store: &dyn Store) {
     }
 }
 
-/// Removes such a message, as an owner of its shard. A node that has got the kind meanwhile is
-/// fenced for a moment. Returns whether the message was there.
+/// The shell of a machine that runs no code of users.
+struct WithoutCode;
+
+impl Shell for WithoutCode {
+    type Caller = ();
+    type Context = ();
+    type Value = ();
+    type Effect = ();
+}
+
+/// Discards such a message, and returns whether it was there.
+///
+/// A machine owns the shard for this one repair, so all its rules hold: it notices lost commits,
+/// and tells the sender of an `ask`. A node that has got the kind meanwhile is fenced for a moment.
 pub(crate) async fn discard(
     node: &Node,
     store: &dyn Store,
-    (kind, key, id): (&str, Key, Blob),
+    shard: Shard,
+    key: Name,
+    row: Blob,
     deadline: Time,
-) -> Result<bool, CallError> {
-    let count = node.entity_store().shards();
-    let shard = Shard::new(kind, key.shard(count), count);
-    let read = Read { shard: shard.clone(), key: key.clone(), rows: Selection::One(id.clone()) };
-    let removal = async {
-        let pages = store.read(&[read]).await?;
-        if !FailedMessage::is_id(&id) || pages.iter().all(|page| page.rows.is_empty()) {
-            return Ok(false);
-        }
-        let epoch = store.open(std::slice::from_ref(&shard), 1).await?.pop().unwrap_or_default();
-        let writes = vec![(shard.row_id(key, id), None)];
-        match store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?[..] {
-            [true] => Ok(true),
-            _ => Err(StoreError::new("another node has opened the shard; try again")),
-        }
+) -> Result<bool, EntityError> {
+    let runtime = node.runtime();
+    let now = || node.entity_store().clock().now(&**runtime);
+    let mut kind = KindConfig::new(shard.kind(), Blob::default());
+    kind.has_code = false;
+    let mut retries =
+        Retries::new(kind.name.clone().into(), key.clone(), runtime.now(), deadline, 0);
+    let mut machine =
+        Shards::<WithoutCode>::new(Config::new(vec![kind]), node.identity().key().0, now());
+    let request = Request {
+        store_id: Some(0),
+        key,
+        id: CallId { origin: 0, number: 0, oldest: 0 },
+        action: Action::Repair(row, Repair::Discard),
+        attempt: None,
+        seen: node.entity_store().seen_commits().get(&shard),
     };
-    let result = store_calls::limited(node, deadline, removal).await;
-    result.map_err(|failure| CallError::StoreUnavailable { reason: failure.to_string() })
+    let id = ShardId(0);
+    let attempt = || {
+        Input::Request(
+            id,
+            Arrival {
+                request: request.clone(),
+                method: 0,
+                at: runtime.now(),
+                deadline,
+                caller: (),
+                context: (),
+            },
+        )
+    };
+    machine.handle(now(), Input::Own { id, shard, store_id: 0, is_planned_move: true });
+    machine.handle(now(), attempt());
+    while runtime.now() < deadline {
+        let input = match machine.poll_output() {
+            Some(Output::Respond((), response)) => {
+                match retries.handle(runtime.now(), Ok(response)) {
+                    Next::Exists(existed) => return Ok(existed),
+                    Next::Fail(error) => return Err(error),
+                    Next::Reply(_) => unreachable!("a repair tells whether its call exists"),
+                    Next::Repeat { at, .. } => {
+                        runtime.sleep_until(at).await;
+                        attempt()
+                    }
+                }
+            }
+            Some(Output::Store(mut operation)) => {
+                operation.deadline = operation.deadline.min(deadline);
+                let result = store_calls::run(node, store, &operation).await;
+                Input::Stored { attempt: operation.id, result }
+            }
+            Some(_) => continue,
+            None if machine.needs_flush() => Input::Flush,
+            None => {
+                runtime.sleep_until(machine.poll_timeout().min(deadline)).await;
+                Input::Tick
+            }
+        };
+        machine.handle(now(), input);
+    }
+    let reason =
+        machine.store_trouble(runtime.now()).unwrap_or_else(|| "it does not answer".into());
+    Err(UnknownCause::StoreUnavailable { reason }.into())
 }
 
 async fn first_message(
     node: &Node,
     store: &dyn Store,
     kind: &str,
-) -> Result<Option<FailedMessage>, StoreError> {
+) -> Result<Option<CallView>, StoreError> {
     let count = node.entity_store().shards();
     let shards = Vec::from_iter((0..count).map(|number| Shard::new(kind, number, count)));
-    let queries = Vec::from_iter(shards.iter().map(|shard| Pending::Messages.query(shard, 1)));
+    let queries = Vec::from_iter(shards.iter().map(|shard| Queue::Messages.query(shard, 1)));
     let pages = store.due(&queries).await?;
     let first =
         shards.into_iter().zip(pages).find_map(|(shard, mut page)| Some((shard, page.pop()?)));
@@ -75,6 +137,8 @@ async fn first_message(
     let id = shard.row_id(first.key.clone(), first.row.clone());
     let read = Read { shard, key: first.key, rows: Selection::One(first.row) };
     let bytes = store.read(&[read]).await?.pop().and_then(|page| page.into_bytes());
-    let cause = "no member has this kind; start a node with it".to_owned();
-    Ok(bytes.map(|bytes| FailedMessage::from_row(id, &bytes, node.cluster_time(), cause)))
+    let Some(bytes) = bytes else { return Ok(None) };
+    let mut message = CallView::decode(EntityName { kind: id.kind, key: id.key }, id.row, &bytes);
+    message.last_error = Some("no member has this kind; start a node with it".into());
+    Ok(Some(message))
 }

@@ -1,6 +1,7 @@
 //! The stored entries of a state's collections, without their types.
 
-use ordu_core::{Blob, DiscardCause};
+use ordu_core::Blob;
+use ordu_shards::RollbackCause;
 use ordu_shards::store::RowRange;
 
 use crate::encoding::EncodingError;
@@ -17,7 +18,7 @@ pub(crate) struct EntryCodec {
     /// Decodes a value once.
     pub(crate) read: fn(&[u8]) -> Result<(), EncodingError>,
     /// Returns a value as this release writes it, with its unknown fields.
-    pub(crate) rewrite: fn(&Blob) -> Result<Blob, DiscardCause>,
+    pub(crate) rewrite: fn(&Blob) -> Result<Blob, RollbackCause>,
     /// `None` for a log.
     pub(crate) keys: Option<KeyCodec>,
 }

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use ordu_core::{Blob, DiscardCause};
-use ordu_shards::Feed;
+use ordu_core::Blob;
+use ordu_core::internal::hash64;
 use ordu_shards::store::{RowRange, Selection};
+use ordu_shards::{Feed, RollbackCause};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::encoding::Data;
@@ -20,6 +21,9 @@ const PAGE: usize = 1_000;
 
 /// A truncation removes so many entries with its turn. More go in the background.
 const REMOVALS_MAX: u64 = 64;
+
+/// For the entries of so many owners, a log can tell a position from that of a lost entry.
+const WRITERS_MAX: usize = 32;
 
 /// A list of any length in the state of an entity. It grows at its end, and shrinks at its start.
 /// [The module](super) has the rules and the limits.
@@ -67,18 +71,27 @@ pub struct Log<T> {
     /// The log has the entries above `truncated`, up to `last`.
     truncated: u64,
     last: u64,
+    writers: Vec<Writer>,
     entry: PhantomData<fn() -> T>,
 }
 
 /// A log as the state has it, and as a follower sees it.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "Log")]
 pub(crate) struct LogHeader {
     #[serde(rename = "$rows")]
     id: CollectionId,
     truncated: u64,
     last: u64,
+    #[serde(default)]
+    writers: Vec<Writer>,
 }
+
+/// The number of the first entry that one owner of the shard has appended, and a hash of its epoch.
+///
+/// After a restore, new entries get the numbers of lost ones, but never their epoch. Kafka detects
+/// the divergence of logs in the same way (KIP-320).
+type Writer = (u64, u32);
 
 /// What a follower asks of a log.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -92,7 +105,13 @@ pub(crate) struct Cursor {
 impl<T> Log<T> {
     /// Creates an empty log. It takes no room in the store before its first entry.
     pub fn new() -> Self {
-        Self { table: Table::default(), truncated: 0, last: 0, entry: PhantomData }
+        Self {
+            table: Table::default(),
+            truncated: 0,
+            last: 0,
+            writers: Vec::new(),
+            entry: PhantomData,
+        }
     }
 
     /// Returns the number of entries that are not truncated. Reads nothing.
@@ -133,10 +152,10 @@ impl<T> Log<T> {
 
     /// Returns this log for the previous version of the state, in
     /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves
-    /// both in its state is discarded.
+    /// both in its state is rolled back.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
-        Self { table: self.table.alias(), ..*self }
+        Self { table: self.table.alias(), writers: self.writers.clone(), ..*self }
     }
 
     /// Answers a follower. The machine adds the entries after the turn.
@@ -150,7 +169,7 @@ impl<T> Log<T> {
         header
     }
 
-    fn reply_for(&self, rows: &TurnRows, cursor: Cursor) -> Result<ReplyKind, DiscardCause> {
+    fn reply_for(&self, rows: &TurnRows, cursor: Cursor) -> Result<ReplyKind, RollbackCause> {
         let header = self.header();
         let Ok(after) = header.continue_after(cursor.after) else {
             return Ok(ReplyKind::EmptyFeed);
@@ -169,6 +188,17 @@ impl<T> Log<T> {
         Ok(ReplyKind::Feed(feed))
     }
 
+    fn note_writer(&mut self) {
+        let Some(rows) = TurnRows::current() else { return };
+        let writer = (hash64(&rows.epoch().to_be_bytes()) as u32).max(1);
+        if self.writers.last().is_none_or(|(_, last)| *last != writer) {
+            self.writers.push((self.last, writer));
+        }
+        if WRITERS_MAX < self.writers.len() {
+            self.writers.remove(0);
+        }
+    }
+
     fn drop_through(&mut self, number: u64) {
         if let Some(rows) = TurnRows::current().filter(|_| self.truncated < number) {
             rows.footprints().add_unseen_removal();
@@ -184,7 +214,12 @@ impl<T> Log<T> {
     }
 
     fn header(&self) -> LogHeader {
-        LogHeader { id: self.table.id(), truncated: self.truncated, last: self.last }
+        LogHeader {
+            id: self.table.id(),
+            truncated: self.truncated,
+            last: self.last,
+            writers: self.writers.clone(),
+        }
     }
 }
 
@@ -194,6 +229,7 @@ impl<T: Data> Log<T> {
         match value::encode(&entry).map(value::Encoded::add) {
             Ok(bytes) => {
                 self.last += 1;
+                self.note_writer();
                 self.table.set(key(self.last), Some(bytes));
             }
             Err(cause) => fail(cause),
@@ -221,14 +257,15 @@ impl<T: Data> Log<T> {
     /// Returns the last `limit` entries, oldest first. Costs as much as [`read`](Self::read).
     pub async fn latest(&self, limit: usize) -> Vec<(Position, T)> {
         let after = self.last.saturating_sub(limit as u64).max(self.truncated);
-        or_discard(self.entries(self.end().at(after), self.last)).await
+        or_discard(self.entries(self.header().at(after), self.last)).await
     }
 
     async fn entries(
         &self,
         mut after: Position,
         last: u64,
-    ) -> Result<Vec<(Position, T)>, DiscardCause> {
+    ) -> Result<Vec<(Position, T)>, RollbackCause> {
+        let header = self.header();
         let mut entries = Vec::new();
         let mut rest = Some(keys(after.number(), last));
         while let Some(keys) = rest {
@@ -237,7 +274,7 @@ impl<T: Data> Log<T> {
                 if entry_number(&key) != Some(after.number() + 1) {
                     break;
                 }
-                after = after.at(after.number() + 1);
+                after = header.at(after.number() + 1);
                 entries.push((after, value::decode(&bytes)?));
             }
             rest = page.rest;
@@ -250,20 +287,31 @@ impl<T: Data> Log<T> {
 }
 
 impl LogHeader {
-    pub(crate) fn end(self) -> Position {
-        Position::new(self.id, self.last)
+    pub(crate) fn end(&self) -> Position {
+        self.at(self.last)
+    }
+
+    /// Returns the position of the entry `number`.
+    pub(crate) fn at(&self, number: u64) -> Position {
+        let writer = self.writers.iter().rfind(|(first, _)| *first <= number);
+        Position::new(self.id, number, writer.map_or(0, |(_, writer)| *writer))
     }
 
     /// Returns `after` as a position of this log, if the log can continue from it.
-    pub(crate) fn continue_after(self, after: Option<Position>) -> Result<Position, PositionError> {
-        let through = Position::new(self.id, self.truncated);
+    pub(crate) fn continue_after(
+        &self,
+        after: Option<Position>,
+    ) -> Result<Position, PositionError> {
+        let through = self.at(self.truncated);
         let Some(after) = after else { return Ok(through) };
-        if after != Position::START && (after.log() != self.id || self.last < after.number()) {
+        if after != Position::START
+            && (!self.at(after.number()).is_same_entry(after) || self.last < after.number())
+        {
             Err(PositionError::Unknown)
         } else if after.number() < self.truncated {
             Err(PositionError::Truncated { through })
         } else {
-            Ok(through.at(after.number()))
+            Ok(self.at(after.number()))
         }
     }
 }
@@ -315,12 +363,12 @@ impl<T: Data> Serialize for Log<T> {
 
 impl<'de, T> Deserialize<'de> for Log<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let LogHeader { id, truncated, last } = LogHeader::deserialize(deserializer)?;
+        let LogHeader { id, truncated, last, writers } = LogHeader::deserialize(deserializer)?;
         if last < truncated || last == u64::MAX {
             return Err(serde::de::Error::custom("the numbers of the log are invalid"));
         }
         let table = Table::stored(id, truncated < last)?;
-        Ok(Self { table, truncated, last, entry: PhantomData })
+        Ok(Self { table, truncated, last, writers, entry: PhantomData })
     }
 }
 

@@ -7,9 +7,9 @@ use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
 
 use futures_util::future::try_join_all;
-use ordu_core::{Blob, DiscardCause};
-use ordu_shards::TURN_BYTES_MAX;
+use ordu_core::Blob;
 use ordu_shards::store::RowRange;
+use ordu_shards::{RollbackCause, TURN_BYTES_MAX};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::encoding::Data;
@@ -103,7 +103,7 @@ impl<K, V> Map<K, V> {
 
     /// Returns this map for the previous version of the state, in
     /// [`Upgrade::downgrade`](crate::Upgrade::downgrade). It is not a copy. A turn that leaves
-    /// both in its state is discarded.
+    /// both in its state is rolled back.
     #[must_use]
     pub fn for_downgrade(&self) -> Self {
         Self { table: self.table.alias(), ..*self }
@@ -167,7 +167,7 @@ impl<K: Data, V: Data> Map<K, V> {
             let entries = entries?;
             let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
             if TURN_BYTES_MAX < bytes {
-                return Err(DiscardCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
+                return Err(RollbackCause::WritesTooLarge { bytes, limit: TURN_BYTES_MAX });
             }
             let mut entries = entries.into_iter().peekable();
             while entries.peek().is_some() {
@@ -200,7 +200,7 @@ impl<K: Data, V: Data> Map<K, V> {
         key: Blob,
         old: Option<&Blob>,
         new: Option<Encoded>,
-    ) -> Result<Option<V>, DiscardCause> {
+    ) -> Result<Option<V>, RollbackCause> {
         let Some(old) = old else {
             self.set(key, None, new.map(Encoded::add));
             return Ok(None);
@@ -218,14 +218,14 @@ impl<K: Data, V: Data> Map<K, V> {
     }
 }
 
-fn decode<V: Data>(bytes: Option<Blob>) -> Result<Option<V>, DiscardCause> {
+fn decode<V: Data>(bytes: Option<Blob>) -> Result<Option<V>, RollbackCause> {
     bytes.map(|bytes| value::decode(&bytes)).transpose()
 }
 
 /// Of two entries with one key, the later one stays.
 fn encode_all<K: Data, V: Data>(
     entries: impl IntoIterator<Item = (K, V)>,
-) -> Result<BTreeMap<Blob, Encoded>, DiscardCause> {
+) -> Result<BTreeMap<Blob, Encoded>, RollbackCause> {
     let mut encoded = BTreeMap::new();
     for (key, value) in entries {
         encoded.insert(value::encode_new_key(&key)?, value::encode(&value)?);
@@ -233,7 +233,7 @@ fn encode_all<K: Data, V: Data>(
     Ok(encoded)
 }
 
-fn encode_bounds<K: Data>(keys: &impl RangeBounds<K>) -> Result<RowRange, DiscardCause> {
+fn encode_bounds<K: Data>(keys: &impl RangeBounds<K>) -> Result<RowRange, RollbackCause> {
     let above = |key| Ok(Blob::from([&value::encode_key(key)?, &[0][..]].concat()));
     let start = match keys.start_bound() {
         Bound::Included(key) => value::encode_key(key)?,
@@ -291,7 +291,7 @@ impl<K: Data, V: Data> Range<'_, K, V> {
         entries
     }
 
-    async fn next_of(&mut self, page_length: usize) -> Result<Option<(K, V)>, DiscardCause> {
+    async fn next_of(&mut self, page_length: usize) -> Result<Option<(K, V)>, RollbackCause> {
         while self.page.is_empty()
             && let Some(keys) = self.rest.clone()
         {

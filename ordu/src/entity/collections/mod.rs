@@ -5,7 +5,7 @@
 //! changes, and reads only those that it asks for.
 //!
 //! * **They commit with the turn.** A turn sees its own writes and those of all earlier turns, and
-//!   none of a discarded turn.
+//!   none of a rollback.
 //! * **They are values.** A collection can lie in an `Option`, an enum or a `Vec`, and can move
 //!   within the state. If the state no longer has it, its rows go in the background. It cannot be
 //!   an entry of another collection, an argument or a reply.

@@ -1,6 +1,8 @@
 //! Places in logs.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -8,48 +10,73 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::entity::collections::id::CollectionId;
 
 /// The place of one entry in one [`Log`](super::Log). It stays valid through moves, crashes and
-/// copies of the store, and no other log accepts it. After the restore of an older backup, a log
-/// gives the numbers of its lost entries to new ones, so followers must start anew.
+/// copies of the store, and no other log accepts it. If the store loses the entry, as in the
+/// restore of an older backup, the position becomes [unknown](PositionError::Unknown), even after a
+/// new entry has taken its number.
 ///
-/// Its text, such as `5f3a9c01d2e47b68-17`, serves as the id of a server-sent event. The positions
-/// of one log have the order of its entries.
-#[derive(Clone, Copy, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+/// Its text, such as `5f3a9c01d2e47b68-17-9c41e2`, serves as the id of a server-sent event. The
+/// positions of one log have the order of its entries.
+#[derive(Clone, Copy, Default)]
 pub struct Position {
     log: CollectionId,
     number: u64,
+    /// Identifies the owner that has appended the entry; 0 if the log has forgotten that. So it
+    /// takes no part in comparisons.
+    writer: u32,
 }
 
 impl Position {
     /// Precedes the first entry that any log has ever had.
-    pub const START: Self = Self { log: CollectionId::NONE, number: 0 };
+    pub const START: Self = Self { log: CollectionId::NONE, number: 0, writer: 0 };
 
     /// Returns the number of the entry. The first one of a log has 1, and no number is left out.
     pub const fn number(self) -> u64 {
         self.number
     }
 
-    pub(crate) const fn new(log: CollectionId, number: u64) -> Self {
-        Self { log, number }
+    pub(crate) const fn new(log: CollectionId, number: u64, writer: u32) -> Self {
+        Self { log, number, writer }
     }
 
     pub(crate) const fn log(self) -> CollectionId {
         self.log
     }
 
-    /// Returns the same as plain numbers.
-    pub(crate) const fn place(self) -> (u64, u64) {
-        (self.log.get(), self.number)
+    /// Returns whether both positions can belong to the same entry.
+    pub(crate) fn is_same_entry(self, other: Self) -> bool {
+        self == other && (self.writer == other.writer || self.writer == 0 || other.writer == 0)
     }
+}
 
-    /// Returns the position of the entry `number` in the same log.
-    pub(crate) const fn at(self, number: u64) -> Self {
-        Self { number, ..self }
+impl PartialEq for Position {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Position {}
+
+impl PartialOrd for Position {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Position {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (self.log, self.number).cmp(&(other.log, other.number))
+    }
+}
+
+impl Hash for Position {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.log, self.number).hash(state);
     }
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{}", self.log.get(), self.number)
+        write!(f, "{:016x}-{}-{:x}", self.log.get(), self.number, self.writer)
     }
 }
 
@@ -64,8 +91,13 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Self, ParsePositionError> {
         let parse = || {
-            let (log, number) = text.split_once('-')?;
-            Some(Self::new(CollectionId::parse(log)?, number.parse().ok()?))
+            let (log, rest) = text.split_once('-')?;
+            let (number, writer) = rest.split_once('-')?;
+            Some(Self::new(
+                CollectionId::parse(log)?,
+                number.parse().ok()?,
+                u32::from_str_radix(writer, 16).ok()?,
+            ))
         };
         parse().ok_or(ParsePositionError(()))
     }
@@ -85,7 +117,7 @@ impl<'de> Deserialize<'de> for Position {
 
 /// A text is not that of a [`Position`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("invalid position; pass one that a log has returned, such as `5f3a9c01d2e47b68-17`")]
+#[error("invalid position; pass one from a log, such as `5f3a9c01d2e47b68-17-9c41e2`")]
 pub struct ParsePositionError(());
 
 /// Why a log cannot continue after a [`Position`].
@@ -99,7 +131,7 @@ pub enum PositionError {
         through: Position,
     },
     /// The log has never had the position. It belongs to another log, such as that of an entity
-    /// which was deleted since.
-    #[error("the position belongs to another log, or its log was deleted; start anew")]
+    /// which was deleted since, or to an entry that the store has lost.
+    #[error("the position belongs to another log, or to a deleted or lost entry; start anew")]
     Unknown,
 }

@@ -6,9 +6,9 @@ use std::ops::Bound::{Excluded, Included};
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
-use ordu_core::{Blob, DiscardCause};
+use ordu_core::Blob;
 use ordu_shards::store::{RowRange, Selection};
-use ordu_shards::{Collection, ENTRY_KEY_BYTES_MAX, RowChanges, Rows};
+use ordu_shards::{Collection, ENTRY_KEY_BYTES_MAX, RollbackCause, RowChanges, Rows};
 use serde::de;
 
 use crate::entity::collections::id::CollectionId;
@@ -44,7 +44,7 @@ impl Table {
     }
 
     /// Reads all entries from a source that answers at once.
-    fn into_memory(self) -> Result<Self, DiscardCause> {
+    fn into_memory(self) -> Result<Self, RollbackCause> {
         let mut writes = BTreeMap::new();
         let mut rest = Some(RowRange { start: Blob::default(), end: end_of_keys() });
         while let Some(keys) = rest {
@@ -121,7 +121,7 @@ impl Table {
         }
     }
 
-    pub(super) async fn get(&self, key: &Blob) -> Result<Option<Blob>, DiscardCause> {
+    pub(super) async fn get(&self, key: &Blob) -> Result<Option<Blob>, RollbackCause> {
         if let Some(written) = lock(&self.0).writes.get(key) {
             return Ok(written.clone());
         }
@@ -135,7 +135,7 @@ impl Table {
         keys: RowRange,
         is_reversed: bool,
         limit: usize,
-    ) -> Result<Rows, DiscardCause> {
+    ) -> Result<Rows, RollbackCause> {
         if keys.is_empty() {
             return Ok(Rows::default());
         }
@@ -154,13 +154,13 @@ impl Table {
     }
 
     /// Returns the way to the stored rows; `None` if there are none.
-    fn source(&self) -> Result<Option<(Arc<TurnRows>, Collection)>, DiscardCause> {
+    fn source(&self) -> Result<Option<(Arc<TurnRows>, Collection)>, RollbackCause> {
         let TableState { id, has_rows, .. } = *lock(&self.0);
         if !has_rows {
             return Ok(None);
         }
         let reason = || "only a turn of its entity can read the stored entries".into();
-        let rows = TurnRows::current().ok_or_else(|| DiscardCause::Failed { reason: reason() })?;
+        let rows = TurnRows::current().ok_or_else(|| RollbackCause::Failed { reason: reason() })?;
         let collection = rows.collection(id)?;
         Ok(Some((rows, collection)))
     }

@@ -11,16 +11,17 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::Poll;
 
+use ordu_core::Blob;
 use ordu_core::internal::{Map, Random, Set};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, DiscardCause};
 use ordu_shards::store::Selection;
-use ordu_shards::{Collection, Feed, Generation, RowChanges, Rows};
+use ordu_shards::{Collection, Feed, Generation, RollbackCause, RowChanges, Rows};
 
 use crate::entity::collections::footprints::RowFootprints;
 use crate::entity::collections::id::{CollectionId, ids_in};
 use crate::entity::collections::listing::Listing;
 use crate::node::Node;
+use crate::telemetry::observer::TurnSeed;
 use crate::util::locks::lock;
 
 /// How much a turn remembers of the rows that it has read by their keys.
@@ -43,11 +44,12 @@ pub(crate) trait RowSource: Send + Sync {
 pub(crate) struct TurnRows {
     source: Arc<dyn RowSource>,
     generation: Generation,
+    epoch: u64,
     /// The encoded state before the turn, and the collections in it.
     stored_state: Option<Blob>,
     stored: OnceLock<Set<CollectionId>>,
-    /// Why the turn must be discarded.
-    failure: OnceLock<DiscardCause>,
+    /// Why the turn must be rolled back.
+    failure: OnceLock<RollbackCause>,
     progress: Mutex<Progress>,
     footprints: Mutex<RowFootprints>,
 }
@@ -102,12 +104,12 @@ impl TurnRows {
     pub(crate) fn new(
         source: Arc<dyn RowSource>,
         generation: Generation,
-        seed: u64,
+        seed: TurnSeed,
         stored_state: Option<Blob>,
     ) -> Arc<Self> {
         let progress = Progress {
             purpose: Purpose::Code,
-            ids: Random::new(seed),
+            ids: Random::new(seed.ids),
             created: Set::new(),
             met: Met::Nothing,
             collected: Set::new(),
@@ -120,6 +122,7 @@ impl TurnRows {
         Arc::new(Self {
             source,
             generation,
+            epoch: seed.epoch,
             stored_state,
             stored: OnceLock::new(),
             failure: OnceLock::new(),
@@ -132,7 +135,7 @@ impl TurnRows {
     pub(crate) fn run<F: Future + ?Sized>(
         self: Arc<Self>,
         mut work: Pin<&mut F>,
-    ) -> impl Future<Output = Result<F::Output, DiscardCause>> {
+    ) -> impl Future<Output = Result<F::Output, RollbackCause>> {
         poll_fn(move |context| match self.enter(|| work.as_mut().poll(context)) {
             Ok(poll) => poll.map(Ok),
             Err(cause) => Poll::Ready(Err(cause)),
@@ -140,7 +143,7 @@ impl TurnRows {
     }
 
     /// Like [`run`](Self::run), for work that does not wait.
-    pub(crate) fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> Result<T, DiscardCause> {
+    pub(crate) fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> Result<T, RollbackCause> {
         struct Restore(Option<Arc<TurnRows>>);
 
         impl Drop for Restore {
@@ -176,9 +179,9 @@ impl TurnRows {
     /// shows whether the state has a collection, and only then does `encode` run.
     pub(crate) fn finish(
         &self,
-        encode: impl FnOnce() -> Result<(), DiscardCause>,
-        mut pack: impl FnMut() -> Result<Blob, DiscardCause>,
-    ) -> Result<(Blob, RowChanges), DiscardCause> {
+        encode: impl FnOnce() -> Result<(), RollbackCause>,
+        mut pack: impl FnMut() -> Result<Blob, RollbackCause>,
+    ) -> Result<(Blob, RowChanges), RollbackCause> {
         let mut state = self.with(Purpose::State, &mut pack)?;
         let created = lock(&self.progress).created.len();
         if lock(&self.progress).met != Met::Nothing {
@@ -196,7 +199,7 @@ impl TurnRows {
         let kept = ids_in(&state);
         if collected.iter().any(|id| !kept.contains(id)) {
             let reason = "the state: it hides a map or a log in an encoding of its own".into();
-            return Err(DiscardCause::Unencodable { reason });
+            return Err(RollbackCause::Unencodable { reason });
         }
         let mut changes = mem::take(&mut lock(&self.progress).changes);
         let dropped = self.stored().iter().filter(|id| !kept.contains(id));
@@ -207,8 +210,8 @@ impl TurnRows {
     /// Returns the stored entries of the collections that `encode` visits.
     pub(crate) fn list(
         &self,
-        encode: impl FnOnce() -> Result<(), DiscardCause>,
-    ) -> Result<Vec<Listing>, DiscardCause> {
+        encode: impl FnOnce() -> Result<(), RollbackCause>,
+    ) -> Result<Vec<Listing>, RollbackCause> {
         self.with(Purpose::List, encode)?;
         Ok(mem::take(&mut lock(&self.progress).listings))
     }
@@ -250,6 +253,10 @@ impl TurnRows {
         self.generation
     }
 
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
     pub(super) fn set_reply(&self, reply: ReplyKind) {
         lock(&self.progress).reply = reply;
     }
@@ -267,12 +274,12 @@ impl TurnRows {
     }
 
     /// Returns the rows of `id`. Fails if they belong to another entity, or have been dropped.
-    pub(super) fn collection(&self, id: CollectionId) -> Result<Collection, DiscardCause> {
+    pub(super) fn collection(&self, id: CollectionId) -> Result<Collection, RollbackCause> {
         if self.stored().contains(&id) || lock(&self.progress).created.contains(&id) {
             return Ok(self.generation.collection(id.get()));
         }
         let reason = "it uses a map or a log that its stored state does not have".into();
-        Err(DiscardCause::Failed { reason })
+        Err(RollbackCause::Failed { reason })
     }
 
     /// Takes the changes of the collection `id`. Returns `false` if it has done that already.
@@ -315,7 +322,7 @@ impl TurnRows {
 /// # Panics
 ///
 /// Panics outside a turn.
-pub(super) fn fail(cause: DiscardCause) {
+pub(super) fn fail(cause: RollbackCause) {
     match TurnRows::current() {
         Some(rows) => drop(rows.failure.set(cause)),
         None => panic!("a map or a log has failed outside a turn: {cause}"),
@@ -323,7 +330,7 @@ pub(super) fn fail(cause: DiscardCause) {
 }
 
 /// Returns the result of `work`. After an error, the code of the turn does not continue.
-pub(super) async fn or_discard<T>(work: impl Future<Output = Result<T, DiscardCause>>) -> T {
+pub(super) async fn or_discard<T>(work: impl Future<Output = Result<T, RollbackCause>>) -> T {
     match work.await {
         Ok(output) => output,
         Err(cause) => {

@@ -1,7 +1,7 @@
 //! The encodings of the keys and the values in collections.
 
-use ordu_core::{Blob, DiscardCause};
-use ordu_shards::{ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX};
+use ordu_core::Blob;
+use ordu_shards::{ENTRY_BYTES_MAX, ENTRY_KEY_BYTES_MAX, RollbackCause};
 use serde::Serialize;
 
 use crate::encoding::message::Message;
@@ -36,7 +36,7 @@ impl Encoded {
 }
 
 /// Fails unless a later turn can read the result.
-pub(super) fn encode<T: Data>(value: &T) -> Result<Encoded, DiscardCause> {
+pub(super) fn encode<T: Data>(value: &T) -> Result<Encoded, RollbackCause> {
     let encoded = as_entry(|| {
         let compatible = encoding::encode(value)?;
         encoding::decode::<T>(&compatible)?;
@@ -44,16 +44,16 @@ pub(super) fn encode<T: Data>(value: &T) -> Result<Encoded, DiscardCause> {
         Ok::<_, EncodingError>(Encoded { compatible: compatible.into(), current })
     });
     let encoded =
-        encoded.map_err(|error| DiscardCause::Unencodable { reason: error.to_string() })?;
+        encoded.map_err(|error| RollbackCause::Unencodable { reason: error.to_string() })?;
     let bytes = encoded.compatible.len();
     if ENTRY_BYTES_MAX < bytes {
-        return Err(DiscardCause::EntryTooLarge { bytes, limit: ENTRY_BYTES_MAX });
+        return Err(RollbackCause::EntryTooLarge { bytes, limit: ENTRY_BYTES_MAX });
     }
     Ok(encoded)
 }
 
 /// Decodes a value for the turn that runs.
-pub(super) fn decode<T: Data>(bytes: &[u8]) -> Result<T, DiscardCause> {
+pub(super) fn decode<T: Data>(bytes: &[u8]) -> Result<T, RollbackCause> {
     let Some(rows) = TurnRows::current().filter(|rows| !rows.footprints().only_reads()) else {
         return read(bytes);
     };
@@ -70,7 +70,7 @@ pub(super) fn decode<T: Data>(bytes: &[u8]) -> Result<T, DiscardCause> {
 pub(super) fn replace<T: Data>(
     old: &[u8],
     new: Option<Encoded>,
-) -> Result<(T, Option<Blob>), DiscardCause> {
+) -> Result<(T, Option<Blob>), RollbackCause> {
     let (value, unknown) = read_with_unknown(old)?;
     Ok((value, replace_bytes(old, unknown, new)))
 }
@@ -105,7 +105,7 @@ pub(super) fn map_codec<K: Data, V: Data>() -> EntryCodec {
     EntryCodec { keys: Some(keys), ..codec::<V>() }
 }
 
-fn rewrite<T: Data>(stored: &Blob) -> Result<Blob, DiscardCause> {
+fn rewrite<T: Data>(stored: &Blob) -> Result<Blob, RollbackCause> {
     let (value, unknown) = read_with_unknown::<T>(stored)?;
     let new = match unknown.restore() {
         Some(whole) => whole.into(),
@@ -115,11 +115,11 @@ fn rewrite<T: Data>(stored: &Blob) -> Result<Blob, DiscardCause> {
     Ok(if digest(&new) == digest(stored) { stored.clone() } else { new })
 }
 
-fn read<T: Data>(bytes: &[u8]) -> Result<T, DiscardCause> {
+fn read<T: Data>(bytes: &[u8]) -> Result<T, RollbackCause> {
     as_entry(|| encoding::decode(bytes)).map_err(|error| undecodable(&error))
 }
 
-fn read_with_unknown<T: Data>(bytes: &[u8]) -> Result<(T, Unknown), DiscardCause> {
+fn read_with_unknown<T: Data>(bytes: &[u8]) -> Result<(T, Unknown), RollbackCause> {
     let value: T = read(bytes)?;
     let unknown = as_entry(|| {
         let known = encoding::encode_as(Form::Current, &value)?;
@@ -163,26 +163,28 @@ pub(crate) fn decode_followed<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, E
 }
 
 /// Returns bytes that have the order of the keys.
-pub(crate) fn encode_key<K: Serialize + ?Sized>(key: &K) -> Result<Blob, DiscardCause> {
-    let bytes = memcomparable::to_vec(&key).map_err(|error| DiscardCause::Unencodable {
+pub(crate) fn encode_key<K: Serialize + ?Sized>(key: &K) -> Result<Blob, RollbackCause> {
+    let bytes = memcomparable::to_vec(&key).map_err(|error| RollbackCause::Unencodable {
         reason: format!("a key of a map: {}", EncodingError::of::<K>(error)),
     })?;
     if ENTRY_KEY_BYTES_MAX < bytes.len() {
-        return Err(DiscardCause::KeyTooLong { bytes: bytes.len(), limit: ENTRY_KEY_BYTES_MAX });
+        return Err(RollbackCause::KeyTooLong { bytes: bytes.len(), limit: ENTRY_KEY_BYTES_MAX });
     }
     Ok(bytes.into())
 }
 
 /// Like [`encode_key`], but fails unless a range can read the result.
-pub(super) fn encode_new_key<K: Data>(key: &K) -> Result<Blob, DiscardCause> {
+pub(super) fn encode_new_key<K: Data>(key: &K) -> Result<Blob, RollbackCause> {
     let bytes = encode_key(key)?;
     match read_key::<K>(&bytes) {
         Ok(_) => Ok(bytes),
-        Err(error) => Err(DiscardCause::Unencodable { reason: format!("a key of a map: {error}") }),
+        Err(error) => {
+            Err(RollbackCause::Unencodable { reason: format!("a key of a map: {error}") })
+        }
     }
 }
 
-pub(super) fn decode_key<K: Data>(bytes: &[u8]) -> Result<K, DiscardCause> {
+pub(super) fn decode_key<K: Data>(bytes: &[u8]) -> Result<K, RollbackCause> {
     read_key(bytes).map_err(|error| undecodable(&error))
 }
 
@@ -193,10 +195,10 @@ fn read_key<K: Data>(bytes: &[u8]) -> Result<K, EncodingError> {
 }
 
 /// Also shows the cause in the health of the node.
-pub(crate) fn undecodable(cause: &dyn std::fmt::Display) -> DiscardCause {
+pub(crate) fn undecodable(cause: &dyn std::fmt::Display) -> RollbackCause {
     let reason = format!("an entry of a map or a log: {cause}");
     if let Some(rows) = TurnRows::current() {
         rows.node().record_undecodable(reason.clone());
     }
-    DiscardCause::Undecodable { reason }
+    RollbackCause::Undecodable { reason }
 }

@@ -15,7 +15,7 @@ pub(super) fn report(node: &Node, event: &Event) {
         |what, cause: &dyn Display| node.reporter().record_drop(what, kind, &key, cause, 1);
     match &event.kind {
         EventKind::Fenced => gauges.count_fence(),
-        EventKind::TurnDiscarded(cause) => dropped(Dropped::Turn, cause),
+        EventKind::TurnRolledBack(cause) => dropped(Dropped::Turn, cause),
         EventKind::TurnLost(loss) => {
             dropped(Dropped::Turn, loss);
             gauges.count_lost_turn();

@@ -1,11 +1,10 @@
 //! The task of one attempt of a job, and the signals that the machine gives it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::Name;
-use ordu_shards::{AttemptId, EntityId, Input, JobReport, JobRun, JobVerdict};
+use ordu_shards::{AttemptId, EntityId, Input, JobAttempt, JobReport, JobRun, JobVerdict};
 use tokio::select;
 use tokio::sync::{Notify, SetOnce};
 
@@ -26,7 +25,7 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 const REFUSED: &str = "its entity is deleted, or has begun another attempt";
 
 pub(super) struct JobTask {
-    id: AttemptId,
+    attempt: JobAttempt,
     kind: Arc<EntityKind>,
     key: Name,
     /// `None` if the attempt is withdrawn.
@@ -54,18 +53,18 @@ impl JobSignals {
 impl JobTask {
     pub(super) fn new(
         driver: &ShardDriver,
-        id: AttemptId,
+        attempt: JobAttempt,
         entity: &EntityId,
         run: Option<Box<JobRun>>,
     ) -> Self {
         let kind = driver.kind(entity.shard.kind());
         let kind = Arc::clone(kind.expect("the node has the kind of each shard"));
         let key = Name::new(entity.key.bytes().clone()).expect("the machine checks each key");
-        Self { id, kind, key, run, signals: Arc::default() }
+        Self { attempt, kind, key, run, signals: Arc::default() }
     }
 
     pub(super) fn id(&self) -> AttemptId {
-        self.id
+        self.attempt.id
     }
 
     pub(super) fn signals(&self) -> Arc<JobSignals> {
@@ -82,7 +81,7 @@ impl JobTask {
                     None => JobReport::Withdrawn,
                 };
                 self.report_surely(&driver, report).await;
-                driver.handle(Input::JobEnded(self.id));
+                driver.handle(Input::JobEnded(self.id()));
             };
             driver.node.until_stopped(attempt).await;
         }));
@@ -93,8 +92,8 @@ impl JobTask {
         let runtime = node.runtime();
         let grace = run.grace;
         let job = run.name.clone();
-        let fence = Arc::new(JobFence::new(self.id));
-        let milestones = run.milestones();
+        let fence = Arc::new(JobFence::new(self.attempt.clone()));
+        let timeout = run.timeout;
         let notices = Arc::new(JobNotices::default());
         let mut code = Contained::new(self.kind.run_job()(JobScope {
             node: node.clone(),
@@ -114,6 +113,15 @@ impl JobTask {
             notices.leave();
             runtime.sleep_until(end).await;
         };
+        let stall = async {
+            while node.scheduler().until(runtime.now() + timeout, fence.progress()).await.is_some()
+            {
+            }
+            format!(
+                "it made no progress for {timeout:?}; if it needs longer, call `job.progress()` \
+                 or set `attempt_timeout`"
+            )
+        };
         let (report, cause) = select! {
             biased;
             () = fence.refused() => (JobReport::Broken(REFUSED.into()), REFUSED),
@@ -127,7 +135,9 @@ impl JobTask {
                 (JobReport::Broken(REFUSED.into()), REFUSED)
             }
             () = self.superseded(driver) => (JobReport::Stopped, "another attempt has begun"),
-            never = self.report_milestones(driver, milestones) => match never {},
+            error = stall => {
+                return self.judge(driver, &job, JobReport::Failed(error), notices.has_any());
+            }
             () = cancellation => (JobReport::Stopped, "it has not ended within its grace"),
             () = leave => (JobReport::Stopped, "its node could wait no longer"),
         };
@@ -169,16 +179,6 @@ impl JobTask {
         }
     }
 
-    async fn report_milestones(&self, driver: &ShardDriver, times: &[Duration]) -> Infallible {
-        let runtime = driver.node.runtime();
-        let began = runtime.now();
-        for time in times {
-            runtime.sleep_until(began + *time).await;
-            self.report_surely(driver, JobReport::Lasted(*time)).await;
-        }
-        std::future::pending().await
-    }
-
     /// The entity waits for the last report while the node is up, so the task never gives up.
     async fn report_surely(&self, driver: &ShardDriver, report: JobReport) {
         let runtime = driver.node.runtime();
@@ -189,6 +189,13 @@ impl JobTask {
 
     async fn report(&self, driver: &ShardDriver, report: JobReport) -> Option<JobVerdict> {
         // Most jobs wait for long, and the future of a call is large.
-        Box::pin(route::report(&driver.node, self.kind.name(), &self.key, self.id, report)).await
+        Box::pin(route::report(
+            &driver.node,
+            self.kind.name(),
+            &self.key,
+            self.attempt.clone(),
+            report,
+        ))
+        .await
     }
 }

@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu_core::internal::{Map, Set};
-use ordu_core::{Name, Time};
+use ordu_core::{Name, StartReason, Time};
 use ordu_shards::store::{Attempt, Key, Shard};
 use ordu_shards::{
-    AttemptId, Config, EntityId, Event, EventKind, Input, JobStep, Now, Output, Presence, Receiver,
-    Report, Response, ShardId, Shards, TurnId,
+    AttemptId, Config, EntityId, Event, EventKind, Input, JobAttempt, JobStep, Now, Output,
+    Presence, Receiver, Report, Response, ShardId, Shards, TurnId,
 };
 use tokio::select;
 use tokio::sync::{Notify, Semaphore, SetOnce};
@@ -27,6 +27,7 @@ use crate::engine::mail::Mail;
 use crate::entity::call::shard;
 use crate::entity::cluster::placement::members_up;
 use crate::entity::driver::job_task::{JobSignals, JobTask};
+use crate::entity::driver::turn_facts::EndingTurns;
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::NodeShell;
@@ -39,7 +40,7 @@ use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::entity_reports::KindStats;
-use crate::telemetry::observer::{Activity, Work};
+use crate::telemetry::observer::{Activity, TurnSeed, Work};
 use crate::telemetry::queues::{QueueView, Queues};
 use crate::util::locks::lock;
 use crate::util::panics::{catch, catch_future, discard};
@@ -59,6 +60,7 @@ pub(super) struct ShardDriver {
     /// Wakes [`ShardDriver::run`].
     has_work: Notify,
     unpolled_turns: Arc<Semaphore>,
+    ending_turns: EndingTurns,
     trace: Option<Arc<EntityTrace>>,
     /// When a leave drops the jobs that still run.
     jobs_end: SetOnce<Time>,
@@ -131,6 +133,7 @@ impl ShardDriver {
             has_work: Notify::new(),
             unpolled_turns: Arc::new(Semaphore::new(UNPOLLED_TURNS_MAX)),
             trace,
+            ending_turns: EndingTurns::default(),
             jobs_end: SetOnce::new(),
         })
     }
@@ -166,7 +169,9 @@ impl ShardDriver {
         lock(&self.state).shards.insert(id, Arc::clone(&process));
         // The shard may come from a member that has just gone down.
         self.tell_members();
-        self.handle(Input::Own { id, shard, store_id });
+        let is_planned_move =
+            local.instance().start().is_some_and(|start| start.reason == StartReason::Moved);
+        self.handle(Input::Own { id, shard, store_id, is_planned_move });
         self.handle(Input::Seen(id, self.node.entity_store().seen_commits().get(&process.shard)));
         Ownership { driver: Arc::clone(self), id, process }
     }
@@ -287,8 +292,11 @@ impl ShardDriver {
             Output::DropValue(value) => discard(value),
             Output::DropEffect(effect) => discard(effect),
             Output::Event(event) => {
+                if self.node.observer().is_some() {
+                    self.ending_turns.handle(&event);
+                }
                 self.observe_deletion(&event);
-                self.count_discard(&event);
+                self.count_rollback(&event);
                 events::report(&self.node, &event);
             }
             Output::Run(_)
@@ -342,11 +350,11 @@ impl ShardDriver {
         }));
     }
 
-    fn count_discard(&self, event: &Event) {
-        if let (EventKind::TurnDiscarded(cause), Some(key)) = (&event.kind, &event.key)
+    fn count_rollback(&self, event: &Event) {
+        if let (EventKind::TurnRolledBack(cause), Some(key)) = (&event.kind, &event.key)
             && let Some(kind) = self.kind(event.shard.kind())
         {
-            kind.meter().count_discard(event.at, key, cause);
+            kind.meter().count_rollback(event.at, key, cause);
         }
     }
 
@@ -362,7 +370,7 @@ impl ShardDriver {
                 key: Name::new(event.key.clone()?).ok(),
                 work: Work::Delete,
                 cause: Some((call.origin, call.number)),
-                seed: 0,
+                seed: TurnSeed::default(),
             })
         });
         watch.note(|| turn_facts::staged(None, &event.shard, epoch, sequence));
@@ -400,11 +408,21 @@ impl DriverState {
             Output::Rows { turn, number, rows } => self.turns.get(&turn)?.hand_rows(number, rows),
             Output::AwaitReply(turn) => self.turns.get(&turn)?.allow_reply(),
             Output::Cancel(turn) => self.turns.remove(&turn)?.cancel(),
-            Output::Job(id, JobStep::Run(entity, run)) => {
-                return Some(self.add_job(JobTask::new(driver, id, &entity, Some(run))));
+            Output::Job(id, JobStep::Run(entity, job, run)) => {
+                return Some(self.add_job(JobTask::new(
+                    driver,
+                    JobAttempt { id, job },
+                    &entity,
+                    Some(run),
+                )));
             }
-            Output::Job(id, JobStep::Withdraw(entity)) => {
-                return Some(self.add_job(JobTask::new(driver, id, &entity, None)));
+            Output::Job(id, JobStep::Withdraw(entity, job)) => {
+                return Some(self.add_job(JobTask::new(
+                    driver,
+                    JobAttempt { id, job },
+                    &entity,
+                    None,
+                )));
             }
             Output::Job(id, JobStep::Stop) => self.jobs.get(&id)?.stop(),
             Output::Job(id, JobStep::Check) => self.jobs.get(&id)?.check(),

@@ -1,13 +1,15 @@
 //! Tells a simulation what a turn does with its state, its timers and its jobs.
 
-use std::time::Duration;
+use std::sync::Mutex;
 
+use ordu_core::internal::Map;
 use ordu_core::{Blob, WallTime};
-use ordu_shards::{JobOrder, Outcome, Turn, Work};
+use ordu_shards::{Event, EventKind, Order, Outcome, Timer, Turn, Work};
 
 use crate::entity::execution::turn::NodeShell;
 use crate::entity::store::Shard;
 use crate::telemetry::observer::{Fact, StagedCommit, Watch};
+use crate::util::locks::lock;
 
 pub(super) fn note(
     watch: &Watch,
@@ -15,30 +17,61 @@ pub(super) fn note(
     outcome: &Outcome<NodeShell>,
     now: WallTime,
 ) {
-    if let Work::Timer(timer) = &turn.work {
+    if let Work::Timer(timer, _) = &turn.work {
         watch.note(|| Fact::Fired(timer.name.clone()));
     }
     if let Outcome::Refused(failure) = outcome {
         watch.note(|| Fact::Discarded(format!("it refuses the message: {failure:?}")));
     }
+    if let Outcome::Erred { error, only_reads: false, .. } = outcome {
+        watch.note(|| Fact::Ordered(format!("is rolled back for the error {error:?}")));
+    }
     let Outcome::Finished(finished) = outcome else { return };
-    let order = |clause| watch.note(|| Fact::Ordered(clause));
-    for (due, name) in finished.timers.iter() {
-        if !turn.timers.iter().any(|earlier| earlier == (due, name)) {
-            let delay = Duration::from_millis(due.as_millis().saturating_sub(now.as_millis()));
-            order(format!("sets the timer {name:?} to fire in {delay:?}"));
-        }
+    for order in &finished.orders {
+        let clause = match order {
+            Order::Send(_) => continue,
+            Order::SetTimer(Timer { name, due, .. }) => {
+                format!("sets the timer {name:?} to fire in {:?}", due.since(now))
+            }
+            Order::CancelTimer(name) => format!("cancels the timer {name:?}"),
+            Order::StartJob(job) => format!("starts the job {:?}", job.name),
+            Order::CancelJob(name) => format!("cancels the job {name:?}"),
+        };
+        watch.note(|| Fact::Ordered(clause));
     }
-    for (_, name) in turn.timers.iter() {
-        if !finished.timers.iter().any(|(_, kept)| kept == name) {
-            order(format!("cancels the timer {name:?}"));
-        }
+}
+
+/// The turns whose code has returned, by their entities. The machine may have to read a row before
+/// it tells what has become of them.
+#[derive(Default)]
+pub(super) struct EndingTurns(Mutex<Map<(Shard, Blob), EndingTurn>>);
+
+struct EndingTurn {
+    watch: Watch,
+    state: Option<Blob>,
+}
+
+impl EndingTurns {
+    pub(super) fn add(&self, turn: &Turn<NodeShell>, watch: Watch) {
+        let entity = (turn.entity.shard.clone(), turn.entity.key.bytes().clone());
+        lock(&self.0).insert(entity, EndingTurn { watch, state: turn.state.clone() });
     }
-    for job in &finished.jobs {
-        order(match job {
-            JobOrder::Start { name, .. } => format!("starts the job {name:?}"),
-            JobOrder::Cancel(name) => format!("cancels the job {name:?}"),
-        });
+
+    /// The next event of an entity ends its turn, unless it concerns an earlier epoch.
+    pub(super) fn handle(&self, event: &Event) {
+        if matches!(event.kind, EventKind::TurnLost(_) | EventKind::EffectLost(_)) {
+            return;
+        }
+        if matches!(event.kind, EventKind::Fenced | EventKind::Released) {
+            return lock(&self.0).retain(|(shard, _), _| *shard != event.shard);
+        }
+        let entity = (event.shard.clone(), event.key.clone().unwrap_or_default());
+        let Some(EndingTurn { watch, state }) = lock(&self.0).remove(&entity) else { return };
+        if let EventKind::TurnStaged { epoch, sequence, exists, .. } = event.kind {
+            watch.note(|| staged(state.filter(|_| exists), &event.shard, epoch, sequence));
+        } else if let EventKind::TurnRolledBack(cause) = &event.kind {
+            watch.note(|| Fact::Discarded(cause.to_string()));
+        }
     }
 }
 

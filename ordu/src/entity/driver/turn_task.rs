@@ -10,18 +10,19 @@ use ordu_core::internal::Map;
 use ordu_core::internal::publications::Author;
 use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
-use ordu_shards::{EventKind, Finished, Input, Outcome, Output, Reply, Rows, Turn, TurnId, Work};
+use ordu_shards::{Finished, Input, Outcome, Reply, Rows, Turn, TurnId, Work};
 use tokio::select;
 use tokio::sync::SetOnce;
 
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
-use crate::entity::execution::turn::{LaterReply, NodeShell, TurnRun, encode_reply, panicked};
+use crate::entity::execution::turn::{
+    LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
+};
 use crate::instance::current::{Aside, Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
-use crate::telemetry::observer::Fact;
 use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch_future};
 
@@ -90,11 +91,12 @@ impl TurnTask {
         let is_late =
             matches!(self.turn.work, Work::Call { latest_start, .. } if latest_start <= now);
         let ShardProcess { local, kind, .. } = &*self.signals.shard;
-        if matches!(self.turn.work, Work::Call { .. } | Work::Timer(_) | Work::Message(_)) {
+        if matches!(self.turn.work, Work::Call { .. } | Work::Timer(..) | Work::Message(_)) {
             kind.meter().count_turn(now, &self.turn.entity.key);
         }
         let gate = Gate::new(Arc::clone(&self.signals) as _);
-        let Turn { generation, seed, .. } = *self.turn;
+        let generation = self.turn.generation;
+        let seed = seed_of(&self.turn);
         let state = self.turn.state.clone();
         let rows = TurnRows::new(Arc::clone(&self.signals) as _, generation, seed, state);
         let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
@@ -112,22 +114,16 @@ impl TurnTask {
         let (later, watch) = run.into_rest();
         if driver.node.observer().is_some() {
             turn_facts::note(&watch, &self.turn, &outcome, driver.node.cluster_time());
+            if !self.signals.cancelled.initialized()
+                && !matches!(outcome, Outcome::Refused(_) | Outcome::TooLate)
+            {
+                driver.ending_turns.add(&self.turn, watch);
+            }
         }
         let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
         let mut next = None;
         let value = self.turn.value.take();
         for duty in driver.step(Input::TurnEnded { turn: id, value, outcome }) {
-            if let Duty::Plain(Output::Event(event)) = &duty
-                && let EventKind::TurnStaged { epoch, sequence, exists, .. } = event.kind
-            {
-                let state = self.turn.state.clone().filter(|_| exists);
-                watch.note(|| turn_facts::staged(state, &event.shard, epoch, sequence));
-            }
-            if let Duty::Plain(Output::Event(event)) = &duty
-                && let EventKind::TurnDiscarded(cause) = &event.kind
-            {
-                watch.note(|| Fact::Discarded(cause.to_string()));
-            }
             match duty {
                 Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),
                 Duty::Run(_) | Duty::Job(_) | Duty::Released(_) | Duty::Plain(_) => {
@@ -135,7 +131,6 @@ impl TurnTask {
                 }
             }
         }
-        drop(watch);
         if let Some(later) = later {
             Box::pin(self.reply_later(driver, later)).await;
         }

@@ -13,6 +13,7 @@ use crate::entity::execution::kind::EntityKind;
 use crate::entity::store::Selection;
 use crate::node::Node;
 use crate::node::decoder::on_node;
+use crate::telemetry::observer::TurnSeed;
 use crate::util::panics::catch;
 
 /// The collections of a state that this release reads, and the context in which their entries
@@ -30,7 +31,12 @@ impl Decoded {
         generation: Generation,
         packed: Option<&Blob>,
     ) -> Result<Self, String> {
-        let turn = TurnRows::new(Arc::new(NoRows(node.clone())), generation, 0, packed.cloned());
+        let turn = TurnRows::new(
+            Arc::new(NoRows(node.clone())),
+            generation,
+            TurnSeed::default(),
+            packed.cloned(),
+        );
         let mut decoded = Self { turn, generation, listings: Vec::new() };
         if let Some(packed) = packed {
             decoded.listings = decoded.run(|| kind.list_collections(packed, &decoded.turn))?;

@@ -4,8 +4,8 @@ use ordu_core::internal::hash64;
 use ordu_core::wire::{PACKED_BYTES_MAX, PackedState};
 use ordu_core::{Blob, CallFailure, wire};
 use ordu_shards::{
-    Change, ENTRY_KEY_BYTES_MAX, Finished, Generation, Outcome, Reply, RowChanges, Shell,
-    TimerView, Timers, Turn,
+    Change, ENTRY_KEY_BYTES_MAX, Finished, Generation, Order, Outcome, RowChanges, Shell, Timer,
+    Turn,
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,6 @@ use crate::process::state::{UNFINISHED_IMPORT, fields_of};
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Edit {
     Replace { tag: u64, splice: Splice },
-    RetryTimer(String),
-    CancelTimer(String),
     Import(ImportStep),
 }
 
@@ -40,8 +38,9 @@ pub(crate) struct ImportStep {
     pub(crate) is_first: bool,
     pub(crate) entries: Vec<ImportedEntry>,
     pub(crate) state_part: Blob,
-    /// The last step has the version of the state, and the timers.
-    pub(crate) end: Option<(u32, Vec<TimerView>)>,
+    pub(crate) timers: Vec<Timer>,
+    /// The last step has the version of the state.
+    pub(crate) end: Option<u32>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -55,7 +54,7 @@ pub(crate) struct ImportedEntry {
 #[derive(Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     Done,
-    /// There is no such timer, or the entity of an import exists. Nothing has changed.
+    /// The entity of an import exists. Nothing has changed.
     Needless,
     /// The turn has only deleted the rest of an earlier import, so the step must be repeated.
     Cleared,
@@ -102,8 +101,7 @@ pub(crate) fn run<S: Shell>(turn: &Turn<S>, message: &[u8], rewrite: Rewrite<'_>
             return Outcome::Refused(CallFailure::Malformed { reason: error.to_string() });
         }
     };
-    let mut editor =
-        Editor { turn, rewrite, rows: RowChanges::default(), timers: turn.timers.clone() };
+    let mut editor = Editor { turn, rewrite, rows: RowChanges::default(), orders: Vec::new() };
     let (change, verdict) = match editor.apply(edit) {
         Ok(Change::Delete) => (Change::Delete, Verdict::Cleared),
         Ok(change) => (change, Verdict::Done),
@@ -112,12 +110,8 @@ pub(crate) fn run<S: Shell>(turn: &Turn<S>, message: &[u8], rewrite: Rewrite<'_>
     Outcome::Finished(Finished {
         change,
         rows: editor.rows,
-        timers: editor.timers,
-        messages: Vec::new(),
-        jobs: Vec::new(),
-        reply: Reply::Now(encode(&verdict).expect("it has only plain fields").into()),
-        effects: Vec::new(),
-        sleeps: false,
+        orders: editor.orders,
+        ..Finished::replying(encode(&verdict).expect("it has only plain fields").into())
     })
 }
 
@@ -126,18 +120,15 @@ struct Editor<'a, S: Shell> {
     turn: &'a Turn<S>,
     rewrite: Rewrite<'a>,
     rows: RowChanges,
-    timers: Timers,
+    orders: Vec<Order>,
 }
 
 impl<S: Shell> Editor<'_, S> {
     fn apply(&mut self, edit: Edit) -> Result<Change, Verdict> {
         match edit {
-            Edit::Replace { tag, splice } => return self.replace(tag, &splice).map(Change::State),
-            Edit::Import(step) => return self.import(step),
-            Edit::RetryTimer(name) => drop(self.timers.end_pause(&name)),
-            Edit::CancelTimer(name) => self.timers.cancel(&name),
+            Edit::Replace { tag, splice } => self.replace(tag, &splice).map(Change::State),
+            Edit::Import(step) => self.import(step),
         }
-        if self.timers == self.turn.timers { Err(Verdict::Needless) } else { Ok(Change::None) }
     }
 
     fn replace(&self, tag: u64, splice: &Splice) -> Result<Blob, Verdict> {
@@ -187,15 +178,13 @@ impl<S: Shell> Editor<'_, S> {
         }
         let state = [earlier, &step.state_part].concat();
         let packed = match &step.end {
-            Some((version, _)) => {
+            Some(version) => {
                 let Rewritten { packed, unknown_fields, .. } = self.check(*version, &state)?;
                 unknown_fields.first().map_or(Ok(packed), |field| Err(no_field(field)))?
             }
             None => pack(UNFINISHED_IMPORT, 0, [&step.token[..], &state].concat().into()),
         };
-        for timer in step.end.into_iter().flat_map(|(_, timers)| timers) {
-            self.timers.restore(timer);
-        }
+        self.orders.extend(step.timers.into_iter().map(Order::SetTimer));
         for ImportedEntry { collection, key, value } in step.entries {
             let row = self.turn.generation.collection(collection).row(&key);
             self.rows.writes.push((row, Some(value)));

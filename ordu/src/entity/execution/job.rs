@@ -1,6 +1,7 @@
 //! Runs the code of a job for one attempt.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use ordu_core::transport::BoxFuture;
 use ordu_shards::{JobReport, REPLY_BYTES_MAX};
@@ -43,10 +44,7 @@ fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobRep
             JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) => {
                 watch.note(|| Fact::Returned(Err(error.clone())));
             }
-            JobReport::Running
-            | JobReport::Lasted(_)
-            | JobReport::Stopped
-            | JobReport::Withdrawn => (),
+            JobReport::Running | JobReport::Stopped | JobReport::Withdrawn => (),
         }
         report
     })
@@ -55,7 +53,7 @@ fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobRep
 fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
     Box::pin(async move {
         let message = Message::Encoded(scope.run.call.message.clone().into());
-        let caller = Caller::aside(Aside::Job).with_trace(scope.run.call.trace);
+        let caller = Caller::aside(Aside::Job(Arc::default())).with_trace(scope.run.call.trace);
         let (name, offset) = message.header().map_or(("", 0), |((_, name), at)| (name, at));
         let Some(handler) = E::JOBS.iter().find(|handler| handler.name == name) else {
             return JobReport::Refused(format!("this release has no job {name:?}"));

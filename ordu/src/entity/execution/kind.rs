@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::{Blob, DiscardCause};
-use ordu_shards::{Action, KindConfig, TimerView};
+use ordu_core::Blob;
+use ordu_shards::{Action, KindConfig, Repeat, RollbackCause, Timer};
 
 use crate::encoding::EncodingError;
 use crate::encoding::message::Message;
@@ -22,7 +22,7 @@ use crate::process::kind_of;
 use crate::process::method::{Handler, TrialDecoder};
 use crate::util::panics::catch;
 
-type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, DiscardCause>;
+type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, RollbackCause>;
 
 /// A method that [operators](crate::admin::EntityAdmin::call) can call.
 #[derive(Clone, Copy, Debug)]
@@ -74,6 +74,7 @@ pub(crate) struct EntityKind {
     public_methods: Vec<PublicMethod>,
     /// The decoder for the arguments of each method, also of a private one.
     argument_decoders: Vec<TrialDecoder>,
+    job_decoders: Vec<(&'static str, TrialDecoder)>,
     meter: Arc<KindMeter>,
     /// The methods and the environment.
     methods: Arc<Kind>,
@@ -94,6 +95,7 @@ impl EntityKind {
             version: E::VERSION,
             public_methods: E::METHODS.iter().filter_map(PublicMethod::new).collect(),
             argument_decoders: E::METHODS.iter().map(|method| method.read_arguments).collect(),
+            job_decoders: E::JOBS.iter().map(|job| (job.name, job.read_arguments)).collect(),
             meter: Arc::default(),
             methods: kind_of::<E>(env),
             config,
@@ -121,13 +123,30 @@ impl EntityKind {
     }
 
     /// Fails unless this release can run the timer.
-    pub(crate) fn check_timer(&self, node: &Node, timer: &TimerView) -> Result<(), String> {
-        if let Some(rule) = timer.schedule.clone() {
+    pub(crate) fn check_timer(&self, node: &Node, timer: &Timer) -> Result<(), String> {
+        if let Repeat::Schedule(rule) = timer.repeat.clone() {
             turn::follow_schedule(rule, timer.due, timer.due)?;
         }
-        let method = self.methods.accept(&Message::Encoded(timer.message.clone().into()));
+        self.check_message(node, &timer.call.message)
+    }
+
+    /// Fails unless this release can run the job `name` with these arguments.
+    pub(crate) fn check_job(
+        &self,
+        node: &Node,
+        name: &str,
+        arguments: &[u8],
+    ) -> Result<(), String> {
+        let job = self.job_decoders.iter().find(|(own, _)| *own == name);
+        let (_, decode) = job.ok_or_else(|| format!("this release has no job {name:?}"))?;
+        catch(|| decode(node, arguments))?.map_err(|error| error.to_string())
+    }
+
+    /// Fails unless this release can run the method in `message`.
+    pub(crate) fn check_message(&self, node: &Node, message: &Blob) -> Result<(), String> {
+        let method = self.methods.accept(&Message::Encoded(message.clone().into()));
         let (index, offset) = method.map_err(|failure| format!("the kind {failure}"))?;
-        let decoded = catch(|| self.argument_decoders[index](node, &timer.message[offset..]))?;
+        let decoded = catch(|| self.argument_decoders[index](node, &message[offset..]))?;
         decoded.map_err(|error| error.to_string())
     }
 
@@ -152,7 +171,7 @@ impl EntityKind {
         &self,
         state: &[u8],
         rows: &TurnRows,
-    ) -> Result<Vec<Listing>, DiscardCause> {
+    ) -> Result<Vec<Listing>, RollbackCause> {
         (self.list_collections)(state, rows)
     }
 

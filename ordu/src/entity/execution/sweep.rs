@@ -4,9 +4,9 @@
 
 use ordu_core::internal::{Map, Sort as _};
 use ordu_core::wire::PackedState;
-use ordu_core::{Blob, DiscardCause, wire};
-use ordu_shards::TURN_BYTES_MAX;
+use ordu_core::{Blob, wire};
 use ordu_shards::store::{RowRange, Selection};
+use ordu_shards::{RollbackCause, TURN_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::message::Message;
@@ -52,7 +52,7 @@ impl Sweep {
         rows: &TurnRows,
         mut listings: Vec<Listing>,
         tally: &mut Tally,
-    ) -> Result<bool, DiscardCause> {
+    ) -> Result<bool, RollbackCause> {
         let from = self.from.clone().unwrap_or_default();
         listings.retain(|listing| from < listing.rows.end);
         listings.order_by(|a, b| a.rows.start.cmp(&b.rows.start));
@@ -96,8 +96,8 @@ impl Tally {
     pub(crate) fn add_state(
         &mut self,
         packed: &[u8],
-        unpack: &dyn Fn() -> Result<(), DiscardCause>,
-    ) -> Result<(), DiscardCause> {
+        unpack: &dyn Fn() -> Result<(), RollbackCause>,
+    ) -> Result<(), RollbackCause> {
         self.state = PackedState::decode(packed).ok().map(|packed| packed.own().0);
         self.add_values(unpack)
     }
@@ -113,8 +113,8 @@ impl Tally {
 
     fn add_values(
         &mut self,
-        decode: &dyn Fn() -> Result<(), DiscardCause>,
-    ) -> Result<(), DiscardCause> {
+        decode: &dyn Fn() -> Result<(), RollbackCause>,
+    ) -> Result<(), RollbackCause> {
         let (result, counts) = census::take(decode);
         for ((name, version), count) in counts {
             *self.values.get_or_default((name.to_owned(), version)) += count;

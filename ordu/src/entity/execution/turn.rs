@@ -6,10 +6,10 @@ use std::sync::Arc;
 use futures_util::future::{self, Either};
 use ordu_core::internal::hash64;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, CallFailure, DiscardCause, Name, WallTime};
+use ordu_core::{Blob, CallFailure, Name, WallTime};
 use ordu_shards::{
-    self as machine, Argument, Change, Delivery, FeedReply, Finished, Firing, JobOrder, Outcome,
-    Receiver, Reply, RowChanges, Shell, Work,
+    self as machine, Argument, Change, Delivery, FeedReply, Finished, Order, Outcome, Receiver,
+    Repeat, Reply, RollbackCause, RowChanges, Shell, Timer, Work,
 };
 
 use crate::encoding::message::{AnyData, Message};
@@ -29,7 +29,7 @@ use crate::instance::gate::{Effect, Gate};
 use crate::instance::kind::Kind;
 use crate::node::local::LocalProcess;
 use crate::process::state::StateOwner;
-use crate::telemetry::observer::{self, Activity, Fact, Watch};
+use crate::telemetry::observer::{self, Activity, Fact, TurnSeed, Watch};
 use crate::util::panics::{Contained, discard};
 
 /// The most characters of a user's text that an error carries.
@@ -47,6 +47,10 @@ impl Shell for NodeShell {
 
     fn receiver(effect: &Effect) -> Receiver {
         Receiver(effect.receiver().0)
+    }
+
+    fn next_moment(rule: &str, after: WallTime) -> Option<WallTime> {
+        follow_schedule(rule.to_owned(), after, after).ok().map(|(next, _)| next)
     }
 }
 
@@ -73,7 +77,7 @@ pub(crate) struct TurnRun<'a> {
 /// Computes a reply that comes after its turn.
 pub(crate) type LaterReply = Contained<BoxFuture<Box<dyn AnyData>>>;
 
-pub(crate) type TurnResult = Result<Outcome<NodeShell>, DiscardCause>;
+pub(crate) type TurnResult = Result<Outcome<NodeShell>, RollbackCause>;
 
 /// [`run`] for one type.
 pub(crate) type TurnFn = for<'r> fn(&'r mut TurnRun<'_>) -> future::BoxFuture<'r, TurnResult>;
@@ -90,9 +94,9 @@ pub(crate) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<
         let outcome = match run.turn.work.clone() {
             Work::Start | Work::Stop => entity.run_hook(run).await?,
             Work::Call { message, .. } => entity.run_method(run, message, 0).await?,
-            Work::Timer(timer) => {
-                let missed = run.continue_schedule(&timer)?;
-                entity.run_method(run, timer.message, missed).await?
+            Work::Timer(timer, now) => {
+                let missed = missed_moments(&timer, now)?;
+                entity.run_method(run, timer.call.message, missed).await?
             }
             Work::Message(delivery) => entity.run_method(run, complete(&delivery), 0).await?,
             Work::Edit(_) => unreachable!("an edit needs no value"),
@@ -103,15 +107,15 @@ pub(crate) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<
 }
 
 impl<E: Entity> Awake<E> {
-    fn decode(run: &TurnRun<'_>) -> Result<Box<Self>, DiscardCause> {
+    fn decode(run: &TurnRun<'_>) -> Result<Box<Self>, RollbackCause> {
         let key = Name::new(run.turn.entity.key.bytes().clone());
-        let key = key.map_err(|error| DiscardCause::Undecodable { reason: error.to_string() })?;
+        let key = key.map_err(|error| RollbackCause::Undecodable { reason: error.to_string() })?;
         let mut cx = Turn::new(run.shard.node().clone(), Arc::clone(run.kind), key);
         let value = match &run.turn.state {
             None => E::default(),
             Some(packed) => cx.unpack(packed).map_err(|error| {
                 cx.report_undecodable("the state", &error);
-                DiscardCause::Undecodable { reason: shortened(&error.to_string()) }
+                RollbackCause::Undecodable { reason: shortened(&error.to_string()) }
             })?,
         };
         Ok(Box::new(Self { value: Contained::new(value), cx, is_used: false }))
@@ -131,8 +135,9 @@ impl<E: Entity> Awake<E> {
             Ok(())
         });
         let result = run_as(caller, run.watch.around(hook).as_mut()).await;
-        result
-            .map_err(|error| DiscardCause::StartFailed { reason: shortened(&error.to_string()) })?;
+        result.map_err(|error| RollbackCause::StartFailed {
+            reason: shortened(&error.to_string()),
+        })?;
         // A default value can differ each time, and must then be stored before anybody sees it.
         let may_have_changed = run.turn.state.is_none()
             || run.rows.with(Purpose::State, || self.encode())? != before
@@ -165,6 +170,7 @@ impl<E: Entity> Awake<E> {
         };
         let has_caller = matches!(run.turn.work, Work::Call { .. });
         let wants_reply = matches!(&run.turn.work, Work::Message(sent) if sent.wants_reply);
+        let mut error = None;
         let reply = match reply.map(|reply| reply.into_inner()) {
             Err(error) => {
                 let what = format!("the arguments for the method {:?}", handler.name);
@@ -177,21 +183,35 @@ impl<E: Entity> Awake<E> {
                     // No caller would wait for this work, so it belongs to the turn.
                     Either::Right(mut later) => run_as(self.caller(run), later.as_mut()).await,
                 };
+                error = (handler.error_of)(&*reply);
                 let reply = if wants_reply { encode_reply(&*reply)? } else { Blob::default() };
                 note_stored_reply(&reply);
                 Reply::Now(reply)
             }
-            Ok(Either::Left(reply)) => run.reply_with(encode_reply(&*reply)?),
+            Ok(Either::Left(reply)) => {
+                error = (handler.error_of)(&*reply);
+                run.reply_with(encode_reply(&*reply)?)
+            }
             Ok(Either::Right(later)) => {
                 run.later = Some(Contained::new(later));
                 Reply::Later
             }
         };
-        self.finish(run, !handler.only_reads, reply)
+        match (error.filter(|_| !self.cx.commits_on_error()), reply) {
+            (Some(error), Reply::Now(reply)) => {
+                self.take_end(run)?;
+                Ok(Outcome::Erred {
+                    reply,
+                    error: shortened(&error),
+                    only_reads: handler.only_reads,
+                })
+            }
+            (_, reply) => self.finish(run, !handler.only_reads, reply),
+        }
     }
 
     async fn sweep(&mut self, run: &mut TurnRun<'_>, sweep: Sweep) -> TurnResult {
-        self.cx.begin(run.turn.timers.clone(), 0);
+        self.cx.begin(0);
         let mut tally = Tally::default();
         let mut has_changed = false;
         if let Some(mut state) = run.turn.state.clone().filter(|_| sweep.from.is_none()) {
@@ -212,15 +232,33 @@ impl<E: Entity> Awake<E> {
     }
 
     fn begin(&mut self, run: &mut TurnRun<'_>, missed_periods: u64) -> Caller {
-        self.cx.begin(run.turn.timers.clone(), missed_periods);
+        self.cx.begin(missed_periods);
         run.watch = run.shard.node().watch(|| run.activity(E::KIND, self.cx.key(), missed_periods));
         self.caller(run)
     }
 
     fn caller(&self, run: &TurnRun<'_>) -> Caller {
-        let trace = if let Work::Message(sent) = &run.turn.work { sent.call.trace } else { None };
+        let trace = match &run.turn.work {
+            Work::Message(sent) => sent.call.trace,
+            Work::Timer(timer, _) => timer.call.trace,
+            Work::Start | Work::Call { .. } | Work::Stop | Work::Edit(_) => None,
+        };
         let waiting = run.turn.context.clone();
         Caller::of_entity(E::KIND, self.cx.key(), waiting, Arc::clone(&run.gate)).with_trace(trace)
+    }
+
+    /// Returns what the code has asked of its context. Fails if it has misused that context, even
+    /// if the method has passed the error on.
+    fn take_end(&mut self, run: &TurnRun<'_>) -> Result<Option<TurnEnd>, RollbackCause> {
+        if let Some(reason) = run.gate.failure() {
+            self.cx.fail(reason);
+        }
+        match self.cx.take_end() {
+            Some(TurnEnd::Fail(reason)) => {
+                Err(RollbackCause::Failed { reason: shortened(&reason) })
+            }
+            end => Ok(end),
+        }
     }
 
     /// Collects what the code has done, and what it has asked of its context.
@@ -230,22 +268,17 @@ impl<E: Entity> Awake<E> {
         may_have_changed: bool,
         reply: Reply,
     ) -> TurnResult {
-        if let Some(reason) = run.gate.failure() {
-            self.cx.fail(reason);
-        }
-        let end = self.cx.take_end();
-        let (messages, jobs) = self.cx.take_stored_calls();
-        let starts_job = jobs.iter().any(|order| matches!(order, JobOrder::Start { .. }));
+        let end = self.take_end(run)?;
+        let orders = self.cx.take_orders();
+        let starts_job = orders.iter().any(|order| matches!(order, Order::StartJob(_)));
         if starts_job && run.turn.work == Work::Start {
             let reason = "its start hook runs at each wake, so it cannot start a job; start the \
                           job in a method, and it outlasts each sleep";
-            return Err(DiscardCause::StartFailed { reason: reason.into() });
+            return Err(RollbackCause::StartFailed { reason: reason.into() });
         }
         let mut rows = RowChanges::default();
         let change = match &end {
-            Some(TurnEnd::Fail(reason)) => {
-                return Err(DiscardCause::Failed { reason: shortened(reason) });
-            }
+            Some(TurnEnd::Fail(_)) => unreachable!("`take_end` has returned that failure"),
             Some(TurnEnd::Delete) => {
                 commit::check_deletion(&mut self.cx, &run.rows)?;
                 Change::Delete
@@ -268,16 +301,14 @@ impl<E: Entity> Awake<E> {
         Ok(Outcome::Finished(Finished {
             change,
             rows,
-            timers: self.cx.timers().clone(),
-            messages,
-            jobs,
+            orders,
             reply,
             effects: run.gate.take(),
             sleeps: end == Some(TurnEnd::Sleep),
         }))
     }
 
-    fn encode(&self) -> Result<Vec<u8>, DiscardCause> {
+    fn encode(&self) -> Result<Vec<u8>, RollbackCause> {
         E::STATE.expect("an entity has a state").encode(&self.value).map_err(unencodable)
     }
 }
@@ -313,17 +344,6 @@ impl<'a> TurnRun<'a> {
         Ok(self.rows.with(Purpose::State, || edit::run(self.turn, message, &rewrite)))
     }
 
-    /// Sets a timer with a schedule again. Returns how many of its moments the timer has missed.
-    fn continue_schedule(&mut self, timer: &Firing) -> Result<u64, DiscardCause> {
-        let Some(rule) = timer.schedule.clone() else { return Ok(timer.missed_periods) };
-        let now = self.shard.node().cluster_time().max(timer.due);
-        let (next, missed) = follow_schedule(rule.clone(), timer.due, now).map_err(|reason| {
-            DiscardCause::Undecodable { reason: format!("a schedule: {reason}") }
-        })?;
-        self.turn.timers.set_scheduled(&timer.name, next, rule, timer.message.clone());
-        Ok(missed)
-    }
-
     fn reply_with(&self, reply: Blob) -> Reply {
         match self.rows.take_reply() {
             ReplyKind::Plain => {
@@ -343,9 +363,9 @@ impl<'a> TurnRun<'a> {
             Work::Start => (observer::Work::Start { is_new: self.turn.state.is_none() }, None),
             Work::Stop => (observer::Work::Stop, None),
             Work::Call { id, message, .. } => (method(message), Some((id.origin, id.number))),
-            Work::Timer(timer) => {
+            Work::Timer(timer, _) => {
                 let firing = (hash64(timer.name.as_bytes()), timer.due.as_millis());
-                (method(&timer.message), Some(firing))
+                (method(&timer.call.message), Some(firing))
             }
             Work::Message(sent) => (method(&complete(sent)), Some((hash64(&sent.id), 0))),
             Work::Edit(_) => return None,
@@ -357,8 +377,23 @@ impl<'a> TurnRun<'a> {
             key: Some(key.clone()),
             work,
             cause,
-            seed: self.turn.seed,
+            seed: seed_of(self.turn),
         })
+    }
+}
+
+pub(crate) fn seed_of(turn: &machine::Turn<NodeShell>) -> TurnSeed {
+    TurnSeed { ids: turn.seed, epoch: turn.epoch }
+}
+
+/// Returns how many moments a timer has missed. Fails if this release cannot read its schedule.
+fn missed_moments(timer: &Timer, now: WallTime) -> Result<u64, RollbackCause> {
+    let Repeat::Schedule(rule) = &timer.repeat else {
+        return Ok(timer.repeat.missed_periods(timer.due, now));
+    };
+    match follow_schedule(rule.clone(), timer.due, now) {
+        Ok((_, missed)) => Ok(missed),
+        Err(reason) => Err(RollbackCause::Undecodable { reason: format!("a schedule: {reason}") }),
     }
 }
 
@@ -383,7 +418,12 @@ pub(crate) fn follow_schedule(
 }
 
 /// Returns the message of a delivery with all its arguments.
-pub(crate) fn complete(Delivery { call, argument, .. }: &Delivery) -> Blob {
+fn complete(delivery: &Delivery) -> Blob {
+    with_argument(&delivery.call, delivery.argument.as_ref())
+}
+
+/// Appends the reply or the outcome to the other arguments of `call`.
+pub(crate) fn with_argument(call: &machine::StoredCall, argument: Option<&Argument>) -> Blob {
     let last = match argument {
         None => return call.message.clone(),
         Some(Argument::Encoded(bytes)) => bytes.to_vec(),
@@ -395,16 +435,16 @@ pub(crate) fn complete(Delivery { call, argument, .. }: &Delivery) -> Blob {
     [&call.message, &last[..]].concat().into()
 }
 
-pub(crate) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, DiscardCause> {
+pub(crate) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, RollbackCause> {
     reply.encode_after(Vec::new()).map(Blob::from).map_err(unencodable)
 }
 
-pub(crate) fn panicked(message: &str) -> DiscardCause {
-    DiscardCause::Panicked { message: shortened(message) }
+pub(crate) fn panicked(message: &str) -> RollbackCause {
+    RollbackCause::Panicked { message: shortened(message) }
 }
 
-fn unencodable(error: EncodingError) -> DiscardCause {
-    DiscardCause::Unencodable { reason: shortened(&error.to_string()) }
+fn unencodable(error: EncodingError) -> RollbackCause {
+    RollbackCause::Unencodable { reason: shortened(&error.to_string()) }
 }
 
 pub(crate) fn shortened(text: &str) -> String {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ordu_core::internal::Sort as _;
 use ordu_core::{NodeId, Time, WallTime};
-use ordu_shards::{CallIds, ENTITY_BYTES_MAX, Report};
+use ordu_shards::{CallIds, CallState, CallView, ENTITY_BYTES_MAX, Report};
 use tokio::sync::SetOnce;
 
 use crate::entity::node_state::awaited_reads::AwaitedReads;
@@ -24,9 +24,9 @@ use crate::entity::node_state::seen_commits::SeenCommits;
 use crate::entity::node_state::standing::Standing;
 use crate::entity::node_state::tails::Tails;
 use crate::entity::store::{Embedded, Store};
-use crate::entity::telemetry::failed_message;
 use crate::entity::telemetry::gauges::EntityGauges;
-use crate::telemetry::entity_reports::{FailedMessage, KindStats};
+use crate::entity::telemetry::stuck_call;
+use crate::telemetry::entity_reports::{KindStats, StuckCall};
 use crate::telemetry::problem::Problem;
 use crate::telemetry::queues::Queues;
 
@@ -219,19 +219,18 @@ impl EntityStore {
         self.report().receivers
     }
 
-    /// The oldest message is first.
-    pub(crate) fn failed_messages(&self, wall: WallTime) -> Vec<FailedMessage> {
-        self.with_stranded(self.report().failed_messages, wall)
+    /// Paused calls come first, then failed ones, and then those that are only late. Within each
+    /// group, the oldest is first.
+    pub(crate) fn stuck_calls(&self, wall: WallTime) -> Vec<StuckCall> {
+        self.with_stranded(self.report().stuck, wall)
     }
 
-    fn with_stranded(
-        &self,
-        mut failed: Vec<ordu_shards::FailedMessage>,
-        wall: WallTime,
-    ) -> Vec<FailedMessage> {
-        failed.extend(self.gauges.stranded());
-        failed.order_by_key(|message| message.sent_at);
-        failed.into_iter().map(|message| failed_message::describe(message, wall)).collect()
+    fn with_stranded(&self, mut stuck: Vec<CallView>, wall: WallTime) -> Vec<StuckCall> {
+        stuck.extend(self.gauges.stranded());
+        stuck.order_by_key(|call| {
+            (call.state != CallState::Paused, call.last_error.is_none(), call.due)
+        });
+        stuck.iter().map(|call| stuck_call::describe(call, wall)).collect()
     }
 
     pub(crate) fn store_problems(
@@ -242,21 +241,21 @@ impl EntityStore {
         let trouble = self.store_trouble(now).or_else(|| self.standing.store_mismatch());
         let trouble = trouble.or_else(|| self.obstacle(now)).or(self.standing.trial_failure());
         let report = self.report();
-        let failed = self.with_stranded(report.failed_messages, wall);
+        let stuck = self.with_stranded(report.stuck, wall);
         let degradation =
             self.embedded().and_then(|store| store.problem().or_else(|| store.delay()));
         let problems = [
             trouble.map(|reason| Problem::StoreUnavailable { reason }),
-            report
-                .overdue_reason
-                .map(|reason| Problem::TimersOverdue { count: report.overdue_timers, reason }),
-            failed.first().map(|oldest| Problem::MessagesFail {
-                count: failed.len(),
-                oldest: Box::new(oldest.clone()),
+            stuck.first().map(|first| Problem::CallsStuck {
+                count: stuck.len(),
+                first: Box::new(first.clone()),
             }),
-            report
-                .failing_job_reason
-                .map(|reason| Problem::JobsFail { count: report.failing_jobs, reason }),
+            report.paused.first().map(|(kind, key)| Problem::CallsPaused {
+                count: report.paused.len(),
+                first: key
+                    .as_ref()
+                    .map_or_else(|| format!("the kind {kind:?}"), |key| format!("{kind} {key}")),
+            }),
             (!report.halted.is_empty()).then(|| Problem::WritesLost {
                 shards: report.halted.iter().map(ToString::to_string).collect(),
             }),

@@ -7,9 +7,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use ordu_core::internal::Map;
-use ordu_core::{Blob, CallError, Name, RequestError, Time};
+use ordu_core::{Blob, Name, RequestError, Time};
+use ordu_shards::EntityError;
 use tokio::sync::Notify;
 
+use crate::entity::collections::Position;
 use crate::util::locks::{lock, wait_for};
 
 /// A tail drops its oldest entries above this size, but keeps those of its last change.
@@ -19,8 +21,8 @@ const ENTRY_BYTES: usize = 32;
 /// The key of an entity, and the encoded method that returns its log.
 pub(crate) type LogName = (Name, Blob);
 
-/// The id of a log, and the number of an entry.
-pub(crate) type Place = (u64, u64);
+/// Consecutive entries of a log.
+pub(crate) type Page = VecDeque<(Position, Blob)>;
 
 #[derive(Default)]
 pub(crate) struct Tails(Mutex<Map<LogName, Arc<Tail>>>);
@@ -37,26 +39,27 @@ pub(crate) struct TailWriter(Arc<Tail>);
 struct TailState {
     /// Rises with each change.
     version: u64,
-    /// The place of the last entry; `None` if the tail does not know how the log continues.
-    end: Option<Place>,
-    entries: VecDeque<Blob>,
+    /// The position that the entries follow; `None` if the tail does not know how the log
+    /// continues.
+    start: Option<Position>,
+    entries: Page,
     bytes: usize,
     /// When the last call began, and why it has failed.
-    failure: Option<(Time, CallError)>,
+    failure: Option<(Time, EntityError)>,
     /// Whether the [`TailWriter`] is gone.
     is_closed: bool,
 }
 
 impl Tails {
     /// Returns the tail of `log`, and whether it is new. The caller must fill a new one from `end`.
-    pub(crate) fn join(&self, log: &LogName, end: Place) -> (Arc<Tail>, bool) {
+    pub(crate) fn join(&self, log: &LogName, end: Position) -> (Arc<Tail>, bool) {
         let mut tails = lock(&self.0);
         if let Some(tail) = tails.get(log) {
             return (Arc::clone(tail), false);
         }
         let state = TailState {
             version: 0,
-            end: Some(end),
+            start: Some(end),
             entries: VecDeque::new(),
             bytes: 0,
             failure: None,
@@ -77,17 +80,26 @@ impl Tails {
 
 impl Tail {
     /// Returns the version, and the entries that follow `after`; `None` if the tail cannot tell.
-    pub(crate) fn read(&self, (log, after): Place) -> (u64, Option<VecDeque<Blob>>) {
+    pub(crate) fn read(&self, after: Position) -> (u64, Option<Page>) {
         let state = lock(&self.state);
-        let Some((own_log, last)) = state.end else { return (state.version, None) };
-        let skipped = state.entries.len().checked_sub(last.saturating_sub(after) as usize);
-        let skipped = skipped.filter(|_| log == own_log);
+        let Some(start) = state.start.filter(|start| start.log() == after.log()) else {
+            return (state.version, None);
+        };
+        let skipped = after.number().checked_sub(start.number()).map(|skipped| skipped as usize);
+        let own = |skipped: usize| match skipped.checked_sub(1) {
+            Some(index) => state.entries.get(index).map(|(position, _)| *position),
+            None => Some(start),
+        };
+        // The follower can be ahead of the tail, or have seen an entry that the store has lost.
+        let skipped =
+            skipped.filter(|skipped| own(*skipped).is_none_or(|own| own.is_same_entry(after)));
+        let skipped = skipped.map(|skipped| skipped.min(state.entries.len()));
         (state.version, skipped.map(|skipped| state.entries.range(skipped..).cloned().collect()))
     }
 
     /// Waits for a later version than `seen`. The failure of a call that began before `answered_at`
     /// does not count, because the follower has reached the entity since.
-    pub(crate) async fn changed(&self, seen: u64, answered_at: Time) -> Result<(), CallError> {
+    pub(crate) async fn changed(&self, seen: u64, answered_at: Time) -> Result<(), EntityError> {
         let result = |state: &mut TailState| {
             if state.is_closed {
                 return Some(Err(RequestError::Interrupted.into()));
@@ -101,22 +113,24 @@ impl Tail {
     }
 
     /// Adds the `entries` that follow `after`. Older ones go unless they end there.
-    pub(crate) fn push(&self, after: Place, entries: VecDeque<Blob>) {
+    pub(crate) fn push(&self, after: Position, entries: Page) {
         let mut state = lock(&self.state);
-        if state.failure.take().is_none() && state.end == Some(after) && entries.is_empty() {
+        let end = state.entries.back().map(|(position, _)| *position).or(state.start);
+        let continues = end.is_some_and(|end| end.is_same_entry(after));
+        if state.failure.take().is_none() && continues && entries.is_empty() {
             return;
         }
-        if state.end != Some(after) {
+        if !continues {
+            state.start = Some(after);
             state.entries.clear();
             state.bytes = 0;
         }
-        let (log, number) = after;
-        state.end = Some((log, number + entries.len() as u64));
         state.bytes += entries.iter().map(size_of_entry).sum::<usize>();
         while TAIL_BYTES < state.bytes
             && let Some(oldest) = state.entries.pop_front()
         {
             state.bytes -= size_of_entry(&oldest);
+            state.start = Some(oldest.0);
         }
         state.entries.extend(entries);
         state.version += 1;
@@ -126,13 +140,14 @@ impl Tail {
     /// Lets each follower ask the entity itself, and so learn of a gap.
     pub(crate) fn reset(&self) {
         let mut state = lock(&self.state);
-        state.end = None;
+        state.start = None;
+        state.entries.clear();
         state.failure = None;
         state.version += 1;
         self.changed.notify_waiters();
     }
 
-    pub(crate) fn fail(&self, began: Time, error: CallError) {
+    pub(crate) fn fail(&self, began: Time, error: EntityError) {
         let mut state = lock(&self.state);
         state.failure = Some((began, error));
         state.version += 1;
@@ -157,6 +172,6 @@ impl Drop for TailWriter {
     }
 }
 
-fn size_of_entry(entry: &Blob) -> usize {
+fn size_of_entry((_, entry): &(Position, Blob)) -> usize {
     ENTRY_BYTES + entry.len()
 }

@@ -199,7 +199,7 @@ impl ShardChild {
                 let reader = entity_entry(self.kind.name(), &key);
                 let awaited = node.entity_store().awaited_reads().of(reader, VISITS_MAX);
                 let reply =
-                    encode_reply(&awaited).map_or_else(Response::Discarded, Response::Reply);
+                    encode_reply(&awaited).map_or_else(Response::RolledBack, Response::Reply);
                 return respond(caller, reply);
             }
             Ok(ShardRequest::Seen { store_id, commit }) => {
@@ -209,11 +209,11 @@ impl ShardChild {
                 return respond(caller, Response::Reply(Blob::default()));
             }
             Ok(ShardRequest::Locate(key)) => return respond(caller, self.locate(ownership, &key)),
-            Ok(ShardRequest::AcceptLoss) => {
+            Ok(ShardRequest::Control(control)) => {
                 let deadline = caller.deadline().unwrap_or_default();
                 let caller = ShardCaller::new(caller, None);
                 let id = ownership.id();
-                return self.driver.handle(Input::AcceptLoss { id, caller, deadline });
+                return self.driver.handle(Input::Control { id, control, caller, deadline });
             }
             Err(error) => return caller.fail(CallFailure::Malformed { reason: error.to_string() }),
         };
@@ -243,7 +243,7 @@ impl ShardChild {
         let Some(presence) = ownership.presence(&key) else { return Response::NotOwner };
         let node = self.local.node().id().clone();
         let place = EntityPlace { node, shard: self.shard.number(), presence };
-        encode_reply(&place).map_or_else(Response::Discarded, Response::Reply)
+        encode_reply(&place).map_or_else(Response::RolledBack, Response::Reply)
     }
 
     /// Reads keys of all shards of the kind. That needs no epoch.
@@ -265,7 +265,7 @@ impl ShardChild {
                 Ok(keys) => {
                     let names: KeysPage =
                         keys.iter().flat_map(|key| Name::new(key.bytes().clone())).collect();
-                    encode_reply(&names).map_or_else(Response::Discarded, Response::Reply)
+                    encode_reply(&names).map_or_else(Response::RolledBack, Response::Reply)
                 }
                 Err(failure) => Response::StoreUnavailable(failure.to_string()),
             };

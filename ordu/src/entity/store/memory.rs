@@ -12,8 +12,8 @@ use ordu_core::internal::Map;
 use ordu_core::transport::Runtime;
 
 use crate::entity::store::{
-    Commit, DueQuery, DueRow, Fence, Heartbeat, Key, Manifest, Page, Read, Row, RowId, Selection,
-    Shard, Store, StoreError,
+    Commit, Due, DueQuery, DueRow, Fence, Heartbeat, Key, Manifest, Page, Read, Row, RowId,
+    Selection, Shard, Store, StoreError,
 };
 use crate::telemetry::observer::StagedCommit;
 use crate::util::locks::lock;
@@ -157,6 +157,9 @@ impl MemoryTables {
 
     fn commit(&mut self, commit: Commit) -> bool {
         let Some(fence) = self.fences.get_mut(&commit.shard) else { return false };
+        if fence.lacks_rows_for(&commit, |id| self.rows.contains_key(id)) {
+            return false;
+        }
         if !fence.advance(&commit) {
             return fence.accepts(&commit);
         }
@@ -195,7 +198,8 @@ impl MemoryTables {
 
     fn due(&self, DueQuery { shard, after, until, limit }: &DueQuery) -> Vec<DueRow> {
         let entry = |row| (Arc::from(shard.kind()), shard.number(), row);
-        let first = DueRow { due: Default::default(), key: lowest_key(), row: Blob::default() };
+        let due = Due { queue: until.queue, ..Due::default() };
+        let first = DueRow { due, key: lowest_key(), row: Blob::default() };
         let start = after.clone().map_or(Included(entry(first)), |row| Excluded(entry(row)));
         let matches = |(kind, number, row): &&(Arc<str>, u32, DueRow)| {
             **kind == *shard.kind() && *number == shard.number() && row.due < *until

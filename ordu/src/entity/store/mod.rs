@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use ordu_core::Blob;
 pub use ordu_core::messages::Payload;
 pub use ordu_shards::store::{
-    Commit, CommitId, DueQuery, DueRow, Fence, Heartbeat, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX,
-    Read, Row, RowId, RowRange, Selection, Shard,
+    Commit, CommitId, Due, DueQuery, DueRow, Fence, Heartbeat, Key, PAGE_BYTES, Page,
+    ROW_KEY_BYTES_MAX, Read, Row, RowId, RowRange, Selection, Shard,
 };
 use serde::{Deserialize, Serialize};
 
@@ -63,12 +63,16 @@ pub trait Store: Send + Sync + 'static {
     /// A commit can write rows of other shards, and only its own epoch counts for them. Two commits
     /// that write to each other's shards must not deadlock.
     ///
+    /// A store that can lose commits under running nodes also refuses a new commit if an
+    /// [expected](Commit::expected) row is missing.
+    ///
     /// An idle node checks all its epochs by commits without writes. Such a commit should write
     /// nothing, and wait for no lock.
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError>;
 
-    /// Returns for each query, in order, rows with a [due time](Row::due). They are sorted, and
-    /// fewer than the limit only if no further row matches.
+    /// Returns for each query, in order, the rows of its queue that it
+    /// [matches](DueQuery::matches). They are sorted, and fewer than the limit only if no further
+    /// row matches.
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError>;
 
     /// Returns the first `limit` keys of `kind` that [are listed](Row::is_listed) and follow

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use ordu_core::LeaveError;
-use ordu_shards::{FailedMessage, Report};
+use ordu_shards::{CallView, Report};
 
 use crate::telemetry::entity_reports::EntityStats;
 use crate::util::locks::lock;
@@ -22,7 +22,7 @@ struct Readings {
     check_failure: Option<String>,
     leave: Option<Leave>,
     /// The first message to each kind that no member has.
-    stranded: Vec<FailedMessage>,
+    stranded: Vec<CallView>,
 }
 
 /// What entities get from a leave, and what they have lost since it began.
@@ -41,11 +41,11 @@ impl EntityGauges {
         lock(&self.0).check_failure.clone()
     }
 
-    pub(crate) fn set_stranded(&self, messages: Vec<FailedMessage>) {
+    pub(crate) fn set_stranded(&self, messages: Vec<CallView>) {
         lock(&self.0).stranded = messages;
     }
 
-    pub(crate) fn stranded(&self) -> Vec<FailedMessage> {
+    pub(crate) fn stranded(&self) -> Vec<CallView> {
         lock(&self.0).stranded.clone()
     }
 
@@ -99,11 +99,10 @@ impl EntityGauges {
             shards: report.shards,
             awake: report.awake,
             awake_bytes: report.idle_bytes,
-            overdue_timers: report.overdue_timers,
             sent_messages: report.totals.sent_messages,
             handled_messages: report.totals.handled_messages,
             message_delay: report.message_delay,
-            failed_messages: report.failed_messages.len() + readings.stranded.len(),
+            stuck_calls: report.stuck.len() + readings.stranded.len(),
             running_jobs: report.running_jobs,
             ..readings.totals.clone()
         }

@@ -71,7 +71,7 @@ impl KindMeter {
         }
     }
 
-    pub(crate) fn count_discard(&self, now: Time, key: &Blob, cause: &dyn ToString) {
+    pub(crate) fn count_rollback(&self, now: Time, key: &Blob, cause: &dyn ToString) {
         let discards = &mut self.windows(now).current.discards;
         if discards.len() < COUNTERS {
             discards.insert(key.clone(), cause.to_string());

@@ -16,6 +16,7 @@ use crate::entity::collections::turn_rows::{Purpose, RowSource, TurnRows};
 use crate::entity::store::{Key, MemoryStore, Store};
 use crate::node::Node;
 use crate::process::Actor;
+use crate::telemetry::observer::TurnSeed;
 
 /// Returns a copy of each entity of the kind `E` in `store`, which must have no faults. Its maps
 /// and logs have all their entries in memory.
@@ -61,7 +62,8 @@ fn unpack_with<P: Actor>(
     rows: &SandboxRows,
     generation: Generation,
 ) -> Result<P, String> {
-    let rows = TurnRows::new(row_source(node, rows), generation, 0, Some(packed.into()));
+    let rows =
+        TurnRows::new(row_source(node, rows), generation, TurnSeed::default(), Some(packed.into()));
     let unpacked = rows.enter(|| rows.with(Purpose::Copy, || sandbox::unpack_state(node, packed)));
     unpacked.map_err(|cause| cause.to_string())?
 }

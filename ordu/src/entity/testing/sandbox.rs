@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use ordu_core::{Blob, DiscardCause, Name, ProcessId};
-use ordu_shards::Generation;
+use ordu_core::{Blob, Name, ProcessId};
+use ordu_shards::{Generation, RollbackCause};
 
 use crate::builder::sandbox::{
     NO_VALUE, Sandbox, begin_method, encode_reply, finish, not_started, undecodable,
 };
 use crate::builder::sandbox_rows::SandboxRows;
+use crate::encoding::message::Message;
 use crate::encoding::unknown::Unknown;
 use crate::entity::api::Entity;
 use crate::entity::api::turn::{Turn, TurnEnd};
@@ -18,6 +19,7 @@ use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::process::kind_of;
 use crate::process::state::StateOwner;
+use crate::telemetry::observer::TurnSeed;
 
 /// Returns a sandbox for the entity `key`, without a value. `node` comes from
 /// [`idle_node`](crate::builder::sandbox::idle_node).
@@ -25,8 +27,18 @@ pub fn entity_sandbox<E: Entity>(node: &Node, key: Name, env: E::Env) -> Box<dyn
     let kind = kind_of::<E>(env);
     let cx = Turn::new(node.clone(), Arc::clone(&kind), key.clone());
     let store = SandboxRows::default();
-    let rows = TurnRows::new(row_source(node, &store), Generation::default(), 0, None);
-    Box::new(EntitySandbox::<E> { kind, key, value: None, cx, store, seed: 0, state: None, rows })
+    let rows =
+        TurnRows::new(row_source(node, &store), Generation::default(), TurnSeed::default(), None);
+    Box::new(EntitySandbox::<E> {
+        kind,
+        key,
+        value: None,
+        cx,
+        store,
+        seed: TurnSeed::default(),
+        state: None,
+        rows,
+    })
 }
 
 struct EntitySandbox<E: Entity> {
@@ -35,7 +47,7 @@ struct EntitySandbox<E: Entity> {
     value: Option<E>,
     cx: Turn<E>,
     store: SandboxRows,
-    seed: u64,
+    seed: TurnSeed,
     /// The last state that the sandbox has loaded or returned.
     state: Option<Blob>,
     rows: Arc<TurnRows>,
@@ -65,7 +77,7 @@ impl<E: Entity> Sandbox for EntitySandbox<E> {
         self.cx.relocate(node.clone());
     }
 
-    fn begin_turn(&mut self, rows: &SandboxRows, seed: u64) {
+    fn begin_turn(&mut self, rows: &SandboxRows, seed: TurnSeed) {
         self.store = rows.clone();
         self.seed = seed;
         self.set_state(self.state.clone());
@@ -98,16 +110,23 @@ impl<E: Entity> Sandbox for EntitySandbox<E> {
     }
 
     fn run(&mut self, message: &Blob, missed_periods: u64) -> Result<Option<Blob>, String> {
-        self.cx.begin(self.cx.timers().clone(), missed_periods);
+        self.cx.begin(missed_periods);
         let method = begin_method(&self.kind, message, self.value.as_mut(), &mut self.cx)?;
         let reply = within(&self.rows, Purpose::Code, || finish(E::KIND, &self.key, method))?;
+        let (index, _) =
+            self.kind.accept(&Message::Encoded(message.clone().into())).expect("it has run");
+        let handler = &E::METHODS[index];
+        let is_err = reply.as_ready().is_some_and(|reply| (handler.error_of)(&**reply).is_some());
         self.finish_turn()?;
+        if is_err && !handler.only_reads && !self.cx.commits_on_error() {
+            self.load(self.state.clone().as_deref(), &[])?;
+        }
         encode_reply(reply)
     }
 
     fn state(&mut self) -> Result<Option<Blob>, String> {
         let Some(value) = &self.value else { return Ok(None) };
-        let unencodable = |reason| DiscardCause::Unencodable { reason };
+        let unencodable = |reason| RollbackCause::Unencodable { reason };
         let codec = E::STATE.expect("an entity has a state");
         let visit = || {
             codec.encode_current(value).map(drop).map_err(|error| unencodable(error.to_string()))

@@ -7,6 +7,7 @@
 //! them.
 
 use ordu_core::crdt::{Delta, DeltaEntry, Written};
+use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::{
     Digest, DigestRow, Envelope, Heartbeat, HeartbeatRow, Hello, Link, Message,
 };

@@ -19,6 +19,8 @@ pub(crate) struct RingDecidesPlacement {
     /// The machines to which an aborted move has assigned a child. A machine that misses the
     /// deletion of the assignment can follow it again.
     assignments: BTreeSet<(Host, ChildId)>,
+    /// The machines on which a child backs off. They have claimed it under an earlier ring.
+    backing_off: BTreeSet<(Host, ChildId)>,
 }
 
 impl RingDecidesPlacement {
@@ -56,7 +58,13 @@ impl Invariant for RingDecidesPlacement {
         if let Output::Event(Event::MoveAborted { child, next, .. }) = output {
             self.assignments.extend(Host::of(next).map(|next| (next, *child)));
         }
+        if let Output::Event(Event::ChildFailed { child, .. }) = output {
+            self.backing_off.insert((context.host, *child));
+        }
         let Output::Start(start) = output else { return Ok(()) };
+        if self.backing_off.remove(&(context.host, start.child)) && start.reason == FailedOver {
+            return Ok(());
+        }
         // The members can change while the node fetches a state. A node
         // that takes a child back fetches the state from itself, without a message.
         if start.state.is_some() || self.assignments.contains(&(context.host, start.child)) {

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ordu_core::internal::hash64;
 use ordu_core::internal::message::{ChunkId, Message, StateChunk, StateId};
+use ordu_core::internal::{NodeInternals, hash64};
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::{
     ChildId, Command, Event, Generation, Input, MemberStatus, NodeId, Output, ProcessEvent, Reply,

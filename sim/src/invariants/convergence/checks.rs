@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::slice;
 
-use ordu_core::internal::Tables;
+use ordu_core::internal::{NodeInternals, Tables};
 use ordu_core::quorum::Quorum;
 use ordu_core::{ChildId, MemberId, MemberStatus, Node, ProcessId};
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
 use ordu_core::{Input, MemberId};
 

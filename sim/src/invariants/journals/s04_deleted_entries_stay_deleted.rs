@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ordu_core::MemberId;
 use ordu_core::crdt::Journal;
+use ordu_core::internal::NodeInternals;
 
 use crate::base::host::Host;
 use crate::invariants::{CheckResult, Invariant};

@@ -2,6 +2,7 @@
 
 use ordu_core::Output;
 use ordu_core::crdt::{Delta, Journal};
+use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
 
 use crate::invariants::{CheckResult, Invariant, NodeContext};

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::{Event, Input, MemberId, Node, Output};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};

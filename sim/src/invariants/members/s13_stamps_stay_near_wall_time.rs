@@ -1,6 +1,6 @@
 //! S13. The stamps of a node only grow, and stay near its own wall clock.
 
-use ordu_core::internal::HybridClock;
+use ordu_core::internal::{HybridClock, NodeInternals};
 use ordu_core::{Input, Stamp, WallTime};
 
 use crate::invariants::{CheckResult, Invariant, NodeContext, PerIncarnation};

@@ -1,6 +1,6 @@
 //! S28. The tables of a node are bounded by its requests, children and names.
 
-use ordu_core::internal::Tables;
+use ordu_core::internal::{NodeInternals, Tables};
 
 use crate::invariants::CheckResult;
 use crate::state::WorldState;

@@ -197,7 +197,7 @@ fn effects<'a>(
         }
         if let Some(call) = call.filter(|_| turn.has_committed)
             && call.outcome.as_ref().is_some_and(|(_, result)| {
-                result.as_ref().is_err_and(|error| error.is_safe_to_retry())
+                result.as_ref().is_err_and(|error| error.is_safe_to_retry)
             })
         {
             let claim = "a call has failed as safe to retry, but has taken effect:";

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::{pending, ready};
 use std::sync::{Arc, Mutex};
 
-use ordu::internal::{Activity, Fact, Observer, Reading, Sandbox, SandboxRows, Work, idle_node};
+use ordu::internal::{
+    Activity, Fact, FailedCall, Observer, Reading, Sandbox, SandboxRows, TurnSeed, Work, idle_node,
+};
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::{Blob, CallError, Name, ProcessId};
 
@@ -32,7 +34,7 @@ struct Cues {
     readings: VecDeque<Reading>,
     /// What the clock shows after the readings.
     last: Reading,
-    outcomes: VecDeque<Option<Result<Blob, CallError>>>,
+    outcomes: VecDeque<Option<Result<Blob, FailedCall>>>,
 }
 
 impl<'a> Replica<'a> {
@@ -59,7 +61,7 @@ impl<'a> Replica<'a> {
     /// Lets an entity have these rows.
     pub(super) fn with_rows(mut self, rows: &SandboxRows) -> Self {
         self.rows = rows.clone();
-        self.sandbox.begin_turn(rows, 0);
+        self.sandbox.begin_turn(rows, TurnSeed::default());
         self
     }
 
@@ -114,9 +116,9 @@ impl Observer for Prompter {
 
     /// A call without an outcome has lost a race, and does so again. A call that the real turn has
     /// not made fails.
-    fn substitute(&self, _: usize) -> Option<BoxFuture<Result<Blob, CallError>>> {
+    fn substitute(&self, _: usize) -> Option<BoxFuture<Result<Blob, FailedCall>>> {
         let outcome = locked(&self.0).outcomes.pop_front();
-        Some(match outcome.unwrap_or(Some(Err(CallError::NotFound))) {
+        Some(match outcome.unwrap_or(Some(Err(CallError::NotFound.into()))) {
             Some(outcome) => Box::pin(ready(outcome)),
             None => Box::pin(pending()),
         })

@@ -1,5 +1,6 @@
 //! The state that remains of children after they end.
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::wire;
 
 use crate::*;

@@ -100,3 +100,74 @@ fn starting_child_fails_over_with_its_node() {
         world.run_until_converged(CONVERGENCE);
     }
 }
+
+/// Kills the node of `child`, starts it again, and waits for the failover. Returns the backoff.
+#[track_caller]
+fn crash_under(world: &mut World, child: ChildId) -> Option<Duration> {
+    let earlier_events = world.events().len();
+    world.restart(home(world, child));
+    let mut is_reported = false;
+    let took = wait(world, secs(60), |world| {
+        let mut nodes = world.up().into_iter().filter_map(|host| world.node(host));
+        is_reported |= nodes.any(|node| !node.failing(scope()).is_empty());
+        all_run(&[child])(world)
+    });
+    assert_eq!(world.runs_of(child).last().unwrap().reason, Some(StartReason::FailedOver));
+    let backoff = world.events()[earlier_events..].iter().find_map(|(.., event)| {
+        let Event::ChildFailed { backoff, .. } = event else { return None };
+        Some(*backoff)
+    });
+    assert!(backoff <= Some(took), "it has started after {took:?}, within {backoff:?}");
+    assert_eq!(is_reported, backoff.is_some());
+    world.run_for(secs(3));
+    backoff
+}
+
+/// The delay begins with the third crash, also under leases. A long run resets the count.
+#[test]
+fn child_backs_off_if_its_nodes_keep_dying() {
+    let exclusive = clusters_with(5, 3, |builder| builder.exclusive(3));
+    for mut world in clusters(5, 3).chain(exclusive) {
+        world.run_for(LONG);
+        world.pause_moves(N1, true);
+        let (child, _) = place(&mut world, spec("ok"));
+        let backoffs = [(); 6].map(|()| crash_under(&mut world, child));
+        assert_eq!(backoffs[..2], [None; 2]);
+        assert!(backoffs[1..].is_sorted_by(|earlier, later| earlier < later), "{backoffs:?}");
+
+        world.run_for(secs(70));
+        assert_eq!(crash_under(&mut world, child), None);
+        settle(&mut world);
+    }
+}
+
+/// The first node of the child returns while the child waits on its seventh.
+#[test]
+fn rebalancing_does_not_cut_the_backoff_after_crashes_short() {
+    let active = |_, config: &mut Config| rebalance(config, 1, secs(1));
+    for mut world in clusters_with(3, 8, |builder| builder.configure(active)) {
+        let (child, first) = place(&mut world, spec("ok"));
+        let mut killed = Vec::new();
+        for _ in 0..6 {
+            wait(&mut world, secs(30), all_run(&[child]));
+            world.run_for(secs(1));
+            killed.push(home(&world, child));
+            world.kill(home(&world, child));
+        }
+        world.run_for(secs(5));
+        killed.into_iter().for_each(|host| world.start(host));
+        world.run_for(secs(10));
+        assert_eq!(world.runs_of(child).len(), 6, "the backoff lasts at least 15 s");
+        settle_for(&mut world, secs(30));
+        assert_eq!(home(&world, child), first);
+    }
+}
+
+#[test]
+fn exempt_supervisor_never_delays_a_failover() {
+    let exempt = |_, config: &mut Config| config.tuning.without_crash_backoff = Some(scope());
+    for mut world in clusters_with(5, 3, |builder| builder.configure(exempt)) {
+        let (child, _) = place(&mut world, spec("ok"));
+        assert_eq!([(); 6].map(|()| crash_under(&mut world, child)), [None; 6]);
+    }
+}

@@ -1,6 +1,7 @@
 //! Named children that end, and are created again.
 
 use ordu_core::StateLoss;
+use ordu_core::internal::NodeInternals;
 use ordu_core::placement::Requirement;
 
 use crate::children::handovers::losses;

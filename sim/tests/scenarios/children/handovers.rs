@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::internal::message::Message;
 use ordu_core::limits::{CHUNK_BYTES_MAX, STATE_BYTES_MAX};
 use ordu_core::placement::Cordon;

@@ -2,6 +2,8 @@
 
 #![allow(clippy::print_stdout, reason = "the guide quotes these figures")]
 
+use ordu_core::internal::NodeInternals;
+
 use crate::*;
 
 /// The bytes that an idle node may send in a second: a constant, and a share for each peer.

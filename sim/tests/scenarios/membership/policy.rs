@@ -1,5 +1,6 @@
 //! Evictions, and lists of the nodes that may be members.
 
+use ordu_core::internal::NodeInternals;
 use ordu_core::{ExitReason, WaitError};
 
 use crate::leases::drift::all_taken_from;

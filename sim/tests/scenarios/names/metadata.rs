@@ -1,5 +1,7 @@
 //! Metadata of registries: every node can write it, and it outlives its writer.
 
+use ordu_core::internal::NodeInternals;
+
 use crate::*;
 
 /// Longer than the retention of a delete and its collection.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::{join_all, try_join_all};
 use ordu::admin::copy_store;
 use ordu::store::{Fault, MemoryStore};
-use ordu::{CallError, EntityConfig, NodeBuilder, Position};
+use ordu::{EntityConfig, EntityError, NodeBuilder, NotRunCause, Position, UnknownCause};
 
 use crate::entities::rows::{Room, RoomHandle, SECOND, lone_room};
 use crate::harness::{Rig, codes, pass, started};
@@ -19,7 +19,7 @@ fn with_short_keys(builder: NodeBuilder) -> NodeBuilder {
     builder.entity_with::<Room>((), config)
 }
 
-async fn post(room: &RoomHandle, key: usize) -> Result<Position, CallError> {
+async fn post(room: &RoomHandle, key: usize) -> Result<Position, EntityError> {
     room.post("hello".into()).idempotency_key(format!("order-{key}")).await
 }
 
@@ -44,7 +44,7 @@ async fn keys_are_remembered_at_any_rate_and_add_nothing_to_the_record() {
     assert!(again == firsts[..1_000]);
     assert_eq!(room.sizes().await, Ok((1_501, 0)));
     let reused = room.post("other".into()).idempotency_key("order-0").await;
-    assert_eq!(reused, Err(CallError::IdempotencyKeyReused));
+    assert_eq!(reused, Err(EntityError::NotRun(NotRunCause::IdempotencyKeyReused)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +96,8 @@ async fn steady_stream_of_keys_takes_bounded_room() {
         assert!(rig.stores_text(&format!("key-{}-", 100 * round.saturating_sub(9))).await);
         assert!(rig.rows().await.len() <= 1_601);
     }
-    pass(2 * RETENTION_S + 600).await;
+    room.as_handle().delete().await.unwrap();
+pass(2 * RETENTION_S + 600).await;
     assert_eq!(rig.rows().await, []);
 }
 
@@ -124,7 +125,10 @@ async fn deletion_leaves_nothing_but_the_keys_and_a_repetition_has_no_effect() {
         room.join("ann".into(), "secret".into()).idempotency_key("join").await,
         room.close("secret".into()).idempotency_key("close").await,
     ] {
-        assert!(matches!(repeated, Err(CallError::InDoubt { .. })), "{repeated:?}");
+        assert!(
+            matches!(repeated, Err(EntityError::Unknown(UnknownCause::ReplyLost { .. }))),
+            "{repeated:?}"
+        );
     }
     assert_eq!((room.sizes().await, codes(&node).await), (Ok((2, 0)), vec![]));
 }

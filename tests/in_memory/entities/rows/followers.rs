@@ -5,7 +5,9 @@ use futures_util::future::join_all;
 use ordu::collections::PositionError;
 use ordu::config::Role;
 use ordu::store::{Commit, Fault, Shard, Store};
-use ordu::{CallError, FollowError, Follower, Node, Position, RequestError};
+use ordu::{
+    EntityError, FollowError, Follower, Node, NotRunCause, Position, RequestError, UnknownCause,
+};
 use tokio::time::{Instant, timeout};
 
 use crate::entities::rows::{Room, SECOND, lone_room, numbered};
@@ -64,7 +66,13 @@ async fn follower_sees_no_entry_before_its_commit_and_reports_an_outage() {
     rig.set_fault(Fault::Refuse);
     room.fill(1, 0).await.unwrap_err();
     let error = follower.next().await.unwrap().unwrap_err();
-    assert!(matches!(error, FollowError::Call(CallError::StoreUnavailable { .. })), "{error}");
+    assert!(
+        matches!(
+            error,
+            FollowError::Call(EntityError::Unknown(UnknownCause::StoreUnavailable { .. }))
+        ),
+        "{error}"
+    );
 
     rig.set_fault(None);
     room.fill(1, 0).timeout(30 * SECOND).await.unwrap();
@@ -88,7 +96,10 @@ async fn lost_reply_fails_only_the_followers_that_have_waited_for_it() {
     let mut late = client.entity::<Room>("7").messages();
     expect(&mut late, [1, 2]).await;
     let (failed, ()) = tokio::join!(early.next(), expect_silence(&mut late, 15));
-    assert!(matches!(failed, Some(Err(FollowError::Call(CallError::TimedOut { .. })))));
+    assert!(matches!(
+        failed,
+        Some(Err(FollowError::Call(EntityError::Unknown(UnknownCause::TimedOut { .. }))))
+    ));
     room.fill(1, 0).await.unwrap();
     expect(&mut early, [2, 3]).await;
     expect(&mut late, [3]).await;
@@ -117,7 +128,7 @@ async fn followers_continue_through_leaves_and_crashes_and_delay_no_leave() {
         } else {
             timeout(2 * SECOND, owner.leave()).await.unwrap().unwrap();
         }
-        expect_end(&mut local, CallError::from(RequestError::Interrupted)).await;
+        expect_end(&mut local, EntityError::from(RequestError::Interrupted)).await;
     }
     room.fill(1, 0).timeout(30 * SECOND).await.unwrap();
     expect(&mut follower, [3]).await;
@@ -218,12 +229,12 @@ async fn entry_that_the_store_has_lost_is_an_error() {
     let shard = Shard::new("room", 0, 1);
     let epoch = rig.store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
     let writes = vec![(rig.rows().await.remove(2).0, None)];
-    rig.store.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await.unwrap();
+    rig.store.commit(&[Commit { shard, epoch, sequence: 1, writes, expected: Vec::new() }]).await.unwrap();
 
     let mut follower = room.messages();
     expect(&mut follower, [1]).await;
     assert!(matches!(follower.next().await, Some(Err(FollowError::Undecodable { .. }))));
-    assert!(matches!(room.read(Position::START).await, Err(CallError::Discarded { .. })));
+    assert!(matches!(room.read(Position::START).await, Err(EntityError::RolledBack { .. })));
     assert_eq!(codes(&node).await, ["undecodable"]);
 }
 
@@ -231,6 +242,9 @@ async fn entry_that_the_store_has_lost_is_an_error() {
 async fn invalid_key_ends_a_follower() {
     let (_rig, node, _) = lone_room().await;
     let mut follower = node.entity::<Room>("").messages().after(None);
-    assert!(matches!(follower.next().await, Some(Err(FollowError::Call(CallError::Request(_))))));
+    assert!(matches!(
+        follower.next().await,
+        Some(Err(FollowError::Call(EntityError::NotRun(NotRunCause::Undelivered(_)))))
+    ));
     assert_eq!(follower.next().await, None);
 }

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use ordu::inspect::Problem;
-use ordu::{CallError, DiscardCause, Log, Map, Turn};
+use ordu::{EntityError, Log, Map, RollbackCause, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::entities::rows::{Room, lone_room};
 use crate::harness::{Rig, codes, problems, started};
 
-fn cause<T: std::fmt::Debug>(result: Result<T, CallError>) -> DiscardCause {
+fn cause<T: std::fmt::Debug>(result: Result<T, EntityError>) -> RollbackCause {
     match result {
-        Err(CallError::Discarded { cause, .. }) => cause,
+        Err(EntityError::RolledBack { cause, .. }) => cause,
         other => panic!("the turn was not discarded: {other:?}"),
     }
 }
@@ -42,15 +42,15 @@ async fn turn_beyond_a_limit_is_discarded_with_the_remedy() {
     // The encoding of a long text adds five bytes.
     room.fill(7, limit - 5).await.unwrap();
     let too_large = cause(room.fill(1, limit - 4).await);
-    assert_eq!(too_large, DiscardCause::EntryTooLarge { bytes: limit + 1, limit });
+    assert_eq!(too_large, RollbackCause::EntryTooLarge { bytes: limit + 1, limit });
 
     let too_much = cause(room.fill(8, limit - 5).await);
-    assert!(matches!(too_much, DiscardCause::WritesTooLarge { limit: 4_194_304, .. }));
+    assert!(matches!(too_much, RollbackCause::WritesTooLarge { limit: 4_194_304, .. }));
     assert!(too_much.to_string().ends_with("spread the work over several turns"));
 
     room.join("x".repeat(888), String::new()).await.unwrap();
     let too_long = cause(room.join("x".repeat(889), String::new()).await);
-    assert_eq!(too_long, DiscardCause::KeyTooLong { bytes: 1_009, limit: 1_000 });
+    assert_eq!(too_long, RollbackCause::KeyTooLong { bytes: 1_009, limit: 1_000 });
     assert_eq!(room.sizes().await, Ok((7, 1)));
 
     let mut follower = room.messages();

@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeBounds};
 use futures_util::future::join_all;
 use ordu::collections::PositionError;
 use ordu::store::Fault;
-use ordu::{CallError, Log, Map, Position, Turn};
+use ordu::{EntityError, Log, Map, Position, Turn};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
@@ -158,7 +158,7 @@ impl Real {
 
 fn position(log: &Log<Value>, number: u64) -> Position {
     let end = log.end().to_string();
-    format!("{}-{number}", end.split_once('-').unwrap().0).parse().unwrap()
+    format!("{}-{number}-0", end.split_once('-').unwrap().0).parse().unwrap()
 }
 
 fn entries(result: Result<Vec<(Position, Value)>, PositionError>) -> Found {
@@ -323,7 +323,7 @@ async fn check(mut steps: Vec<Step>) {
                 {
                     match model.run(all, *end) {
                         Some(expected) => assert_eq!(seen, Ok(expected), "{all:?}"),
-                        None => assert!(matches!(seen, Err(CallError::Discarded { .. }))),
+                        None => assert!(matches!(seen, Err(EntityError::RolledBack { .. }))),
                     }
                 }
                 continue;

@@ -2,10 +2,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use ordu::admin::CallState;
 use ordu::store::Fault;
 use ordu::{
-    CallError, DiscardCause, EntityConfig, Job, JobEnd, JobError, JobId, JobOutcome, JobResult,
-    Node, NodeBuilder, NodeId, Turn,
+    EntityConfig, EntityError, Job, JobEnd, JobError, JobId, JobOutcome, JobResult, Node,
+    NodeBuilder, NodeId, RollbackCause, Turn,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -169,7 +170,10 @@ async fn long_job_outlasts_the_sleep_of_its_entity_and_writes_nothing_meanwhile(
     agent(&node, 1).begin(Task::Wait(70 * SECOND)).await.unwrap();
     assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![]));
     let view = node.admin().entities("agent").read("1").await.unwrap();
-    assert_eq!((&*view.jobs[0].name, view.jobs[0].waits_until), ("work", None));
+    assert!(matches!(
+        (&*view.calls[0].name, view.calls[0].state),
+        ("work", CallState::Running { .. })
+    ));
     let records = node.stats().entities.committed_records as u32;
     pass(65).await;
     check(
@@ -242,9 +246,10 @@ async fn cancellation_says_whether_the_job_never_began_has_finished_or_is_in_dou
     agent(&node, 5).begin(Task::WaitUntilTold).await.unwrap();
     let before = attempts.count();
     assert_eq!(cancelled(6, Task::Decline, 1).await, [JobOutcome::NeverBegan(JobEnd::Cancelled)]);
-    assert_eq!(node.admin().entities("agent").cancel_job("5", "work").await, Ok(true));
+    let job = node.admin().entities("agent").read("5").await.unwrap().calls.remove(0);
+    assert_eq!(node.admin().entities("agent").discard_call("5", &job.id).await, Ok(true));
     pass(5).await;
-    assert_eq!(node.admin().entities("agent").cancel_job("5", "work").await, Ok(false));
+    assert_eq!(node.admin().entities("agent").discard_call("5", &job.id).await, Ok(false));
     assert_eq!(attempts.count(), before);
 }
 
@@ -253,8 +258,8 @@ async fn second_job_of_one_name_discards_its_turn() {
     let (_rig, attempts, node) = lone_node().await;
     agent(&node, 1).begin(Task::Wait(SECOND)).await.unwrap();
     let error = agent(&node, 1).begin(Task::Decline).await.unwrap_err();
-    let expected = DiscardCause::JobExists { name: "work".into() };
-    assert!(matches!(error, CallError::Discarded { cause, .. } if cause == expected));
+    let expected = RollbackCause::JobExists { name: "work".into() };
+    assert!(matches!(error, EntityError::RolledBack { cause, .. } if cause == expected));
     pass(2).await;
     assert_eq!((agent(&node, 1).outcomes().await, attempts.count()), (Ok(vec![done()]), 1));
 }
@@ -419,10 +424,10 @@ async fn job_does_not_take_a_leave_for_a_cancellation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn job_that_keeps_killing_its_node_ends() {
+async fn job_that_keeps_killing_its_node_is_paused() {
     let (rig, attempts, mut node) = lone_node().await;
     agent(&node, 1).begin(Task::Wait(HOUR)).await.unwrap();
-    for crash in 1..=8 {
+    for crash in 1..=6 {
         pass(70).await;
         assert_eq!(attempts.count(), crash);
         if crash == 4 {
@@ -432,8 +437,11 @@ async fn job_that_keeps_killing_its_node_ends() {
         node = started(attempts.add_to(rig.store_node(&format!("n{crash}")))).await;
     }
     pass(70).await;
-    assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![attempts.in_doubt(JobEnd::KillsNodes)]));
-    assert_eq!(attempts.count(), 8);
+    let job = node.admin().stuck_calls().remove(0);
+    assert_eq!((&*job.state, attempts.count()), ("paused", 6));
+    assert_eq!(node.admin().entities("agent").discard_call("1", &job.id).await, Ok(true));
+    pass(1).await;
+    assert_eq!(agent(&node, 1).outcomes().await, Ok(vec![attempts.in_doubt(JobEnd::Cancelled)]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use ordu::inspect::Problem;
 use ordu::store::Fault;
-use ordu::{CallError, DiscardCause, Node, NodeBuilder, TraceContext, Turn};
+use ordu::{EntityError, Node, NodeBuilder, NotRunCause, RollbackCause, TraceContext, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, interval, sleep};
 
@@ -264,7 +264,7 @@ async fn send_from_outside_waits_for_no_turn_and_keeps_its_order() {
     }
     assert!(began.elapsed() < SECOND);
     let reused = ann.deposit(4).idempotency_key("3").send().await;
-    assert_eq!(reused, Err(CallError::IdempotencyKeyReused));
+    assert_eq!(reused, Err(EntityError::NotRun(NotRunCause::IdempotencyKeyReused)));
     pass(30).await;
     assert_eq!(ann.deposits().await, Ok(vec![1, 2, 3]));
 }
@@ -281,21 +281,21 @@ async fn failed_message_holds_back_only_its_sender_and_shows_in_health() {
     }
     pass(600).await;
     assert_eq!(shop.deposits().await, Ok(vec![1, 3]));
-    let [Problem::MessagesFail { count: 2, oldest }] = &problems(&node).await[..] else {
+    let [Problem::CallsStuck { count: 2, first: oldest }] = &problems(&node).await[..] else {
         panic!("{:?}", problems(&node).await);
     };
-    let text =
-        "`deposit` from account ann to account \"shop\" has waited 600 s: it panicked: 13 is";
+    let text = "account \"shop\": message `deposit` from account ann is backing off, 600 s after \
+                it fell due: it panicked: 13 is";
     assert!(oldest.to_string().starts_with(text), "{oldest}");
-    assert!((13..=26).contains(&oldest.failures), "{oldest:?}");
+    assert!((13..=26).contains(&oldest.attempts), "{oldest:?}");
 
     let admin = node.admin().entities("account");
-    assert_eq!(admin.discard_message("shop", "no id").await, Ok(false));
-    assert_eq!(admin.discard_message("shop", &oldest.id).await, Ok(true));
-    assert_eq!(admin.retry_message("shop", &oldest.id).await, Ok(false));
+    assert_eq!(admin.discard_call("shop", "no id").await, Ok(false));
+    assert_eq!(admin.discard_call("shop", &oldest.id).await, Ok(true));
+    assert_eq!(admin.restart_call("shop", &oldest.id).await, Ok(false));
     bank.is_unlucky.store(false, Relaxed);
-    let other = node.admin().failed_messages().remove(0);
-    assert_eq!(admin.retry_message("shop", &other.id).await, Ok(true));
+    let other = node.admin().stuck_calls().remove(0);
+    assert_eq!(admin.restart_call("shop", &other.id).await, Ok(true));
     sleep(SECOND / 10).await;
     assert_eq!(shop.deposits().await, Ok(vec![1, 3, 2, 13, 4]));
     assert_eq!((codes(&node).await, rig.rows_besides_records().await), (vec![], 0));
@@ -307,8 +307,8 @@ async fn message_waits_for_a_release_with_its_method() {
     let old = started(rig.store_node("a").entity::<OldAccount>(())).await;
     account(&old, "ann").deposit(5).send().await.unwrap();
     pass(5).await;
-    let failed = old.admin().failed_messages().remove(0);
-    assert!(failed.cause.contains("deposit") && failed.sender.is_none(), "{failed}");
+    let failed = old.admin().stuck_calls().remove(0);
+    assert!(failed.cause.contains("deposit") && failed.what.ends_with("outside"), "{failed}");
     let new = started(Bank::default().add_to(rig.store_node("b")).seeds(["a"])).await;
     old.leave().await.unwrap();
     pass(20).await;
@@ -325,9 +325,9 @@ async fn message_waits_for_a_node_with_its_kind_and_its_sender_says_so_after_a_r
     let node = started(Bank::default().add_to(rig.store_node("b"))).await;
     pass(10).await;
     let problem = problems(&node).await.remove(0).to_string();
-    assert!(problem.contains("to archive \"main\"") && problem.contains("no member"), "{problem}");
-    let id = node.admin().failed_messages().remove(0).id;
-    assert_eq!(node.admin().entities("archive").discard_message("main", &id).await, Ok(true));
+    assert!(problem.contains("archive \"main\"") && problem.contains("no member"), "{problem}");
+    let id = node.admin().stuck_calls().remove(0).id;
+    assert_eq!(node.admin().entities("archive").discard_call("main", &id).await, Ok(true));
     let _archive = started(rig.store_node("c").entity::<Archive>(()).seeds(["b"])).await;
     pass(10).await;
     assert_eq!((node.entity::<Archive>("main").files().await, codes(&node).await), (Ok(1), vec![]));
@@ -355,7 +355,7 @@ async fn long_backlog_of_one_sender_starves_no_other_sender_and_no_call() {
 async fn turn_that_sends_too_much_sends_nothing() {
     let (rig, node) = Bank::default().lone_node().await;
     let error = account(&node, "ann").pay_all(30_000).await.unwrap_err();
-    let CallError::Discarded { cause: DiscardCause::WritesTooLarge { .. }, .. } = error else {
+    let EntityError::RolledBack { cause: RollbackCause::WritesTooLarge { .. }, .. } = error else {
         panic!("{error}");
     };
     assert_eq!(

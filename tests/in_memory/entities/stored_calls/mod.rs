@@ -1,9 +1,13 @@
 //! Messages between entities, jobs and schedules.
 
+mod deletions;
 mod jobs;
+mod life_cycle;
 mod messages;
 mod operators;
 mod refusals;
+mod restores;
+mod rollbacks;
 mod schedules;
 
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::future::pending;
 use ordu::admin::{EntityAdmin, EntityAdminError, EntityImport, Entries, EntryKey, Pending};
 use ordu::inspect::KindStats;
 use ordu::store::Fault;
-use ordu::{Blob, CallError, Log, Node, Turn};
+use ordu::{Blob, EntityError, Log, Node, NotRunCause, Turn};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -127,7 +127,7 @@ async fn stuck_entity_shows_its_state_its_turn_and_its_inbox() {
     pass(10).await;
     meter(&node, "1").add(5).send().await.unwrap();
     let entity = admin.read("1").await.unwrap();
-    assert!(entity.state.is_some() && entity.messages[0].call.method == "add", "{entity:?}");
+    assert!(entity.state.is_some() && entity.calls[0].call.method == "add", "{entity:?}");
     let (runs, time) = admin.locate("1").await.unwrap().presence.turn.unwrap();
     assert_eq!((&*runs, time.as_secs()), ("the method \"hang\"", 10));
     assert_eq!(admin.backlog(Pending::Messages).await.unwrap().entities, [(entity.key, 1)]);
@@ -193,7 +193,10 @@ async fn state_beyond_one_message_takes_a_small_edit_and_refuses_a_large_one() {
     value[100] = b'y';
     value[1_500_000] = b'y';
     let error = admin.replace("1", state.tag(), &value).await.unwrap_err();
-    assert!(matches!(error, EntityAdminError::Call(CallError::Request(_))), "{error}");
+    assert!(
+        matches!(error, EntityAdminError::Call(EntityError::NotRun(NotRunCause::Undelivered(_)))),
+        "{error}"
+    );
     value[100] = b'x';
     admin.replace("1", state.tag(), &value).await.unwrap();
     assert!(**admin.read("1").await.unwrap().state.unwrap().value() == value);
@@ -203,13 +206,14 @@ async fn state_beyond_one_message_takes_a_small_edit_and_refuses_a_large_one() {
 async fn failed_timer_fires_at_once_after_a_correction_and_a_retry() {
     let (_rig, node, admin) = lone_node().await;
     meter(&node, "1").divide_soon().await.unwrap();
-    assert_eq!(admin.retry_timer("1", "divide").await, Ok(false));
+    assert_eq!(admin.restart_call("1", "no id").await, Ok(false));
     pass(70).await;
-    let failure = admin.locate("1").await.unwrap().presence.timer_failure.unwrap();
+    let timer = admin.read("1").await.unwrap().calls.remove(0);
+    let failure = timer.last_error.unwrap();
     assert!(failure.contains("divide by zero"), "{failure}");
     let (tag, value) = edited(&admin, "divisor", json!(4)).await;
     admin.replace("1", tag, &value).await.unwrap();
-    assert_eq!(admin.retry_timer("1", "divide").await, Ok(true));
+    assert_eq!(admin.restart_call("1", &timer.id).await, Ok(true));
     pass(1).await;
     assert_eq!(meter(&node, "1").add(0).await, Ok(3));
     assert_eq!(codes(&node).await, [""; 0]);
@@ -232,7 +236,8 @@ async fn large_import_serves_no_call_before_its_end_and_leaves_no_row_of_an_earl
     assert_eq!(begin_copy(&admin, "2", 1_000).await.finish().await, Ok(false));
     assert_eq!(meter(&node, "2").add(0).await, Ok(17));
     assert!(entries(&admin, "2").await == entries(&admin, "1").await);
-    assert_eq!(rig.rows_besides_records().await, 2_000);
+    // One further row has the id of the message.
+    assert_eq!(rig.rows_besides_records().await, 2_001);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ordu::{CallError, Job, JobOutcome, JobResult, Later, Node, Turn};
+use ordu::{EntityError, Job, JobOutcome, JobResult, Later, Node, NotRunCause, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ use crate::harness::{pass, started};
 #[derive(Default, Serialize, Deserialize)]
 struct Till {
     coins: i64,
-    errors: Vec<Option<CallError>>,
+    errors: Vec<Option<EntityError>>,
 }
 
 #[ordu::entity(kind = "till")]
@@ -39,7 +39,7 @@ impl Till {
         }
     }
 
-    fn pay_later(&self, cx: &Turn<Self>) -> Later<Result<(), CallError>> {
+    fn pay_later(&self, cx: &Turn<Self>) -> Later<Result<(), EntityError>> {
         let other = cx.entity::<Self>("other");
         Later::new(async move { other.add().await })
     }
@@ -51,7 +51,7 @@ impl Till {
         }
     }
 
-    async fn read(&self, other: u32, after: Duration, cx: &Turn<Self>) -> Result<i64, CallError> {
+    async fn read(&self, other: u32, after: Duration, cx: &Turn<Self>) -> Result<i64, EntityError> {
         cx.sleep(after).await;
         cx.entity::<Self>(other.to_string()).coins().await
     }
@@ -65,7 +65,7 @@ impl Till {
     }
 
     #[ordu(job)]
-    async fn pay(job: &Job<Self>) -> JobResult<Vec<Option<CallError>>> {
+    async fn pay(job: &Job<Self>) -> JobResult<Vec<Option<EntityError>>> {
         let other = job.entity::<Self>("other");
         let errors = vec![
             other.add().await.err(),
@@ -79,12 +79,12 @@ impl Till {
     }
 
     #[ordu(reply)]
-    fn paid(&mut self, outcome: JobOutcome<Vec<Option<CallError>>>) {
+    fn paid(&mut self, outcome: JobOutcome<Vec<Option<EntityError>>>) {
         let JobOutcome::Done(errors) = outcome else { panic!("{outcome:?}") };
         self.errors = errors;
     }
 
-    fn errors(&self) -> Vec<Option<CallError>> {
+    fn errors(&self) -> Vec<Option<EntityError>> {
         self.errors.clone()
     }
 }
@@ -108,7 +108,10 @@ async fn turn_that_awaits_a_write_is_discarded_before_any_effect() {
         assert!(error.is_safe_to_retry() && error.to_string().contains(advice), "{error}");
     }
     let later = till(&node, 0).pay_later().await;
-    assert!(matches!(later, Ok(Err(CallError::WriteInTurn { .. }))), "{later:?}");
+    assert!(
+        matches!(later, Ok(Err(EntityError::NotRun(NotRunCause::WriteInTurn { .. })))),
+        "{later:?}"
+    );
     pass(2).await;
     assert_eq!((till(&node, 0).coins().await, till(&node, "other").coins().await), (Ok(0), Ok(1)));
 }
@@ -119,7 +122,10 @@ async fn job_writes_to_another_entity_only_with_a_key_and_then_once() {
     till(&node, 0).begin().await.unwrap();
     pass(10).await;
     let refused = |method: &str| {
-        Some(CallError::WriteWithoutKey { kind: "till".into(), method: method.into() })
+        Some(EntityError::NotRun(NotRunCause::WriteWithoutKey {
+            kind: "till".into(),
+            method: method.into(),
+        }))
     };
     let expected =
         vec![refused("add"), refused("add"), refused("add"), refused("delete"), None, None];
@@ -142,7 +148,10 @@ async fn one_read_of_a_circle_fails_soon_and_the_others_succeed() {
         let read = |key: u32| till(&a, key).read((key + 1) % size, SECOND / 10).into_future();
         let replies = join_all((0..size).map(read)).await;
         let errors = Vec::from_iter(replies.into_iter().filter_map(|reply| reply.unwrap().err()));
-        assert!(matches!(errors[..], [CallError::EntityWouldDeadlock { .. }]), "{errors:?}");
+        assert!(
+            matches!(errors[..], [EntityError::NotRun(NotRunCause::WouldDeadlock { .. })]),
+            "{errors:?}"
+        );
         assert!(began.elapsed() < SECOND / 2, "{:?}", began.elapsed());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordu::{DiscardCause, Turn};
+use ordu::{RollbackCause, Turn};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::pass;
@@ -118,12 +118,12 @@ async fn turn_that_may_lose_a_new_field_is_discarded_and_reported() {
     let cart = node.entity::<OldCart>("7");
     cart.double(1).await.unwrap();
     for call in [cart.double(2), cart.save(), cart.check_out(), cart.postpone(), cart.park()] {
-        assert_eq!(cause(call.await), DiscardCause::UnknownField { field: "gift".into() });
+        assert_eq!(cause(call.await), RollbackCause::UnknownField { field: "gift".into() });
     }
     cart.reverse().await.unwrap();
     let problems = node.health().await.problems;
     let problem = problems.iter().find(|problem| problem.code() == "unknown-fields").unwrap();
-    assert!(problem.to_string().contains("entity 7 of kind \"cart\" has discarded"), "{problem}");
+    assert!(problem.to_string().contains("entity 7 of kind \"cart\" has rolled back"), "{problem}");
 
     let cart = deploys.next::<NewCart>().await.entity::<NewCart>("7");
     let line = |sku, count| NewLine { sku, count, gift: Some(sku) };
@@ -140,7 +140,7 @@ async fn message_waits_if_its_reply_would_lose_a_new_field() {
     let node = deploys.next::<OldCart>().await;
     node.entity::<OldCart>("order").fetch("7".into()).await.unwrap();
     pass(5).await;
-    let failed = node.admin().failed_messages();
+    let failed = node.admin().stuck_calls();
     assert!(matches!(&failed[..], [message] if message.cause.contains("gift")), "{failed:?}");
 }
 

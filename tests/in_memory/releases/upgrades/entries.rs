@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ordu::admin::{EntityAdminError, VersionReport};
-use ordu::{DiscardCause, Log, Map, Upgrade, Versioned};
+use ordu::{Log, Map, RollbackCause, Upgrade, Versioned};
 use ordu_core::internal::Random;
 use serde::{Deserialize, Serialize};
 
@@ -188,7 +188,7 @@ async fn each_entry_keeps_its_own_new_field_or_the_turn_is_discarded() {
             let result = node.entity::<OldDepot>(depot.to_string()).run(steps.clone()).await;
             if result.is_err() {
                 assert!(!matches!(numbers[..], [number] if number < Step::PLAIN), "{steps:?}");
-                assert_eq!(cause(result), DiscardCause::UnknownField { field: "mark".into() });
+                assert_eq!(cause(result), RollbackCause::UnknownField { field: "mark".into() });
             }
         }
     }

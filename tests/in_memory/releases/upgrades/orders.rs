@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ordu::{CallError, CallFailure, Node, NodeBuilder, Upgrade};
+use ordu::{  Node, NodeBuilder, Upgrade};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{Rig, pass, started};
@@ -123,10 +123,7 @@ async fn old_code_keeps_a_new_field_after_a_leave_or_a_failover() {
     let (old, by_old) = releases.old_node().await;
     let (new, by_new) = releases.join::<Extended>("new").await;
     let error = by_new.redeem(1).await.unwrap_err();
-    let (CallError::Failed { failure, .. } | CallError::Refused { failure, .. }) = &error else {
-        panic!("{error}")
-    };
-    assert!(matches!(failure, CallFailure::UnknownMethod { .. }), "{error}");
+    assert!(error.is_safe_to_retry() && error.to_string().contains("has no method"), "{error}");
     assert_eq!(by_new.pay(0, 1).await, Ok(2));
     empty(&old).await;
     assert_eq!(by_old.add(1).await, Ok(3));

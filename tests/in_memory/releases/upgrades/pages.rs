@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ordu::admin::EntityAdminError;
 use ordu::store::MemoryStore;
-use ordu::{CallError, DiscardCause, Entity, Node, Upgrade};
+use ordu::{Entity, EntityError, Node, NotRunCause, RollbackCause, Upgrade};
 use ordu_shards::ENTITY_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -154,8 +154,8 @@ impl Deploys {
     }
 }
 
-pub(super) fn cause<T: std::fmt::Debug>(result: Result<T, CallError>) -> DiscardCause {
-    let Err(CallError::Discarded { cause, .. }) = result else { panic!("{result:?}") };
+pub(super) fn cause<T: std::fmt::Debug>(result: Result<T, EntityError>) -> RollbackCause {
+    let Err(EntityError::RolledBack { cause, .. }) = result else { panic!("{result:?}") };
     cause
 }
 
@@ -172,7 +172,7 @@ async fn only_one_version_counts_against_the_limit() {
     let page = deploys.next::<Second>().await.entity::<Second>("0");
     page.append(1).await.unwrap();
     page.append(ENTITY_BYTES_MAX - 1_100_101).await.unwrap();
-    assert!(matches!(cause(page.append(100).await), DiscardCause::StateTooLarge { .. }));
+    assert!(matches!(cause(page.append(100).await), RollbackCause::StateTooLarge { .. }));
 
     let page = deploys.next::<First>().await.entity::<First>("0");
     assert_eq!(page.append(0).await, Ok(ENTITY_BYTES_MAX - 100));
@@ -244,7 +244,10 @@ async fn count_changes_nothing_and_leaves_only_the_used_entities_awake() {
     }
     assert_eq!(ordu::internal::entity_stats(&node.admin()).awake, 1);
     let error = node.admin().entities("absent").count_versions().await.unwrap_err();
-    assert!(matches!(error, EntityAdminError::Call(CallError::NoShard { .. })), "{error}");
+    assert!(
+        matches!(error, EntityAdminError::Call(EntityError::NotRun(NotRunCause::NoShard { .. }))),
+        "{error}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,8 +8,8 @@ use futures_util::future::{try_join, try_join_all};
 use ordu_core::{Blob, WallTime};
 
 use crate::entity::store::{
-    Commit, CommitId, DueQuery, DueRow, Heartbeat, Key, Manifest, Read, Row, RowId, Shard, Store,
-    StoreError,
+    Commit, CommitId, Due, DueQuery, DueRow, Heartbeat, Key, Manifest, Read, Row, RowId, Shard,
+    Store, StoreError,
 };
 
 const SHARDS: u32 = 8;
@@ -44,6 +44,50 @@ pub async fn check(a: &dyn Store, b: &dyn Store) -> Result<(), StoreError> {
     racing_opens_do_not_deadlock(a, b).await?;
     largest_batches_keep_their_order(a, b).await?;
     rows::check(a, b).await
+}
+
+/// Tests that `store` refuses a commit whose [expected](Commit::expected) row is missing. Run it
+/// after [`check`], unless your store can never lose a commit under running nodes.
+///
+/// # Errors
+///
+/// Returns the first error of an operation.
+///
+/// # Panics
+///
+/// Panics if the store breaks its contract.
+pub async fn check_expected_rows(store: &dyn Store) -> Result<(), StoreError> {
+    let sender = shard("expect", 0);
+    let receiver = shard("expect", 1);
+    store.open(&[sender.clone(), receiver.clone()], 1).await?;
+    let message = |number: u64| receiver.row_id(receiver.own_key(), number.to_string().into());
+    let send = |number| {
+        let writes = vec![(message(number), Some(Row::plain("x".into())))];
+        Commit::new(sender.clone(), 1, number, writes)
+    };
+    let mut take = put(&receiver, 1, 1);
+    take.writes.extend([9, 2, 1].map(|number| (message(number), None)));
+    take.expected = vec![2, 3];
+
+    for number in [1, 2] {
+        assert_eq!(store.commit(&[take.clone(), send(number)]).await?, [false, true]);
+        assert_eq!(read(store, &receiver).await?, (1, None), "a refused commit writes nothing");
+    }
+    // The retry is accepted, although the first attempt has removed the rows.
+    for _ in 0..2 {
+        assert_eq!(store.commit(std::slice::from_ref(&take)).await?, [true]);
+        assert_eq!(read(store, &receiver).await?, (1, Some(mark(1, 1))));
+    }
+    assert_eq!(store.commit(&[Commit { sequence: 2, ..take }]).await?, [false]);
+
+    for number in 3..RACES {
+        store.commit(&[send(number)]).await?;
+        let writes = vec![(message(number), None)];
+        let take = [Commit { writes, expected: vec![0], ..put(&receiver, 1, number - 1) }];
+        let accepted = try_join_all([store.commit(&take), store.commit(&take)]).await?;
+        assert_eq!(accepted, [[true]; 2], "a retry can race with the first attempt");
+    }
+    Ok(())
 }
 
 async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {
@@ -98,7 +142,7 @@ async fn export_returns_each_row_once(a: &dyn Store, b: &dyn Store) -> Checked {
         ];
         for (name, row, size) in rows {
             let id = shard.row_id(Key::from_parts(shard.own_key().hash(), name.into()), row.into());
-            let due = (size == 9).then_some(WallTime::from_millis(5));
+            let due = (size == 9).then_some(due_at(5));
             let row = Row { bytes: vec![7; size].into(), due, is_listed: 9 < size };
             written.push((id.clone(), row.clone()));
             commit.writes.push((id, Some(row)));
@@ -119,7 +163,7 @@ async fn export_returns_each_row_once(a: &dyn Store, b: &dyn Store) -> Checked {
                 let shard = shard(&id.kind, id.key.shard(SHARDS));
                 let epoch = open(a, &shard).await?;
                 let writes = vec![(id.clone(), None)];
-                a.commit(&[Commit { shard, epoch, sequence: 1, writes }]).await?;
+                a.commit(&[Commit::new(shard, epoch, 1, writes)]).await?;
             }
         }
         assert!(found.len() == written.len() && written.iter().all(|row| found.contains(row)));
@@ -235,8 +279,8 @@ async fn records_keep_their_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
 /// The second round moves, hides and removes records of the first.
 async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checked {
     let names: [&[u8]; 8] = [b"", b"\0", b"B", b"a", b"a\0", b"b", b"\x80", b"\xff"];
-    let times = [Some(256), None, Some(0), Some(1 << 41), Some(1), Some(256), Some(u64::MAX)];
-    let until = WallTime::from_millis(1 << 41);
+    let times = [Some(256), None, Some(0), Some(1 << 41), Some(1), Some(256), Some(u64::MAX / 2)];
+    let until = due_at(1 << 41);
     for (kind, round) in [("pages", 0), ("page", 1), ("page", 2)] {
         let mut listed = Vec::new();
         let mut queries = Vec::new();
@@ -247,7 +291,7 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
             let mut writes = Vec::new();
             let mut timers = Vec::new();
             for (index, key) in (round..).zip(keys.concat()) {
-                let due = times[index % 7].map(WallTime::from_millis);
+                let due = times[index % 7].map(due_at);
                 let is_listed = index % 5 > 0;
                 if index == 9 {
                     writes.push((shard.record_id(key), None));
@@ -278,12 +322,7 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
             }
             queries.push(DueQuery { shard: shard.clone(), after: None, until, limit: 128 });
             due_pages.push(timers);
-            queries.push(DueQuery {
-                shard,
-                after: None,
-                until: WallTime::from_millis(0),
-                limit: 1,
-            });
+            queries.push(DueQuery { shard, after: None, until: due_at(0), limit: 1 });
             due_pages.push(Vec::new());
         }
         assert_eq!(b.due(&queries).await?, due_pages);
@@ -297,7 +336,7 @@ async fn pages_follow_the_order_of_bytes(a: &dyn Store, b: &dyn Store) -> Checke
 /// The answer has about 3 MB.
 async fn large_pages_of_timers_are_whole(a: &dyn Store, b: &dyn Store) -> Checked {
     let shard = shard("timers", 0);
-    let due = WallTime::from_millis(5);
+    let due = due_at(5);
     let timer = |hash| due_record(due, Key::from_parts(hash, vec![7; 512].into()));
     let timers = Vec::from_iter((0..200).map(timer));
     let record = Row { bytes: "x".into(), due: Some(due), is_listed: true };
@@ -305,7 +344,7 @@ async fn large_pages_of_timers_are_whole(a: &dyn Store, b: &dyn Store) -> Checke
     let writes = timers.iter().map(write).collect();
     a.commit(&[Commit { writes, ..put(&shard, open(a, &shard).await?, 1) }]).await?;
 
-    let until = WallTime::from_millis(6);
+    let until = due_at(6);
     let query =
         |hash| DueQuery { shard: shard.clone(), after: Some(timer(hash)), until, limit: 128 };
     let pages = b.due(&Vec::from_iter((0..40).map(query))).await?;
@@ -392,11 +431,11 @@ async fn largest_batches_keep_their_order(a: &dyn Store, b: &dyn Store) -> Check
     assert!(b.open(&shards, 1).await? == epochs, "the epochs must have the order of the shards");
 
     let accepted = Vec::from_iter(epochs.iter().map(|epoch| *epoch == 1));
-    let check = |shard| Commit { shard, epoch: 1, sequence: 1, writes: Vec::new() };
+    let check = |shard| Commit::new(shard, 1, 1, Vec::new());
     let mut commits = Vec::from_iter(shards.iter().cloned().map(check));
     assert!(a.commit(&commits).await? == accepted, "each check must get its own result");
 
-    let due = WallTime::from_millis(5);
+    let due = due_at(5);
     let mut pages = vec![Vec::new(); shards.len()];
     for (index, commit) in commits.iter_mut().enumerate().step_by(100) {
         let key = commit.shard.own_key();
@@ -408,8 +447,7 @@ async fn largest_batches_keep_their_order(a: &dyn Store, b: &dyn Store) -> Check
     }
     assert!(a.commit(&commits).await? == accepted, "checks and writes must keep their order");
 
-    let query =
-        |shard| DueQuery { shard, after: None, until: WallTime::from_millis(6), limit: 128 };
+    let query = |shard| DueQuery { shard, after: None, until: due_at(6), limit: 128 };
     let queries = Vec::from_iter(shards.into_iter().map(query));
     assert!(b.due(&queries).await? == pages, "the pages must have the order of the queries");
     Ok(())
@@ -438,7 +476,7 @@ fn record(bytes: Blob) -> Option<Row> {
 
 fn put(shard: &Shard, epoch: u64, sequence: u64) -> Commit {
     let writes = vec![(own_id(shard), record(mark(epoch, sequence)))];
-    Commit { shard: shard.clone(), epoch, sequence, writes }
+    Commit::new(shard.clone(), epoch, sequence, writes)
 }
 
 async fn read(store: &dyn Store, shard: &Shard) -> Checked<(u64, Option<Blob>)> {
@@ -457,6 +495,10 @@ fn own_id(shard: &Shard) -> RowId {
     shard.record_id(shard.own_key())
 }
 
-fn due_record(due: WallTime, key: Key) -> DueRow {
+fn due_at(millis: u64) -> Due {
+    Due { queue: 200, at: WallTime::from_millis(millis) }
+}
+
+fn due_record(due: Due, key: Key) -> DueRow {
     DueRow { due, key, row: Blob::default() }
 }

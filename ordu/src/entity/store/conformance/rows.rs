@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use futures_util::future::{try_join, try_join_all};
-use ordu_core::{Blob, WallTime};
+use ordu_core::Blob;
 
-use super::{BATCH_MAX, Checked, RACES, SHARDS, mark, open, pages, record, shard};
+use super::{BATCH_MAX, Checked, RACES, SHARDS, due_at, mark, open, pages, record, shard};
 use crate::entity::store::{
-    Commit, CommitId, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row, RowId,
-    RowRange, Selection, Shard, Store,
+    Commit, CommitId, Due, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row,
+    RowId, RowRange, Selection, Shard, Store,
 };
 
 const ROW_BYTES_MAX: usize = 8 << 20;
@@ -24,6 +24,7 @@ pub(super) async fn check(a: &dyn Store, b: &dyn Store) -> Checked {
     only_the_epoch_of_the_writer_fences_foreign_rows(a, b).await?;
     commits_into_each_others_shards_do_not_deadlock(a, b).await?;
     any_row_can_be_due_in_its_own_shard(a, b).await?;
+    query_finds_only_the_rows_of_its_queue(a, b).await?;
     scan_passes_over_rows_that_are_no_records(a, b).await
 }
 
@@ -233,7 +234,7 @@ async fn only_the_epoch_of_the_writer_fences_foreign_rows(a: &dyn Store, b: &dyn
     }
 
     let writes = vec![receiver.put("mail", "new"), unopened.put("mail", "new")];
-    let send = Commit { shard: sender, epoch, sequence: 1, writes };
+    let send = Commit::new(sender, epoch, 1, writes);
     let writes = vec![(receiver.id("mail"), None), (unopened.id("old"), record("old".into()))];
     let refused = Commit { epoch: old, writes, ..send.clone() };
     let refused_too = Commit { epoch: epoch + 1, ..refused.clone() };
@@ -243,7 +244,7 @@ async fn only_the_epoch_of_the_writer_fences_foreign_rows(a: &dyn Store, b: &dyn
 
     // The sequence of the sender does not count for the receiver.
     let writes = vec![receiver.remove("mail")];
-    let take = Commit { shard: receiver.shard.clone(), epoch: epoch + 1, sequence: 1, writes };
+    let take = Commit::new(receiver.shard.clone(), epoch + 1, 1, writes);
     assert_eq!(b.commit(&[take]).await?, [true]);
     receiver.verify(a, &all).await?;
 
@@ -274,7 +275,7 @@ async fn commits_into_each_others_shards_do_not_deadlock(a: &dyn Store, b: &dyn 
                 writes.reverse();
             }
             let epoch = open(a, &entity.shard).await?;
-            commits.push([Commit { shard: entity.shard.clone(), epoch, sequence: 1, writes }]);
+            commits.push([Commit::new(entity.shard.clone(), epoch, 1, writes)]);
         }
         let accepted = try_join_all([a.commit(&commits[0]), b.commit(&commits[1])]).await?;
         assert_eq!(accepted, [[true]; 2]);
@@ -294,13 +295,13 @@ async fn any_row_can_be_due_in_its_own_shard(a: &dyn Store, b: &dyn Store) -> Ch
     let names = [&names[..], &[noise(ROW_KEY_BYTES_MAX)]].concat();
     let ids = entities.iter().flat_map(|entity| names.iter().cloned().map(|name| entity.id(name)));
     let ids = Vec::from_iter(ids);
-    let until = WallTime::from_millis(9);
+    let until = due_at(9);
     let query = |shard, after| DueQuery { shard, after, until, limit: 3 };
     for times in [&[Some(5)][..], &[Some(5), Some(2), None, Some(9), Some(5), Some(8)]] {
         let mut writes = Vec::new();
         let mut expected = Vec::new();
         for (index, (id, time)) in ids.iter().zip(times.iter().cycle()).enumerate() {
-            let due = time.map(WallTime::from_millis);
+            let due = time.map(due_at);
             let is_removed = 1 < times.len() && index == 6;
             let row = Row { due, ..Row::plain(Blob::default()) };
             writes.push((id.clone(), (!is_removed).then_some(row)));
@@ -316,6 +317,38 @@ async fn any_row_can_be_due_in_its_own_shard(a: &dyn Store, b: &dyn Store) -> Ch
         for (after, page) in pages(&expected) {
             queries.push(query(entities[0].shard.clone(), after.cloned()));
             due_pages.push(page);
+        }
+        assert_eq!(b.due(&queries).await?, due_pages);
+    }
+    Ok(())
+}
+
+/// The second round moves each row to another queue, and keeps its time.
+async fn query_finds_only_the_rows_of_its_queue(a: &dyn Store, b: &dyn Store) -> Checked {
+    let entity = Entity::new("queues", 0, "k");
+    for queues in [[0, 1, 128, 255], [1, 128, 255, 0]] {
+        let due_row = |(index, queue): (u8, u8)| DueRow {
+            due: Due { queue, ..due_at((index % 7).into()) },
+            key: entity.key.clone(),
+            row: [index].into(),
+        };
+        let mut all = Vec::from_iter((0..).zip(queues.repeat(7)).map(due_row));
+        all.sort();
+        let put = |DueRow { due, row, .. }: &DueRow| {
+            (entity.id(row.clone()), Some(Row { due: Some(*due), ..Row::plain("x".into()) }))
+        };
+        write(a, &entity.shard, all.iter().map(put).collect()).await?;
+
+        let mut queries = Vec::new();
+        let mut due_pages = Vec::new();
+        for queue in [0, 1, 2, 128, 255] {
+            let until = Due { queue, ..due_at(5) };
+            let first = DueQuery { shard: entity.shard.clone(), after: None, until, limit: 3 };
+            let expected = Vec::from_iter(all.iter().filter(|row| first.matches(row)).cloned());
+            for (after, page) in pages(&expected) {
+                queries.push(DueQuery { after: after.cloned(), ..first.clone() });
+                due_pages.push(page.to_vec());
+            }
         }
         assert_eq!(b.due(&queries).await?, due_pages);
     }
@@ -351,7 +384,7 @@ async fn scan_passes_over_rows_that_are_no_records(a: &dyn Store, b: &dyn Store)
 /// Commits `writes` in a new epoch of `shard`, and returns that epoch.
 async fn write(store: &dyn Store, shard: &Shard, writes: Writes) -> Checked<u64> {
     let epoch = open(store, shard).await?;
-    let commit = Commit { shard: shard.clone(), epoch, sequence: 1, writes };
+    let commit = Commit::new(shard.clone(), epoch, 1, writes);
     assert_eq!(store.commit(&[commit]).await?, [true]);
     Ok(epoch)
 }

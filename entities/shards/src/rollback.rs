@@ -5,22 +5,30 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Why an entity has discarded a turn. Its state, its rows and its timers are as before, and
-/// nothing that it has sent leaves. Its own I/O and the calls that it has awaited are not undone.
+/// Why a turn was rolled back. The state, the rows and the stored calls of its entity are as
+/// before, and nothing that the turn has sent leaves. A rollback only undoes changes to the entity:
+/// if the method has already sent an HTTP request, that request has still happened.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum DiscardCause {
+pub enum RollbackCause {
     /// The code of the entity panicked.
     #[error("it panicked: {message}")]
     Panicked {
         /// The message of the panic.
         message: String,
     },
-    /// The turn has asked to be discarded.
+    /// The turn has asked for a rollback, or has misused its context.
     #[error("{reason}")]
     Failed {
         /// The text that the turn has given.
         reason: String,
+    },
+    /// The method has returned an `Err`, and nobody waits for its reply: it ran for a timer or a
+    /// one-way message. A caller gets such an error as its reply instead.
+    #[error("it returned an error: {error}")]
+    Returned {
+        /// The text of the error.
+        error: String,
     },
     /// The start hook has returned an error, so the method has not run.
     #[error("it did not start: {reason}")]
@@ -34,10 +42,10 @@ pub enum DiscardCause {
         /// The turn timeout of the kind.
         limit: Duration,
     },
-    /// The turn has left more state, timers and jobs than a record holds.
+    /// The turn has left more state than a record holds.
     #[error(
-        "its state, timers and jobs have {bytes} bytes, over the limit of {limit}; keep what grows \
-         in a `Map` or a `Log`"
+        "its state has {bytes} bytes, over the limit of {limit}; keep what grows in a `Map` or a \
+         `Log`"
     )]
     StateTooLarge {
         /// The encoded size.
@@ -63,11 +71,12 @@ pub enum DiscardCause {
     },
     /// The turn has written and sent more than one commit holds.
     #[error(
-        "it writes {bytes} bytes to maps, logs and messages, over the limit of {limit}; spread the \
-         work over several turns"
+        "it writes {bytes} bytes to maps, logs and stored calls, over the limit of {limit}; spread \
+         the work over several turns"
     )]
     WritesTooLarge {
-        /// The encoded keys and values, about 80 bytes for each entry, and 128 for each message.
+        /// The encoded keys and values, about 80 bytes for each entry, and 128 for each stored
+        /// call.
         bytes: usize,
         /// The largest size that commits.
         limit: usize,

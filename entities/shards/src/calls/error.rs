@@ -1,0 +1,205 @@
+//! Why a call to an entity has no reply.
+
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use core::time::Duration;
+
+use ordu_core::{CallError, CallFailure, Name, RequestError};
+use serde::{Deserialize, Serialize};
+
+use crate::rollback::RollbackCause;
+
+/// Why a call to an entity has no reply. The variant says what became of the call, and its content
+/// says why.
+///
+/// An `Err` that the method itself returns is a reply, so the caller gets it with its own type.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+pub enum EntityError {
+    /// The method has not run, and never will for this call.
+    #[error(transparent)]
+    NotRun(#[from] NotRunCause),
+    /// The turn has failed, so the entity is as it was before. Any I/O that the method did itself
+    /// has still happened.
+    #[error("entity {key} of kind {kind:?} has rolled back the turn: {cause}")]
+    RolledBack {
+        /// The kind of the entity.
+        kind: String,
+        /// The key of the entity.
+        key: Name,
+        /// Why the turn has not committed.
+        cause: RollbackCause,
+    },
+    /// The call may have taken effect, or may still do so. Retry it only with the same idempotency
+    /// key.
+    #[error(transparent)]
+    Unknown(#[from] UnknownCause),
+}
+
+/// Why a call has [not run](EntityError::NotRun).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotRunCause {
+    /// No node has run the shard of the entity before the deadline.
+    #[error(
+        "no node runs this entity of kind {kind:?} yet; try again, and if this lasts, check \
+         `NodeBuilder::entity` and health"
+    )]
+    NoShard {
+        /// The kind of the entity.
+        kind: String,
+    },
+    /// The entity could never reply, because its turn waits for this call, directly or through
+    /// other calls.
+    #[error("entity {key} of kind {kind:?} waits for this call; use `cx.ask`")]
+    WouldDeadlock {
+        /// The kind of the called entity.
+        kind: String,
+        /// The key of the called entity.
+        key: Name,
+    },
+    /// The entity has refused the call, for example in an overload.
+    #[error("entity {key} of kind {kind:?} {failure}")]
+    Refused {
+        /// The kind of the entity.
+        kind: String,
+        /// The key of the entity.
+        key: Name,
+        /// Why the method has not begun.
+        failure: CallFailure,
+    },
+    /// The entity has handled a different call with the same idempotency key.
+    #[error("another method or other arguments have used this idempotency key; use a new key")]
+    IdempotencyKeyReused,
+    /// A turn has awaited a call that can change another entity. That change would survive a
+    /// rollback, and happen twice if the turn ran again, so the turn fails too. The later reply of
+    /// an entity also gets this error.
+    #[error(
+        "a turn cannot await `{method}`, which can change a {kind:?}; use `cx.send` or `cx.ask`"
+    )]
+    WriteInTurn {
+        /// The kind of the called entity.
+        kind: String,
+        /// The called method.
+        method: String,
+    },
+    /// A job has called a method that can change another entity, without an idempotency key. Its
+    /// next attempt would make that change again.
+    #[error(
+        "a job can run twice, so `{method}` of a {kind:?} needs a key; add \
+         `.idempotency_key(job.id())`, or let the entity of the job send it"
+    )]
+    WriteWithoutKey {
+        /// The kind of the called entity.
+        kind: String,
+        /// The called method.
+        method: String,
+    },
+    /// An attempt of a job has called its entity, which waits for a later attempt or is deleted.
+    /// The node drops the attempt.
+    #[error("the entity does not wait for this attempt of its job any more")]
+    JobSuperseded,
+    /// The store has lost writes that it had confirmed, for example in a failover to a standby that
+    /// lagged. The shard serves again once an operator accepts the loss.
+    #[error(
+        "the store has lost answered writes of {shard}, so that shard has halted; bring the \
+         writes back, or accept the loss with `ordu accept-lost-writes`"
+    )]
+    WritesLost {
+        /// The name of the shard of the entity.
+        shard: String,
+    },
+    /// A deletion must follow the messages in the inbox, or they would create the entity again.
+    /// One of them keeps failing, is paused, or has not run before the deadline.
+    #[error(
+        "the deletion waits for an earlier message; try again later, or repair or discard the \
+         message {id}: {reason}"
+    )]
+    DeletionBlocked {
+        /// The id by which an operator repairs the message.
+        id: String,
+        /// The method and the sender of the message, and why it waits.
+        reason: String,
+    },
+    /// The request has an option or asks for a repair that does not apply to it.
+    #[error("{reason}")]
+    Invalid {
+        /// What does not apply, and what to do instead.
+        reason: String,
+    },
+    /// The request has not reached a shard, for example because it is too large, or because this
+    /// node has stopped.
+    #[error(transparent)]
+    Undelivered(Box<CallError>),
+}
+
+/// Why the outcome of a call is [unknown](EntityError::Unknown).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum UnknownCause {
+    /// The deadline has passed.
+    #[error("no reply within {timeout:?}")]
+    TimedOut {
+        /// How long the caller has waited.
+        timeout: Duration,
+    },
+    /// The deadline has passed while the entity waited for its store.
+    #[error("the store is unavailable: {reason}")]
+    StoreUnavailable {
+        /// The last error of the store.
+        reason: String,
+    },
+    /// The reply was lost, and the node could not get it again.
+    #[error("the call may have taken effect: {reason}")]
+    ReplyLost {
+        /// Why the last attempt has failed.
+        reason: String,
+    },
+    /// The entity has replied with another type than the caller expects, so the caller cannot tell
+    /// an `Ok` from an `Err`.
+    #[error("cannot decode {reason}")]
+    MalformedReply {
+        /// The entity, the type and the field.
+        reason: String,
+    },
+    /// This node has stopped or begun to leave during the call.
+    #[error("the node has stopped during the request, which may have taken effect")]
+    Interrupted,
+}
+
+impl EntityError {
+    /// Returns whether the call has not changed the entity, and never will. A retry then cannot
+    /// take effect twice, although it can fail for the same reason.
+    pub fn is_safe_to_retry(&self) -> bool {
+        !matches!(self, Self::Unknown(_))
+    }
+
+    /// Returns whether the entity has refused the call because it has too much work. An HTTP
+    /// service would answer with the status 503.
+    pub fn is_overloaded(&self) -> bool {
+        matches!(self, Self::NotRun(NotRunCause::Refused { failure: CallFailure::Overloaded, .. }))
+    }
+}
+
+/// Converts a failure on the way to a shard.
+impl From<CallError> for EntityError {
+    fn from(error: CallError) -> Self {
+        if error.is_safe_to_retry() {
+            return NotRunCause::Undelivered(Box::new(error)).into();
+        }
+        Self::Unknown(if let CallError::TimedOut { timeout } = error {
+            UnknownCause::TimedOut { timeout }
+        } else if let CallError::MalformedReply { reason } = error {
+            UnknownCause::MalformedReply { reason }
+        } else if error == CallError::Request(RequestError::Interrupted) {
+            UnknownCause::Interrupted
+        } else {
+            UnknownCause::ReplyLost { reason: error.to_string() }
+        })
+    }
+}
+
+impl From<RequestError> for EntityError {
+    fn from(error: RequestError) -> Self {
+        CallError::from(error).into()
+    }
+}

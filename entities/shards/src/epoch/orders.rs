@@ -1,0 +1,259 @@
+//! Works out what the [orders](Order) of a turn do to the stored calls of its entity. That can
+//! fail, so it changes nothing yet (rule 5).
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use ordu_core::internal::Map;
+use ordu_core::{Blob, WallTime};
+use serde::Serialize;
+
+use crate::commits::pinned_rows::PinnedRows;
+use crate::interface::Order;
+use crate::interface::event::Routine;
+use crate::records::entity_record::{EntityRecord, UsedRows};
+use crate::rollback::RollbackCause;
+use crate::rows::{ENTRY_KEY_BYTES_MAX, Generation, JOBS, TIMERS};
+use crate::store::Key;
+use crate::stored_calls::call::Identity;
+use crate::stored_calls::job::NewJob;
+use crate::stored_calls::message::{EntityName, Message};
+use crate::stored_calls::row::{CallRow, Role};
+use crate::stored_calls::timer::{Repeat, Timer};
+
+/// What a stored call costs beside its arguments and its keys.
+const CALL_BYTES: usize = 128;
+
+/// The changes of one turn to stored calls.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// By the keys of their rows. `None` removes a timer.
+    pub(super) rows: Map<Blob, Option<CallRow>>,
+    pub(super) messages: Vec<(Message, Identity)>,
+    /// The jobs that were cancelled before they had a row.
+    pub(super) cancelled: Vec<(NewJob, Identity)>,
+    pub(super) used: UsedRows,
+    /// Whether something will come back to the entity. It must then exist, so that a deletion can
+    /// end this life of it.
+    pub(super) needs_entity: bool,
+}
+
+impl Plan {
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.messages.is_empty()
+    }
+}
+
+/// Returns the row that the shard must read before it can apply `order`.
+pub(super) fn row_to_read(order: &Order, record: &EntityRecord, routine: Routine) -> Option<Blob> {
+    // A hook runs at each wake, and usually finds its timers as it wants them.
+    let is_hook = matches!(routine, Routine::Start | Routine::Stop);
+    let used = record.used();
+    let (tag, name, is_needed) = match order {
+        Order::Send(_) => return None,
+        Order::SetTimer(Timer { name, repeat, .. }) => {
+            (TIMERS, name, used.timers && (is_hook || *repeat != Repeat::Never))
+        }
+        Order::CancelTimer(name) => (TIMERS, name, used.timers && is_hook),
+        Order::StartJob(NewJob { name, .. }) | Order::CancelJob(name) => (JOBS, name, used.jobs),
+    };
+    (is_needed && name.len() <= ENTRY_KEY_BYTES_MAX).then(|| record.generation().row(tag, name))
+}
+
+/// Returns about what `order` counts against [`TURN_BYTES_MAX`](crate::TURN_BYTES_MAX).
+pub(super) fn bytes_of(order: &Order, own: &Key) -> usize {
+    CALL_BYTES
+        + match order {
+            Order::Send(Message { to, call, reply_to }) => {
+                let keys = to.key.bytes().len() + 2 * own.bytes().len();
+                let ask =
+                    reply_to.as_ref().map_or(0, |reply_to| CALL_BYTES + reply_to.message.len());
+                keys + call.message.len() + ask
+            }
+            Order::SetTimer(timer) => {
+                own.bytes().len() + timer.name.len() + timer.call.message.len()
+            }
+            Order::StartJob(job) => {
+                own.bytes().len()
+                    + job.name.len()
+                    + job.call.message.len()
+                    + job.reply_to.message.len()
+            }
+            Order::CancelTimer(name) | Order::CancelJob(name) => own.bytes().len() + name.len(),
+        }
+}
+
+pub(super) struct Planner<'a> {
+    pinned: &'a PinnedRows,
+    entity: &'a EntityName,
+    generation: Generation,
+    routine: Routine,
+    now: WallTime,
+    /// That of the turn.
+    identity: Identity,
+    /// How many calls with each label the turn has stored.
+    labels: Map<Identity, u32>,
+    plan: Plan,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(
+        pinned: &'a PinnedRows,
+        entity: &'a EntityName,
+        record: &EntityRecord,
+        routine: Routine,
+        now: WallTime,
+        identity: Identity,
+    ) -> Self {
+        let plan = Plan { used: record.used(), ..Plan::default() };
+        Self {
+            pinned,
+            entity,
+            generation: record.generation(),
+            routine,
+            now,
+            identity,
+            labels: Map::new(),
+            plan,
+        }
+    }
+
+    /// Removes the timer that has fired, or moves it to its `next` due time.
+    pub(super) fn advance_timer(&mut self, row: Blob, fired: &CallRow, next: Option<WallTime>) {
+        let Role::Timer { repeat, .. } = &fired.role else { panic!("a timer has fired") };
+        let next = next.map(|due| {
+            let role = Role::Timer { due, repeat: repeat.clone() };
+            CallRow::new(fired.created, fired.identity, fired.call.clone(), role)
+        });
+        self.plan.rows.insert(row, next);
+    }
+
+    pub(super) fn finish(mut self, orders: Vec<Order>) -> Result<Plan, RollbackCause> {
+        for order in orders {
+            match order {
+                Order::Send(message) => self.send(message),
+                Order::SetTimer(timer) => self.set_timer(timer)?,
+                Order::CancelTimer(name) => self.cancel_timer(&name)?,
+                Order::StartJob(job) => self.start_job(job)?,
+                Order::CancelJob(name) => self.cancel_job(&name)?,
+            }
+        }
+        Ok(self.plan)
+    }
+
+    fn send(&mut self, message: Message) {
+        self.plan.used.asks |= message.reply_to.is_some();
+        self.plan.needs_entity |= message.reply_to.is_some() || message.to == *self.entity;
+        let identity = self.identify(("message", &message.to, &message.call.method));
+        self.plan.messages.push((message, identity));
+    }
+
+    fn set_timer(&mut self, Timer { name, call, due, repeat }: Timer) -> Result<(), RollbackCause> {
+        let row = self.row(TIMERS, &name)?;
+        // A new timer replaces a damaged one.
+        if let Ok(Some(old)) = self.current(&row)
+            && let Role::Timer { due: old_due, repeat: old_repeat } = &old.role
+        {
+            let repeats_alike = repeat == *old_repeat && repeat != Repeat::Never;
+            // The start hook must not postpone the timer that has woken the entity.
+            let is_waking = self.routine == Routine::Start && *old_due <= self.now;
+            if repeats_alike
+                || is_waking
+                || (due, &repeat) == (*old_due, old_repeat) && call == old.call
+            {
+                let kept =
+                    CallRow { call, role: Role::Timer { due: *old_due, repeat }, ..old.clone() };
+                if kept != old {
+                    self.plan.rows.insert(row, Some(kept));
+                }
+                return Ok(());
+            }
+        }
+        // A timer that keeps setting itself polls for new work. After a restore, its later rounds
+        // happen at other times, and must not reuse the ids of the lost rounds.
+        let round = (self.routine == Routine::Timer).then_some(due);
+        let identity = self.identify(("timer", &name, &call.method, round));
+        self.plan.used.timers = true;
+        self.plan.needs_entity = true;
+        self.plan
+            .rows
+            .insert(row, Some(CallRow::new(self.now, identity, call, Role::Timer { due, repeat })));
+        Ok(())
+    }
+
+    fn cancel_timer(&mut self, name: &str) -> Result<(), RollbackCause> {
+        let row = self.row(TIMERS, name)?;
+        let is_absent =
+            self.pinned.is_known(&self.entity.key, &row) && self.current(&row) == Ok(None);
+        if self.plan.used.timers && !is_absent {
+            self.plan.rows.insert(row, None);
+        }
+        Ok(())
+    }
+
+    fn start_job(&mut self, new: NewJob) -> Result<(), RollbackCause> {
+        let row = self.row(JOBS, &new.name)?;
+        let identity = self.identify(("job", &new.name, &new.call.method));
+        let call = match self.current(&row)? {
+            None => CallRow::new_job(self.now, identity, new),
+            Some(mut old) => {
+                let job = old.job_mut();
+                if job.end.is_none() || job.successor.is_some() {
+                    return Err(RollbackCause::JobExists { name: new.name });
+                }
+                job.successor = Some((new, identity));
+                old
+            }
+        };
+        self.plan.used.jobs = true;
+        self.plan.needs_entity = true;
+        self.plan.rows.insert(row, Some(call));
+        Ok(())
+    }
+
+    fn cancel_job(&mut self, name: &str) -> Result<(), RollbackCause> {
+        let row = self.row(JOBS, name)?;
+        if let Some(mut call) = self.current(&row)? {
+            self.plan.cancelled.extend(call.cancel_job());
+            self.plan.rows.insert(row, Some(call));
+        }
+        Ok(())
+    }
+
+    /// Returns the identity of a new call. It does not depend on the calls with other labels, so it
+    /// stays the same if the turn also does other things when it runs again.
+    fn identify(&mut self, label: impl Serialize) -> Identity {
+        let first = self.identity.derive(label);
+        let count = self.labels.get_or_default(first);
+        *count = count.saturating_add(1);
+        if *count == 1 { first } else { first.derive(*count) }
+    }
+
+    fn row(&self, tag: u8, name: &str) -> Result<Blob, RollbackCause> {
+        if ENTRY_KEY_BYTES_MAX < name.len() {
+            let reason = format!(
+                "the name of a timer or a job has {} bytes, over the limit of \
+                 {ENTRY_KEY_BYTES_MAX}",
+                name.len()
+            );
+            return Err(RollbackCause::Failed { reason });
+        }
+        Ok(self.generation.row(tag, name))
+    }
+
+    /// Returns a row as the earlier orders have left it. A row that [`row_to_read`] has not asked
+    /// for either does not exist or does not matter.
+    fn current(&self, row: &Blob) -> Result<Option<CallRow>, RollbackCause> {
+        let key = &self.entity.key;
+        if let Some(planned) = self.plan.rows.get(row) {
+            return Ok(planned.clone());
+        }
+        if !self.pinned.is_known(key, row) {
+            return Ok(None);
+        }
+        let call = self.pinned.get(key, row).map(|bytes| CallRow::decode(row, bytes)).transpose();
+        call.map_err(|reason| RollbackCause::Undecodable {
+            reason: format!("the row of a job: {reason}"),
+        })
+    }
+}

@@ -1,0 +1,316 @@
+//! The transactions that write only rows, and therefore wait for no turn: a message from outside,
+//! the start and the report of a job, and the repairs of operators.
+
+use alloc::format;
+use alloc::string::String;
+
+use ordu_core::wire::encode;
+use ordu_core::{Blob, WallTime};
+
+use crate::calls::dedup::{DedupTable, Recall};
+use crate::calls::error::NotRunCause;
+use crate::calls::idempotency::IdempotencyKey;
+use crate::calls::protocol::{Repair, Request, Response};
+use crate::commits::pinned_rows::PinnedRows;
+use crate::epoch::transaction::Transaction;
+use crate::interface::Shell;
+use crate::records::entity_record::EntityRecord;
+use crate::records::shard_record::PAUSED_ENTITIES_MAX;
+use crate::rollback::RollbackCause;
+use crate::rows::{DEADLINES, Generation, SEND_IDS, decode_row, encode_row, with_tag};
+use crate::store::{Due, Key, Row};
+use crate::stored_calls::call::{Identity, StoredCall};
+use crate::stored_calls::job::{JobAttempt, JobReport, JobVerdict};
+use crate::stored_calls::message::{Envelope, Exchange};
+use crate::stored_calls::queue::Queue;
+use crate::stored_calls::row::{CallRow, Role, Stage};
+use crate::stored_calls::suspects::Crashes;
+use crate::stored_calls::view::CallRole;
+
+/// The ids of sends expire at multiples of this time, so that few sends change the due index.
+const EXPIRY_STEP_MS: u64 = 60_000;
+
+impl<S: Shell> Transaction<'_, '_, S> {
+    /// Stores a message from outside, unless the request is a retry (rule 4).
+    pub(super) fn store_message(
+        &mut self,
+        request: &Request,
+        call: StoredCall,
+        key: Option<&IdempotencyKey>,
+        identity: Identity,
+    ) -> Result<Response, String> {
+        let entity = &self.entity.key;
+        let mut ids = self.send_ids()?.unwrap_or_else(|| DedupTable::new(self.own.low_watermark()));
+        match recall(&ids, self.pinned, entity, request, key)? {
+            Recall::New => (),
+            Recall::Handled(_) | Recall::HandledWithRow(_) => {
+                return Ok(Response::Reply(Blob::default()));
+            }
+            Recall::BelowWatermark(min) => return Ok(Response::BelowWatermark(min)),
+            Recall::KeyReused => return Ok(Response::KeyReused),
+        }
+        let mut envelope = Envelope::default();
+        if let Some(attempt) = &request.attempt {
+            let record =
+                self.pinned.get(entity, &Blob::default()).map(|bytes| EntityRecord::decode(bytes));
+            let Some(record) = record
+                .transpose()?
+                .filter(|record| is_current(attempt, record, self.pinned, entity))
+            else {
+                return Ok(Response::Superseded);
+            };
+            // The outcome of a job follows what the job has sent, so both have one sender.
+            envelope = self.envelope(Some(record.generation()));
+        }
+        envelope.key_expiry = key.map(|key| self.keep_key(key, Generation::default(), None));
+        ids.insert(self.cx.wall, request.id, Generation::default(), None, &self.cx.config.bounds);
+        self.write(
+            [SEND_IDS].into(),
+            Some(Row { due: Some(expiry_of(&ids)), ..Row::plain(encode_row(&ids)) }),
+        );
+        self.post(self.entity.clone(), identity, call, envelope);
+        Ok(Response::Reply(Blob::default()))
+    }
+
+    fn send_ids(&self) -> Result<Option<DedupTable>, String> {
+        let bytes = self.pinned.get(&self.entity.key, &[SEND_IDS].into());
+        bytes.map(|bytes| decode_row(bytes)).transpose()
+    }
+
+    /// Removes the ids of sends once they have expired. Otherwise returns when they do.
+    pub(super) fn expire_send_ids(&mut self) -> Result<Option<Due>, String> {
+        let Some(ids) = self.send_ids()? else { return Ok(None) };
+        if self.cx.wall < expiry_of(&ids).at {
+            return Ok(Some(expiry_of(&ids)));
+        }
+        // The watermark of the shard stands for them from now on (rule 4).
+        let record = self.own.raise_watermark(self.cx.now, ids.high_watermark());
+        self.write_own(record);
+        self.write([SEND_IDS].into(), None);
+        Ok(None)
+    }
+
+    /// Begins an attempt of a job if it may. If the job is not due yet, returns when it is.
+    pub(super) fn begin_due_job(&mut self, row: &Blob) -> Result<Option<Due>, String> {
+        let Some(call) = self.get(row)? else { return Ok(None) };
+        if !self.may_begin_job(&call) {
+            return Ok(call.due().filter(|due| self.cx.wall < due.at));
+        }
+        self.settle_job(row, call, None);
+        Ok(None)
+    }
+
+    /// Looks at a call that is paused or running, or has a deadline. Returns a deadline that has
+    /// not passed yet.
+    pub(super) fn inspect(&mut self, row: &Blob) -> Result<Option<Due>, String> {
+        let Some(mut call) = self.get(row)? else { return Ok(None) };
+        self.stuck.update(&self.entity, row, &call);
+        let Role::Job(job) = &call.role else { return Ok(None) };
+        let deadline = job.policy.deadline.filter(|_| job.end.is_none());
+        match call.run() {
+            Some(run) if self.cx.outputs.attempts().is_gone(run.attempt.runner) => {
+                call.count_crash(self.cx.wall)
+            }
+            Some(run) if run.losses != self.own.losses() => {
+                call.abandon();
+                call.last_error = Some("the store has lost writes while it ran".into());
+            }
+            _ if deadline.is_some_and(|deadline| deadline <= self.cx.wall) => (),
+            _ => return Ok(deadline.map(|deadline| Queue::Maintenance.at(deadline))),
+        }
+        self.settle_job(row, call, None);
+        Ok(None)
+    }
+
+    /// Ends the trial of a call that has outlasted it. A job is still running then, and is cleared.
+    pub(super) fn end_long_trial(&mut self, row: &Blob) {
+        if CallRole::of(row) == Some(CallRole::Job)
+            && let Ok(Some(call)) = self.get(row)
+        {
+            self.put(row, &CallRow { crashes: Crashes::default(), ..call });
+        }
+        self.end_trial(row);
+    }
+
+    pub(super) fn handle_report(
+        &mut self,
+        attempt: &JobAttempt,
+        report: JobReport,
+    ) -> Result<Response, String> {
+        let mut verdict = JobVerdict::Superseded;
+        if let Some(before) = self.get(&attempt.job)? {
+            verdict = before.verdict(attempt.id);
+            let mut call = before.clone();
+            let result = call.handle_report(self.cx.wall, self.cx.random, attempt.id, report);
+            if call != before {
+                self.settle_job(&attempt.job, call, result);
+            }
+        }
+        Ok(Response::Reply(encode(&verdict).into()))
+    }
+
+    pub(super) fn repair(&mut self, row: &Blob, repair: Repair) -> Result<Response, String> {
+        let mut call = match self.get(row) {
+            Ok(Some(call)) => call,
+            Ok(None) => return Ok(Response::Exists(false)),
+            Err(_) if repair == Repair::Discard => {
+                if CallRole::of(row) == Some(CallRole::Job) {
+                    self.write(with_tag(DEADLINES, row), None);
+                }
+                self.write(row.clone(), None);
+                return Ok(Response::Exists(true));
+            }
+            Err(reason) => return Err(reason),
+        };
+        match (repair, &mut call.role) {
+            (Repair::Discard, _) => self.discard(row, call),
+            (Repair::Correct(message), Role::Ask(_)) if call.stage == Stage::Paused => {
+                // The operator supplies the reply that the receiver will never send.
+                let envelope = self.envelope(Some(Generation::split(row).0));
+                self.post(
+                    self.entity.clone(),
+                    call.identity,
+                    StoredCall { message, ..call.call },
+                    envelope,
+                );
+                self.write(row.clone(), None);
+            }
+            (_, Role::Ask(receiver)) => {
+                return Ok(invalid(format!(
+                    "an ask does not run; repair its message on {receiver}, or if that was \
+                 discarded, correct the ask with a reply"
+                )));
+            }
+            (_, Role::Job(job)) if job.end.is_some() => {
+                return Ok(invalid(
+                    "the job is cancelled or too late, and does not run again".into(),
+                ));
+            }
+            (Repair::Restart, _) => self.restart(row, call),
+            (Repair::Correct(message), role) => {
+                call.call.message = message;
+                // The new arguments of a reply include its value.
+                if let Role::Message(envelope) = role {
+                    envelope.argument = None;
+                }
+                self.restart(row, call);
+            }
+        }
+        Ok(Response::Exists(true))
+    }
+
+    fn restart(&mut self, row: &Blob, mut call: CallRow) {
+        call.restart(self.cx.wall);
+        if let Role::Job(_) = call.role {
+            self.settle_job(row, call, None)
+        } else {
+            self.put(row, &call)
+        }
+    }
+
+    fn discard(&mut self, row: &Blob, mut call: CallRow) {
+        match &mut call.role {
+            Role::Job(_) => {
+                if let Some(successor) = call.cancel_job() {
+                    self.post_cancellation(Generation::split(row).0, successor);
+                }
+                self.settle_job(row, call, None);
+            }
+            // The record must still learn of the idempotency key, so the inbox drops this message.
+            Role::Message(envelope)
+                if envelope.key_expiry.is_some() && self.cx.kind.config().has_code =>
+            {
+                envelope.generation = Some(Generation::NEVER);
+                call.crashes = Crashes::default();
+                self.restart(row, call);
+            }
+            Role::Message(_) => self.remove_message(row.clone(), call, None),
+            Role::Timer { .. } | Role::Ask(_) => self.write(row.clone(), None),
+        }
+    }
+
+    /// Takes the `notice` that the question of an `ask` was discarded. The `ask` is paused, so that
+    /// health shows it until an operator supplies a reply or gives it up.
+    pub(super) fn pause_ask(&mut self, notice: &CallRow) {
+        let Envelope { sender: Some(receiver), exchange: Exchange::NoReply { ask }, .. } =
+            notice.envelope()
+        else {
+            return;
+        };
+        let mut call = CallRow::new(
+            notice.created,
+            notice.identity,
+            notice.call.clone(),
+            Role::Ask(receiver.clone()),
+        );
+        call.pause("its message was discarded; correct it with a reply, or discard it too".into());
+        self.put(ask, &call);
+    }
+
+    pub(super) fn set_paused(&mut self, is_paused: bool) -> Response {
+        let pauses = self.own.pauses_mut();
+        match (pauses.entities.binary_search(&self.entity.key), is_paused) {
+            (_, false) if pauses.all => {
+                return invalid("its whole kind is paused; resume the kind first".into());
+            }
+            (Err(_), true) if PAUSED_ENTITIES_MAX <= pauses.entities.len() => {
+                return invalid(format!(
+                    "{PAUSED_ENTITIES_MAX} entities of its shard are paused; pause the kind instead"
+                ));
+            }
+            (Err(index), true) => pauses.entities.insert(index, self.entity.key.clone()),
+            (Ok(index), false) => drop(pauses.entities.remove(index)),
+            (Ok(_), true) | (Err(_), false) => return Response::Exists(false),
+        }
+        self.write_own(self.own.encode());
+        Response::Exists(true)
+    }
+}
+
+/// Returns what the dedup table `ids` and the row of the idempotency `key` know about a request.
+pub(super) fn recall(
+    ids: &DedupTable,
+    pinned: &PinnedRows,
+    entity: &Key,
+    request: &Request,
+    key: Option<&IdempotencyKey>,
+) -> Result<Recall, String> {
+    let recall = ids.recall(request.id);
+    // The row of a key can have a reply that the table has dropped.
+    if let (Recall::New | Recall::Handled(None), Some(key)) = (&recall, key)
+        && let Some(bytes) = pinned.get(entity, key.row())
+    {
+        return key.recall(bytes);
+    }
+    Ok(recall)
+}
+
+/// Returns whether `attempt` may call the entity with this `record`.
+pub(super) fn is_current(
+    attempt: &JobAttempt,
+    record: &EntityRecord,
+    pinned: &PinnedRows,
+    entity: &Key,
+) -> bool {
+    let job = pinned
+        .get(entity, &attempt.job)
+        .and_then(|bytes| CallRow::decode(&attempt.job, bytes).ok());
+    Generation::split(&attempt.job).0 == record.generation()
+        && job.is_some_and(|job| job.verdict(attempt.id) != JobVerdict::Superseded)
+}
+
+/// Returns the response to a request that needs a damaged row.
+pub(super) fn damaged(reason: &str) -> Response {
+    Response::RolledBack(RollbackCause::Undecodable {
+        reason: format!("a row of the entity: {reason}"),
+    })
+}
+
+pub(super) fn invalid(reason: String) -> Response {
+    Response::NotRun(NotRunCause::Invalid { reason })
+}
+
+fn expiry_of(ids: &DedupTable) -> Due {
+    let steps = ids.expiry().unwrap_or_default().as_millis().div_ceil(EXPIRY_STEP_MS);
+    Queue::Maintenance.at(WallTime::from_millis(steps.saturating_mul(EXPIRY_STEP_MS)))
+}

@@ -1,0 +1,146 @@
+//! What sets a job apart from other stored calls: it runs outside the turns of its entity, and
+//! ends with a message that has its outcome.
+//!
+//! An **attempt** begins only after the commit that names it in the row of the job, so a job that
+//! has never been running has had no effect. Only that attempt can call the entity or end the job.
+//! It runs on until its node reports its end, or leaves the cluster.
+//!
+//! An attempt outlives its epoch, so its task reports by requests, from any node. A report writes
+//! only the row of the job, and therefore waits for no turn.
+
+use alloc::string::String;
+use core::time::Duration;
+
+use ordu_core::{Backoff, Blob, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::stored_calls::call::{Identity, StoredCall};
+use crate::stored_calls::job_outcome::{JobEnd, JobId};
+
+/// The backoff of every stored call that fails, unless a job has its own.
+pub(crate) const BACKOFF: Backoff =
+    Backoff { min: Duration::from_secs(1), max: Duration::from_secs(60) };
+
+/// Identifies one attempt of a job in the whole cluster.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct AttemptId {
+    /// The [member](crate::Input::Members) that runs it.
+    pub runner: u64,
+    /// Rises with each attempt of that member.
+    pub number: u64,
+}
+
+/// Names an attempt in the requests to its entity.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct JobAttempt {
+    /// The attempt.
+    pub id: AttemptId,
+    /// The [id](crate::CallView::id) of the stored call.
+    pub job: Blob,
+}
+
+/// How often a job runs, and for how long.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobPolicy {
+    /// How many attempts may begin. Default: no limit.
+    pub max_attempts: Option<u32>,
+    /// The pauses after errors. Default: from 1 s to 60 s.
+    pub backoff: Backoff,
+    /// When the job is stopped, by the wall clock. Default: never.
+    pub deadline: Option<WallTime>,
+    /// How long an attempt may run without progress before it fails. Default: 5 minutes.
+    pub attempt_timeout: Duration,
+    /// How long an attempt may run on after a cancellation or the deadline. Default: 10 s.
+    pub grace: Duration,
+}
+
+impl Default for JobPolicy {
+    fn default() -> Self {
+        Self {
+            max_attempts: None,
+            backoff: BACKOFF,
+            deadline: None,
+            attempt_timeout: Duration::from_secs(300),
+            grace: Duration::from_secs(10),
+        }
+    }
+}
+
+/// A job as a turn starts it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct NewJob {
+    /// The name within the entity, of up to [1,000 bytes](crate::ENTRY_KEY_BYTES_MAX).
+    pub name: String,
+    /// The code of the job.
+    pub call: StoredCall,
+    /// What the entity runs with the outcome as its [last argument](crate::Delivery::argument).
+    pub reply_to: StoredCall,
+    /// How often the job runs, and for how long.
+    pub policy: JobPolicy,
+}
+
+/// What the node of an attempt tells the entity.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum JobReport {
+    /// The attempt runs. The reply is a [`JobVerdict`].
+    Running,
+    /// The job has this encoded result.
+    Finished(Blob),
+    /// The attempt has failed for this reason.
+    Failed(String),
+    /// The attempt has ended without a result, because its node has asked it to stop.
+    Stopped,
+    /// No code has run, because this node cannot run the job for this reason.
+    Refused(String),
+    /// No code has run.
+    Withdrawn,
+    /// The job cannot deliver a result, for this reason. Another attempt would not help.
+    Broken(String),
+}
+
+/// What an entity says to [`JobReport::Running`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum JobVerdict {
+    /// The attempt may go on.
+    Continue,
+    /// The job is cancelled or too late, so the attempt must stop within its grace.
+    Stop,
+    /// The entity does not wait for this attempt any more.
+    Superseded,
+}
+
+/// What a shell needs to run one attempt.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct JobRun {
+    /// The same in each attempt.
+    pub id: JobId,
+    /// The name within the entity.
+    pub name: String,
+    /// The code of the job.
+    pub call: StoredCall,
+    /// Counts the attempts, from 1.
+    pub attempt: u32,
+    /// After this time without progress, the shell drops the attempt, and reports a failure.
+    pub timeout: Duration,
+    /// How long the attempt may run on after [`JobStep::Stop`](crate::JobStep::Stop).
+    pub grace: Duration,
+}
+
+/// The part of a row that only a job has.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Job {
+    pub(crate) reply_to: StoredCall,
+    pub(crate) policy: JobPolicy,
+    /// Whether an attempt has ended that may have run code.
+    pub(crate) has_begun: bool,
+    /// The last attempt that has counted as a crash.
+    pub(crate) lost: Option<AttemptId>,
+    /// Whether an operator has restarted the job, so that the running attempt must end.
+    pub(crate) is_restarting: bool,
+    /// Why no further attempt begins.
+    pub(crate) end: Option<JobEnd>,
+    /// The job that has taken the name while this one ends. The two never overlap.
+    pub(crate) successor: Option<(NewJob, Identity)>,
+}

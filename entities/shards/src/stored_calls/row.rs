@@ -1,0 +1,316 @@
+//! The row of a stored call, and its life cycle.
+//!
+//! ```text
+//!   a turn ──▶ waiting ──▶ running ──(success)──▶ the row is removed
+//!                ▲          │   ├──(error)──▶ backing off ──▶ running again
+//!                ├─(crash)──┘   │
+//!                │              └──(it keeps killing its process)──▶ paused
+//!                └───────────────────(an operator restarts it)─────────┘
+//! ```
+//!
+//! A job records each attempt in its row. A timer or a message normally does not, because the
+//! commit of its turn removes the row anyway.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+
+use ordu_core::internal::Random;
+use ordu_core::{Blob, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::rows::{ASKS, JOBS, MESSAGES, TIMERS, decode_row, encode_row};
+use crate::store::{Due, Row};
+use crate::stored_calls::call::{Identity, StoredCall};
+use crate::stored_calls::job::{AttemptId, BACKOFF, Job, JobReport, JobVerdict, NewJob};
+use crate::stored_calls::job_outcome::JobEnd;
+use crate::stored_calls::message::{Delivery, EntityName, Envelope, Exchange};
+use crate::stored_calls::queue::Queue;
+use crate::stored_calls::suspects::Crashes;
+use crate::stored_calls::timer::Repeat;
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CallRow {
+    pub(crate) call: StoredCall,
+    pub(crate) identity: Identity,
+    pub(crate) created: WallTime,
+    /// When the next attempt may begin.
+    pub(crate) ready_at: WallTime,
+    pub(crate) stage: Stage,
+    /// The attempts that may have begun.
+    pub(crate) attempts: u32,
+    /// The attempts that have failed, which determine the backoff.
+    pub(crate) failures: u32,
+    pub(crate) crashes: Crashes,
+    pub(crate) last_error: Option<String>,
+    pub(crate) role: Role,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Stage {
+    Waiting,
+    Running(Run),
+    BackingOff,
+    Paused,
+}
+
+/// A recorded attempt.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Run {
+    pub(crate) attempt: AttemptId,
+    pub(crate) since: WallTime,
+    /// How many losses of commits the shard had accepted. A further loss may include the report of
+    /// this attempt, so the shard then stops waiting for it.
+    pub(crate) losses: u32,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Role {
+    Message(Envelope),
+    Timer {
+        due: WallTime,
+        repeat: Repeat,
+    },
+    Job(Box<Job>),
+    /// Shows that the entity waits for a reply of this one. The row itself never runs.
+    Ask(EntityName),
+}
+
+impl CallRow {
+    pub(crate) fn new(now: WallTime, identity: Identity, call: StoredCall, role: Role) -> Self {
+        Self {
+            call,
+            identity,
+            created: now,
+            ready_at: if let Role::Timer { due, .. } = role { due } else { now },
+            stage: Stage::Waiting,
+            attempts: 0,
+            failures: 0,
+            crashes: Crashes::default(),
+            last_error: None,
+            role,
+        }
+    }
+
+    pub(crate) fn new_job(now: WallTime, identity: Identity, job: NewJob) -> Self {
+        let NewJob { call, reply_to, policy, .. } = job;
+        let job = Job {
+            reply_to,
+            policy,
+            has_begun: false,
+            lost: None,
+            is_restarting: false,
+            end: None,
+            successor: None,
+        };
+        Self::new(now, identity, call, Role::Job(Box::new(job)))
+    }
+
+    /// Reads the `bytes` of the row with the key `row`.
+    pub(crate) fn decode(row: &[u8], bytes: &[u8]) -> Result<Self, String> {
+        let call: Self = decode_row(bytes)?;
+        let tag = match call.role {
+            Role::Message(_) => MESSAGES,
+            Role::Timer { .. } => TIMERS,
+            Role::Job(_) => JOBS,
+            Role::Ask(_) => ASKS,
+        };
+        if row.first() == Some(&tag) { Ok(call) } else { Err("it does not fit its key".into()) }
+    }
+
+    pub(crate) fn encode(&self) -> Row {
+        Row { bytes: encode_row(self), due: self.due(), is_listed: false }
+    }
+
+    /// Returns the place of the row in the due index.
+    pub(crate) fn due(&self) -> Option<Due> {
+        Some(match (&self.role, self.stage) {
+            (Role::Message(_), _) => Queue::Messages.at(WallTime::default()),
+            (_, Stage::Paused) | (Role::Job(_), Stage::Running(_)) => {
+                Queue::Watched.at(WallTime::default())
+            }
+            (Role::Timer { .. }, _) => Queue::Timers.at(self.ready_at),
+            (Role::Job(_), _) => Queue::Jobs.at(self.ready_at),
+            (Role::Ask(_), _) => return None,
+        })
+    }
+
+    /// Returns whether an attempt may begin.
+    pub(crate) fn is_ready(&self, now: WallTime) -> bool {
+        match (&self.role, self.stage) {
+            (Role::Ask(_), _) | (_, Stage::Paused) | (Role::Job(_), Stage::Running(_)) => false,
+            // A message holds back others, so a backoff that only a wrong clock can set has ended.
+            (Role::Message(_), Stage::BackingOff) => {
+                self.ready_at <= now || BACKOFF.max < self.ready_at.since(now)
+            }
+            (Role::Message(_), _) => true,
+            (Role::Timer { .. } | Role::Job(_), _) => self.ready_at <= now,
+        }
+    }
+
+    pub(crate) fn run(&self) -> Option<Run> {
+        if let Stage::Running(run) = self.stage { Some(run) } else { None }
+    }
+
+    pub(crate) fn begin(&mut self, run: Run) {
+        assert!(
+            matches!(self.stage, Stage::Waiting | Stage::BackingOff),
+            "a call runs one attempt at a time"
+        );
+        self.stage = Stage::Running(run);
+        self.attempts = self.attempts.saturating_add(1);
+    }
+
+    /// Ends the turn of a timer or a message that has failed.
+    pub(crate) fn fail_turn(&mut self, now: WallTime, random: &mut Random, error: String) {
+        if self.run().is_none() {
+            self.attempts = self.attempts.saturating_add(1);
+        }
+        self.crashes = Crashes::default();
+        self.back_off(now, random, error);
+    }
+
+    fn back_off(&mut self, now: WallTime, random: &mut Random, error: String) {
+        let backoff = if let Role::Job(job) = &self.role { job.policy.backoff } else { BACKOFF };
+        self.failures = self.failures.saturating_add(1);
+        self.stage = Stage::BackingOff;
+        self.ready_at =
+            now.max(self.earliest()).saturating_add(backoff.pause(self.failures, random));
+        self.last_error = Some(error);
+    }
+
+    /// Gives up a recorded attempt whose end nobody will report.
+    pub(crate) fn abandon(&mut self) {
+        self.stage = Stage::Waiting;
+        if let Role::Job(job) = &mut self.role {
+            job.has_begun = true;
+            job.is_restarting = false;
+        }
+    }
+
+    /// Like [`abandon`](Self::abandon), if the node of the attempt has died.
+    pub(crate) fn count_crash(&mut self, now: WallTime) {
+        let run = self.run().expect("only a recorded attempt can be lost");
+        self.abandon();
+        self.crashes.add(now.since(run.since));
+        self.last_error = Some("its node has died".into());
+        if let Role::Job(job) = &mut self.role {
+            job.lost = Some(run.attempt);
+        }
+        if self.crashes.is_proof() {
+            let count = self.crashes.count();
+            self.pause(format!(
+                "it kills its process: {count} nodes have died while it ran; fix the code and \
+                 restart it, or correct or discard it"
+            ));
+        }
+    }
+
+    pub(crate) fn pause(&mut self, reason: String) {
+        self.stage = Stage::Paused;
+        self.last_error = Some(reason);
+    }
+
+    /// Implements [`Repair::Restart`](crate::Repair::Restart). The crashes stay, so a call that
+    /// still kills its process is paused again after the next one.
+    pub(crate) fn restart(&mut self, now: WallTime) {
+        self.attempts = 0;
+        self.failures = 0;
+        self.last_error = None;
+        self.ready_at = now.max(self.earliest());
+        match (&mut self.role, self.stage) {
+            (Role::Job(job), Stage::Running(_)) => job.is_restarting = true,
+            _ => self.stage = Stage::Waiting,
+        }
+    }
+
+    /// No timer fires before its due time.
+    fn earliest(&self) -> WallTime {
+        if let Role::Timer { due, .. } = self.role { due } else { WallTime::default() }
+    }
+
+    pub(crate) fn envelope(&self) -> &Envelope {
+        let Role::Message(envelope) = &self.role else { panic!("the row is a message") };
+        envelope
+    }
+
+    pub(crate) fn delivery(&self, id: Blob) -> Delivery {
+        let Envelope { argument, exchange, .. } = self.envelope();
+        let wants_reply = matches!(exchange, Exchange::Question { .. });
+        Delivery { id, call: self.call.clone(), argument: argument.clone(), wants_reply }
+    }
+
+    pub(crate) fn job_mut(&mut self) -> &mut Job {
+        let Role::Job(job) = &mut self.role else { panic!("the row is a job") };
+        job
+    }
+
+    pub(crate) fn verdict(&self, attempt: AttemptId) -> JobVerdict {
+        match (&self.role, self.run()) {
+            (Role::Job(job), Some(run)) if run.attempt == attempt && !job.is_restarting => {
+                if job.end.is_some() { JobVerdict::Stop } else { JobVerdict::Continue }
+            }
+            _ => JobVerdict::Superseded,
+        }
+    }
+
+    /// Takes the report of an attempt, and returns the result of the job if it has one. A repeated
+    /// report changes nothing.
+    pub(crate) fn handle_report(
+        &mut self,
+        now: WallTime,
+        random: &mut Random,
+        attempt: AttemptId,
+        report: JobReport,
+    ) -> Option<Blob> {
+        // The node was only cut off, so the job has not killed it.
+        if self.job_mut().lost.take_if(|lost| *lost == attempt).is_some() {
+            self.crashes = Crashes::default();
+            if self.stage == Stage::Paused {
+                self.stage = Stage::Waiting;
+            }
+        }
+        if self.run()?.attempt != attempt || report == JobReport::Running {
+            return None;
+        }
+        self.stage = Stage::Waiting;
+        if matches!(report, JobReport::Refused(_) | JobReport::Withdrawn) {
+            self.attempts = self.attempts.saturating_sub(1);
+        } else {
+            self.job_mut().has_begun = true;
+            self.crashes = Crashes::default();
+        }
+        let is_restarting = core::mem::take(&mut self.job_mut().is_restarting);
+        match report {
+            JobReport::Finished(result) => return Some(result),
+            _ if is_restarting => (),
+            JobReport::Failed(error) | JobReport::Refused(error) => {
+                self.back_off(now, random, error)
+            }
+            JobReport::Stopped => self.last_error = Some("its node has stopped it".into()),
+            JobReport::Broken(reason) => self.job_mut().end = Some(JobEnd::Broken { reason }),
+            JobReport::Running | JobReport::Withdrawn => (),
+        }
+        None
+    }
+
+    /// Applies the limits of a job, and returns why no further attempt may begin.
+    pub(crate) fn check_limits(&mut self, now: WallTime) -> Option<JobEnd> {
+        let policy = self.job_mut().policy;
+        if policy.deadline.is_some_and(|deadline| deadline <= now) {
+            self.job_mut().end.get_or_insert(JobEnd::Deadline);
+        }
+        if self.run().is_none() && policy.max_attempts.is_some_and(|max| max <= self.attempts) {
+            let error = self.last_error.clone().unwrap_or_default();
+            self.job_mut().end.get_or_insert(JobEnd::OutOfAttempts { error });
+        }
+        self.job_mut().end.clone()
+    }
+
+    /// Cancels a job. Returns its cancelled successor, which needs an outcome too.
+    pub(crate) fn cancel_job(&mut self) -> Option<(NewJob, Identity)> {
+        let job = self.job_mut();
+        job.end.get_or_insert(JobEnd::Cancelled);
+        job.successor.take()
+    }
+}

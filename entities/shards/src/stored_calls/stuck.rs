@@ -1,0 +1,80 @@
+//! The stored calls of a shard that fail or are paused, for the health report.
+
+use core::mem;
+use core::time::Duration;
+
+use ordu_core::internal::Map;
+use ordu_core::{Blob, WallTime};
+
+use crate::store::Key;
+use crate::stored_calls::job::BACKOFF;
+use crate::stored_calls::message::{EntityName, Lane};
+use crate::stored_calls::row::{CallRow, Role, Stage};
+use crate::stored_calls::view::{CallState, CallView};
+
+/// How many stuck calls a shard describes.
+pub(crate) const LISTED_MAX: usize = 64;
+
+/// A call counts as stuck if it has been due for this long. That also reveals a backlog that keeps
+/// growing, because its oldest calls keep getting older.
+pub(crate) const LATE: Duration = Duration::from_secs(10);
+
+/// Outside services fail now and then, so a job counts as stuck only after so many failures.
+const JOB_FAILURES: u32 = 3;
+
+#[derive(Default)]
+pub(crate) struct StuckCalls {
+    listed: Map<(Key, Blob), CallView>,
+    has_overflowed: bool,
+}
+
+impl StuckCalls {
+    /// Follows a read or a write of a row.
+    pub(crate) fn update(&mut self, entity: &EntityName, row: &Blob, call: &CallRow) {
+        let failures = if let Role::Job(_) = call.role { JOB_FAILURES } else { 1 };
+        if call.stage == Stage::Paused || failures <= call.failures || call.crashes.is_suspect() {
+            self.insert(CallView::new(entity.clone(), row.clone(), call));
+        } else {
+            self.remove(&entity.key, row);
+        }
+    }
+
+    pub(crate) fn insert(&mut self, view: CallView) {
+        let id = (view.entity.key.clone(), view.id.clone());
+        if self.listed.len() < LISTED_MAX || self.listed.contains_key(&id) {
+            self.listed.insert(id, view.without_arguments());
+        } else {
+            // The others return with their next failure.
+            self.has_overflowed |= view.state == CallState::Paused;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &Key, row: &Blob) {
+        if !self.listed.is_empty() {
+            self.listed.remove(&(key.clone(), row.clone()));
+        }
+    }
+
+    /// Forgets the attempts that have run for a while without failing again. Returns whether the
+    /// shard should read its paused calls again, because the list now has room for more of them.
+    pub(crate) fn keep_house(&mut self, now: WallTime) -> bool {
+        self.listed.retain(|_, view| {
+            let CallState::Running { since } = view.state else { return true };
+            now.since(since) < BACKOFF.max
+        });
+        self.listed.len() < LISTED_MAX && mem::take(&mut self.has_overflowed)
+    }
+
+    pub(crate) fn contains(&self, key: &Key, row: &Blob) -> bool {
+        self.listed.contains_key(&(key.clone(), row.clone()))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &CallView> {
+        self.listed.values()
+    }
+
+    /// Returns the stuck message that `message` waits behind, which can be that message itself.
+    pub(crate) fn blocker_of(&self, key: &Key, message: &Blob) -> Option<&CallView> {
+        self.iter().find(|view| view.entity.key == *key && Lane::of(&view.id) == Lane::of(message))
+    }
+}

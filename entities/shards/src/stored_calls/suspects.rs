@@ -1,0 +1,192 @@
+//! Finds the stored call that kills its process, for example by a stack overflow.
+//!
+//! Such a call never commits, so each new owner would run it and die too. A dead process cannot
+//! say what it was running, and recording every attempt would double the cost of a message. So the
+//! search tightens with each crash:
+//!
+//! 1. An owner that got its shard by a failover or a restart counts that in the shard's record,
+//!    before it runs a call that was already due.
+//! 2. From the second count in a row, each such call is recorded in its row before it runs. The
+//!    attempts of jobs always are. The next owner adds a crash to each call that was running.
+//! 3. A call with three crashes is a **suspect**, and runs only in a **trial**: first with up to 63
+//!    others on its node, and after a further crash alone. It is cleared once its attempt ends, or
+//!    once a job has lasted longer than it did before the crashes.
+//! 4. A call that has died twice while it ran alone is paused.
+//!
+//! So a deadly message or timer causes eight crashes, and a deadly job six. The shared trials keep
+//! a thousand long jobs that died together from being tried one by one.
+
+use alloc::vec::Vec;
+use core::mem;
+use core::time::Duration;
+
+use ordu_core::internal::Map;
+use ordu_core::{Blob, Time, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::store::Key;
+
+/// From so many failovers of a shard in a row, it records the attempts of the calls it inherits.
+pub(crate) const FAILOVERS_BEFORE_RECORDING: u32 = 2;
+
+const SUSPECT_CRASHES: u32 = 3;
+const DEADLY_CRASHES: u32 = 6;
+
+/// How many suspects share a node in their first trial.
+const TRIAL_SHARES: usize = 64;
+
+/// The shortest trial of a job that does not end. An attempt that has lasted for the longest time
+/// has not killed its node, so its earlier crashes are forgotten.
+const TRIAL_MIN: Duration = Duration::from_secs(10);
+const TRIAL_MAX: Duration = Duration::from_secs(900);
+
+/// The consecutive attempts of one call that have lost their nodes.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Crashes {
+    count: u32,
+    /// The shortest time from the start of such an attempt until the crash was noticed.
+    shortest: Duration,
+}
+
+impl Crashes {
+    pub(crate) fn add(&mut self, lasted: Duration) {
+        if self.count == 0 || TRIAL_MAX < lasted {
+            *self = Self { count: 0, shortest: lasted };
+        }
+        self.count = self.count.saturating_add(1);
+        self.shortest = self.shortest.min(lasted);
+    }
+
+    pub(crate) fn count(self) -> u32 {
+        self.count
+    }
+
+    pub(crate) fn is_proof(self) -> bool {
+        DEADLY_CRASHES <= self.count
+    }
+
+    pub(crate) fn is_suspect(self) -> bool {
+        SUSPECT_CRASHES <= self.count
+    }
+
+    /// Returns how much of the node's room for trials the next attempt needs.
+    fn shares(self) -> usize {
+        match self.count {
+            ..SUSPECT_CRASHES => 0,
+            SUSPECT_CRASHES => 1,
+            _ => TRIAL_SHARES,
+        }
+    }
+}
+
+/// The room for trials on one node.
+#[derive(Default)]
+pub(crate) struct Trials {
+    used: usize,
+    has_ended_one: bool,
+}
+
+impl Trials {
+    pub(crate) fn end(&mut self, shares: usize) {
+        self.used -= shares;
+        self.has_ended_one |= 0 < shares;
+    }
+
+    /// Returns whether a trial has ended since the last call.
+    pub(crate) fn take_news(&mut self) -> bool {
+        mem::take(&mut self.has_ended_one)
+    }
+}
+
+/// What one epoch knows about the search.
+pub(crate) struct Suspects {
+    /// A call that was due before this time may have killed the previous owner.
+    opened_at: WallTime,
+    failover: Failover,
+    /// The recorded attempts of timers and messages, and the jobs that are on trial.
+    admitted: Map<(Key, Blob), Trial>,
+    /// Whether the shard has skipped a suspect, because the node had no room for its trial.
+    has_deferred: bool,
+}
+
+/// Whether the previous owner may have died.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Failover {
+    No,
+    Uncounted,
+    /// The commit with this sequence counts it.
+    Counted(u64),
+}
+
+struct Trial {
+    shares: usize,
+    until: Time,
+}
+
+impl Suspects {
+    pub(crate) fn new(failover: Failover) -> Self {
+        Self { opened_at: WallTime::default(), failover, admitted: Map::new(), has_deferred: false }
+    }
+
+    pub(crate) fn open(&mut self, now: WallTime) {
+        self.opened_at = now;
+    }
+
+    pub(crate) fn is_inherited(&self, ready_at: WallTime) -> bool {
+        ready_at < self.opened_at
+    }
+
+    pub(crate) fn failover(&mut self) -> &mut Failover {
+        &mut self.failover
+    }
+
+    pub(crate) fn is_admitted(&self, key: &Key, row: &Blob) -> bool {
+        !self.admitted.is_empty() && self.admitted.contains_key(&(key.clone(), row.clone()))
+    }
+
+    /// Returns whether the node has room for the next attempt of a call with these `crashes`.
+    pub(crate) fn has_room(&mut self, trials: &Trials, crashes: Crashes) -> bool {
+        let has_room = trials.used + crashes.shares() <= TRIAL_SHARES;
+        self.has_deferred |= !has_room;
+        has_room
+    }
+
+    pub(crate) fn admit(
+        &mut self,
+        trials: &mut Trials,
+        now: Time,
+        id: (Key, Blob),
+        crashes: Crashes,
+    ) {
+        let shares = crashes.shares();
+        trials.used += shares;
+        let until = now + crashes.shortest.saturating_mul(2).clamp(TRIAL_MIN, TRIAL_MAX);
+        let earlier = self.admitted.insert(id, Trial { shares, until });
+        assert!(earlier.is_none(), "a call has one trial at a time");
+    }
+
+    /// Ends the trial of a call, and returns its shares.
+    pub(crate) fn dismiss(&mut self, key: &Key, row: &Blob) -> usize {
+        if self.admitted.is_empty() {
+            return 0;
+        }
+        self.admitted.remove(&(key.clone(), row.clone())).map_or(0, |trial| trial.shares)
+    }
+
+    /// Returns the calls that have outlasted their trials.
+    pub(crate) fn survivors(&self, now: Time) -> Vec<(Key, Blob)> {
+        self.admitted
+            .iter()
+            .filter(|(_, trial)| trial.until <= now)
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    pub(crate) fn take_deferred(&mut self) -> bool {
+        mem::take(&mut self.has_deferred)
+    }
+
+    pub(crate) fn shares(&self) -> usize {
+        self.admitted.values().map(|trial| trial.shares).sum()
+    }
+}

@@ -1,0 +1,246 @@
+//! A stored call as operators see it.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use ordu_core::{Blob, WallTime};
+
+use crate::rows::{ASKS, Generation, JOBS, MESSAGES, TIMERS};
+use crate::store::RowRange;
+use crate::stored_calls::call::StoredCall;
+use crate::stored_calls::job_outcome::JobId;
+use crate::stored_calls::message::{Argument, EntityName};
+use crate::stored_calls::row::{CallRow, Role, Stage};
+use crate::stored_calls::timer::Repeat;
+
+/// A timer, a message, a job or an open `ask`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct CallView {
+    /// The entity that runs it.
+    pub entity: EntityName,
+    /// The key of its row, by which an operator [repairs](crate::Action::Repair) it.
+    pub id: Blob,
+    /// What sort of call it is.
+    pub role: CallRole,
+    /// The name of a timer or a job; empty otherwise.
+    pub name: String,
+    /// The life of the entity that it belongs to; `None` for a message from another sender.
+    pub generation: Option<Generation>,
+    /// The sender of a message, or the receiver of an `ask`.
+    pub peer: Option<EntityName>,
+    /// What it runs; empty if its row is damaged or was not read. Reports omit the arguments.
+    pub call: StoredCall,
+    /// The last argument of a reply or an outcome.
+    pub argument: Option<Argument>,
+    /// When it was stored; `None` if its row is damaged or was not read.
+    pub created: Option<WallTime>,
+    /// When it first falls due: the due time of a timer, and otherwise when it was stored.
+    pub due: WallTime,
+    /// When a timer fires again.
+    pub repeat: Repeat,
+    /// Where it is in its life cycle.
+    pub state: CallState,
+    /// How many attempts have begun.
+    pub attempts: u32,
+    /// Why the last attempt has failed, or why the call is paused.
+    pub last_error: Option<String>,
+    /// The id that each attempt of a job sees.
+    pub job_id: Option<JobId>,
+    /// Whether a job is cancelled or too late, and only waits for the end of its attempt.
+    pub is_ending: bool,
+}
+
+/// The sorts of stored calls.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[repr(u8)]
+pub enum CallRole {
+    /// A message in the inbox, which can also be a reply or the outcome of a job.
+    Message = MESSAGES,
+    /// A timer.
+    Timer = TIMERS,
+    /// A job without an outcome.
+    Job = JOBS,
+    /// An `ask` of this entity, which waits for its reply.
+    Ask = ASKS,
+}
+
+/// The life cycle of a stored call.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CallState {
+    /// It waits for its due time, for a permit, for its entity, or for a reply.
+    Waiting,
+    /// An attempt runs.
+    Running {
+        /// When the attempt began.
+        since: WallTime,
+    },
+    /// The last attempt has failed.
+    BackingOff {
+        /// When the next attempt may begin.
+        until: WallTime,
+    },
+    /// It does not run until an operator acts.
+    Paused,
+}
+
+impl CallRole {
+    /// All roles, in the order of their rows.
+    pub const ALL: [Self; 4] = [Self::Message, Self::Timer, Self::Job, Self::Ask];
+
+    /// Returns the role of the row with the key `row`; `None` if it is no stored call.
+    pub fn of(row: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|role| row.first() == Some(&(*role as u8)))
+    }
+
+    /// Returns the rows of an entity that have this role.
+    pub fn rows(self) -> RowRange {
+        RowRange { start: [self as u8].into(), end: [(self as u8).saturating_add(1)].into() }
+    }
+}
+
+impl CallView {
+    /// Reads the row with the key `id`. A damaged row shows as paused.
+    ///
+    /// # Panics
+    ///
+    /// Panics unless `id` [has a role](CallRole::of).
+    pub fn decode(entity: EntityName, id: Blob, bytes: &[u8]) -> Self {
+        match CallRow::decode(&id, bytes) {
+            Ok(row) => Self::new(entity, id, &row),
+            Err(reason) => Self {
+                state: CallState::Paused,
+                last_error: Some(format!("cannot decode its row: {reason}")),
+                ..Self::unread(entity, id, WallTime::MAX)
+            },
+        }
+    }
+
+    /// Returns its id in hexadecimal digits.
+    pub fn id_text(&self) -> String {
+        Self::format_id(&self.id)
+    }
+
+    /// Returns `id` in hexadecimal digits.
+    pub fn format_id(id: &[u8]) -> String {
+        id.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Reverses [`format_id`](Self::format_id). No call has the result for any other text.
+    pub fn parse_id(text: &str) -> Blob {
+        let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+        (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>().unwrap_or_default().into()
+    }
+
+    /// Returns what the due index tells about a call.
+    pub(crate) fn unread(entity: EntityName, id: Blob, due: WallTime) -> Self {
+        let role = CallRole::of(&id).expect("the row is a stored call");
+        let (generation, name) = Generation::split(&id);
+        let name = if matches!(role, CallRole::Timer | CallRole::Job) { name } else { &[] };
+        Self {
+            entity,
+            role,
+            name: String::from_utf8_lossy(name).into(),
+            generation: (role != CallRole::Message).then_some(generation),
+            id,
+            peer: None,
+            call: StoredCall::default(),
+            argument: None,
+            created: None,
+            due,
+            repeat: Repeat::Never,
+            state: CallState::Waiting,
+            attempts: 0,
+            last_error: None,
+            job_id: None,
+            is_ending: false,
+        }
+    }
+
+    pub(crate) fn new(entity: EntityName, id: Blob, row: &CallRow) -> Self {
+        let mut view = Self {
+            call: row.call.clone(),
+            created: Some(row.created),
+            state: match row.stage {
+                Stage::Waiting => CallState::Waiting,
+                Stage::Running(run) => CallState::Running { since: run.since },
+                Stage::BackingOff => CallState::BackingOff { until: row.ready_at },
+                Stage::Paused => CallState::Paused,
+            },
+            attempts: row.attempts,
+            last_error: row.last_error.clone(),
+            ..Self::unread(entity, id, row.created)
+        };
+        match &row.role {
+            Role::Message(envelope) => {
+                view.peer.clone_from(&envelope.sender);
+                view.generation = envelope.generation;
+                view.argument.clone_from(&envelope.argument);
+            }
+            Role::Timer { due, repeat } => {
+                view.due = *due;
+                view.repeat.clone_from(repeat);
+            }
+            Role::Job(job) => {
+                view.job_id = Some(row.identity.job_id());
+                view.is_ending = job.end.is_some();
+            }
+            Role::Ask(receiver) => view.peer = Some(receiver.clone()),
+        }
+        view
+    }
+
+    /// Reports contain no data of users, and must stay small.
+    pub(crate) fn without_arguments(mut self) -> Self {
+        self.call.message = Blob::default();
+        self.argument = None;
+        self
+    }
+
+    /// Returns the last error, or else what the call waits for.
+    pub fn reason(&self) -> &str {
+        self.last_error.as_deref().unwrap_or(match self.role {
+            CallRole::Job => "it waits for a permit; see `max_concurrent_jobs`",
+            CallRole::Timer | CallRole::Message => "its entity is slow, or has a backlog",
+            CallRole::Ask => "it waits for its reply",
+        })
+    }
+}
+
+/// Names the call within its entity, as in `timer "renewal"`.
+impl fmt::Display for CallView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let method = &self.call.method;
+        match (self.role, &self.peer) {
+            (CallRole::Timer | CallRole::Job, _) => write!(f, "{} {:?}", self.role, self.name),
+            _ if self.created.is_none() => write!(f, "{}", self.role),
+            (CallRole::Message, Some(sender)) => write!(f, "message `{method}` from {sender}"),
+            (CallRole::Ask, Some(receiver)) => write!(f, "ask to {receiver} for `{method}`"),
+            (_, None) => write!(f, "message `{method}` from outside"),
+        }
+    }
+}
+
+impl fmt::Display for CallRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Message => "message",
+            Self::Timer => "timer",
+            Self::Job => "job",
+            Self::Ask => "ask",
+        })
+    }
+}
+
+impl fmt::Display for CallState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Waiting => "waiting",
+            Self::Running { .. } => "running",
+            Self::BackingOff { .. } => "backing off",
+            Self::Paused => "paused",
+        })
+    }
+}

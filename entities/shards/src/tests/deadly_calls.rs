@@ -1,0 +1,74 @@
+//! Stored calls that kill their process, and the bystanders that die with them.
+
+use alloc::vec::Vec;
+
+use crate::tests::model::{Do, JobCode, code, push, tell};
+use crate::tests::world::{Fate, World, config};
+use crate::{CallRole, CallState, Repair, Response};
+
+fn order(role: CallRole, key: u64, is_deadly: bool, takes_ms: u64) -> Do {
+    let work = if is_deadly { code([Do::Push(1), Do::Kill]) } else { push(1).taking(takes_ms) };
+    match role {
+        CallRole::Message | CallRole::Ask => tell(key, work),
+        CallRole::Timer => Do::Arm(0, 0, work),
+        CallRole::Job => {
+            Do::Start(0, JobCode { takes_ms, is_deadly, on_outcome: push(1), ..JobCode::default() })
+        }
+    }
+}
+
+#[test]
+fn deadly_call_is_paused_and_all_bystanders_finish() {
+    for (role, kills) in [(CallRole::Message, 8), (CallRole::Timer, 8), (CallRole::Job, 6)] {
+        for (shards, bystanders) in [(1, 0), (1, 12), (4, 90)] {
+            let mut world = World::new(&config(1), 1, shards);
+            world.is_broken = true;
+            for key in 1..=bystanders {
+                // Some jobs take longer than a trial.
+                let takes_ms = if key % 30 == 2 { 30_000 } else { 300 };
+                world.call(
+                    key,
+                    &code([order(CallRole::ALL[key as usize % 3], key, false, takes_ms)]),
+                );
+            }
+            world.set_fate(Fate::Answer(1, 1));
+            world.call(0, &code([order(role, 0, true, 0)]));
+            world.pass(150_000);
+            assert_eq!(world.kills, kills, "a {role} beside {bystanders} others");
+            (1..=bystanders).for_each(|key| assert_eq!(world.tokens(key), [1], "{role}, {key}"));
+            let [call] = &world.report().stuck[..] else { panic!("{:?}", world.report().stuck) };
+            assert_eq!((call.role, call.state), (role, CallState::Paused));
+            assert!(call.reason().starts_with("it kills its process"), "{}", call.reason());
+
+            // A restart without a fix costs one further crash.
+            world.repair(call, Repair::Restart);
+            world.pass(5_000);
+            assert_eq!((world.kills, world.view(role).state), (kills + 1, CallState::Paused));
+            world.is_broken = false;
+            assert_eq!(world.repair(call, Repair::Restart), Response::Exists(true));
+            world.settle();
+            assert_eq!(world.tokens(0), [1]);
+            assert_eq!((world.report().stuck, world.report().pinned_rows), (Vec::new(), 0));
+        }
+    }
+}
+
+#[test]
+fn attempts_are_recorded_only_after_repeated_crashes() {
+    for role in [CallRole::Message, CallRole::Timer] {
+        for (crashes, writes) in [(0, 0), (1, 1), (2, 3)] {
+            let mut world = World::simple();
+            world.call(0, &code([order(role, 0, false, 30_000)]));
+            world.operations.clear();
+            for _ in 0..3 {
+                world.move_to(0, &world.shard());
+            }
+            for _ in 0..crashes {
+                world.restart();
+                world.pass(10);
+            }
+            assert_eq!(world.writes().len(), writes, "a {role} after {crashes} crashes");
+            world.settle();
+        }
+    }
+}

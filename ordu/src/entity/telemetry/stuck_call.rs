@@ -1,0 +1,21 @@
+//! Describes a stored call for the health report.
+
+use ordu_core::WallTime;
+use ordu_shards::CallView;
+
+use crate::telemetry::entity_reports::StuckCall;
+
+pub(crate) fn describe(call: &CallView, now: WallTime) -> StuckCall {
+    StuckCall {
+        kind: call.entity.kind.to_string(),
+        key: String::from_utf8_lossy(call.entity.key.bytes()).into_owned(),
+        id: call.id_text(),
+        role: call.role.to_string(),
+        what: call.to_string(),
+        state: call.state.to_string(),
+        age: now.since(call.due),
+        attempts: call.attempts,
+        has_failed: call.last_error.is_some(),
+        cause: call.reason().to_owned(),
+    }
+}
