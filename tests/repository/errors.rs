@@ -81,7 +81,7 @@ fn public_errors() -> BTreeSet<String> {
 /// variants. It relies on the layout of rustfmt.
 fn errors_in(code: &str) -> BTreeSet<String> {
     let impls = [" Error for ", "::Error for "].map(|start| code.split(start).skip(1));
-let by_hand = BTreeSet::from_iter(impls.into_iter().flatten().map(first_word));
+    let by_hand = BTreeSet::from_iter(impls.into_iter().flatten().map(first_word));
     let mut errors = BTreeSet::new();
     let mut derives_error = false;
     let mut lines = code.lines();

@@ -119,7 +119,7 @@ fn turn_event(turn: &TurnRecord, before: Option<&Blob>) -> Option<Event> {
     }
     clauses.extend(turn.orders.iter().cloned());
     let failure = match &turn.discarded {
-        Some(cause) => Some(format!("the turn is discarded: {cause}")),
+        Some(cause) => Some(format!("the turn is rolled back: {cause}")),
         None if turn.has_committed => None,
         None => turn.staged.as_ref().map(|_| "the turn does not commit".to_owned()),
     };

@@ -317,7 +317,7 @@ async fn write_creates_an_entity_even_without_a_change() {
     let node = started(Shop::new(1).node("a")).await;
     let customer = customer(&node, 1);
     assert_eq!(customer.as_handle().exists().await, Ok(false));
-for takes in [Duration::ZERO, SECOND, Duration::ZERO] {
+    for takes in [Duration::ZERO, SECOND, Duration::ZERO] {
         customer.charge_at_stop(takes).await.unwrap();
         assert_eq!(customer.as_handle().exists().await, Ok(true));
         assert_eq!(node.entity_keys::<Customer>(None, 9).await.unwrap().len(), 1);

@@ -137,6 +137,7 @@ async fn call_all(node: &Node) -> Result<(), EntityError> {
     let call = async |number: u64| {
         node.entity::<Tally>(number.to_string()).add().timeout(CALL_TIMEOUT).await?;
         let child = node.supervisor("default").get::<Echo>(number.to_string());
-        Ok(child.ping().timeout(CALL_TIMEOUT).await?) };
+        Ok(child.ping().timeout(CALL_TIMEOUT).await?)
+    };
     try_join_all((0..PROBES).map(call)).await.map(drop)
 }

@@ -190,7 +190,7 @@ fn report_and_diagram_show_how_a_turn_has_repeated_an_effect() {
         "one turn has changed Post twice",
         "sets the timer \"later\" to fire in 1s",
         "runs delegate() for the timer \"later\"",
-        "the turn is discarded: the post is closed",
+        "the turn is rolled back: the post is closed",
     ];
     assert_contains(&report.to_string(), &parts);
     assert_contains(&report.to_string(), &["sends to writer clerk: post_now()"]);

@@ -318,9 +318,13 @@ impl Load {
     }
 
     async fn call(&self, node: &Node) -> Result<(), EntityError> {
-        let customer = || CUSTOMERS[self.below(CUSTOMERS.len() as u64) as usize];
-        let from = account(node, customer());
-        let to = (if self.below(10) == 0 { SHOP } else { customer() }).to_owned();
+        let count = CUSTOMERS.len() as u64;
+        let payer = self.below(count);
+        // A deletion drops an entity's messages to itself, so an account that can close pays only
+        // others.
+        let payee = CUSTOMERS[((payer + 1 + self.below(count - 1)) % count) as usize];
+        let from = account(node, CUSTOMERS[payer as usize]);
+        let to = (if self.below(10) == 0 { SHOP } else { payee }).to_owned();
         let dice = self.below(1 << 48);
         match self.below(12) {
             0..4 => from.pay(to, dice).await.map(drop),

@@ -320,8 +320,8 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Looks again for the stored calls that the shard has skipped.
     fn rescan(&mut self) {
-        self.timers.rescan(WallTime::default());
-        self.jobs.rescan(WallTime::default());
+        self.timers.restart();
+        self.jobs.restart();
         self.inboxes.rescan();
     }
 

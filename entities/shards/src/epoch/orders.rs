@@ -93,6 +93,8 @@ pub(super) struct Planner<'a> {
     identity: Identity,
     /// How many calls with each label the turn has stored.
     labels: Map<Identity, u32>,
+    /// Whether the turn handles a message of the entity to itself, or the outcome of its job.
+    is_loop: bool,
     plan: Plan,
 }
 
@@ -114,8 +116,13 @@ impl<'a> Planner<'a> {
             now,
             identity,
             labels: Map::new(),
+            is_loop: false,
             plan,
         }
+    }
+
+    pub(super) fn mark_as_loop(&mut self) {
+        self.is_loop = true;
     }
 
     /// Removes the timer that has fired, or moves it to its `next` due time.
@@ -193,7 +200,9 @@ impl<'a> Planner<'a> {
 
     fn start_job(&mut self, new: NewJob) -> Result<(), RollbackCause> {
         let row = self.row(JOBS, &new.name)?;
-        let identity = self.identify(("job", &new.name, &new.call.method));
+        // A loop that works through a queue can meet other items after a restore.
+        let item = self.is_loop.then_some(&new.call.message);
+        let identity = self.identify(("job", &new.name, &new.call.method, item));
         let call = match self.current(&row)? {
             None => CallRow::new_job(self.now, identity, new),
             Some(mut old) => {

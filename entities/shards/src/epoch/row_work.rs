@@ -163,6 +163,11 @@ impl<S: Shell> Transaction<'_, '_, S> {
             Err(reason) => return Err(reason),
         };
         match (repair, &mut call.role) {
+            (Repair::Discard, Role::Ask(receiver)) if call.stage != Stage::Paused => {
+                return Ok(invalid(format!(
+                    "its reply would still run; discard its message on {receiver} first"
+                )));
+            }
             (Repair::Discard, _) => self.discard(row, call),
             (Repair::Correct(message), Role::Ask(_)) if call.stage == Stage::Paused => {
                 // The operator supplies the reply that the receiver will never send.

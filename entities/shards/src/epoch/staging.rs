@@ -282,6 +282,11 @@ impl<S: Shell> ShardEpoch<S> {
         if let Purpose::Timer(timer, _) = &running.purpose {
             planner.advance_timer(self.due_timers.first(key).clone(), timer, next_due);
         }
+        if let (Purpose::Message, Some((_, message))) = (&running.purpose, self.inboxes.first(key))
+            && message.envelope().sender.as_ref() == Some(&entity)
+        {
+            planner.mark_as_loop();
+        }
         planner.finish(orders)
     }
 

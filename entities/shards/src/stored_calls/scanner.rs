@@ -30,6 +30,7 @@ pub(crate) struct Scanner {
     /// The horizon that the page on its way can reach. That page can miss a concurrent commit.
     next_horizon: Option<DueRow>,
     rescan_at: Option<WallTime>,
+    must_restart: bool,
 }
 
 impl Scanner {
@@ -42,6 +43,7 @@ impl Scanner {
             horizon: None,
             next_horizon: None,
             rescan_at: None,
+            must_restart: false,
         }
     }
 
@@ -50,7 +52,9 @@ impl Scanner {
         if self.next_horizon.is_some() {
             return None;
         }
-        if self.rescan_at.is_some_and(|at| at <= now) && self.has_caught_up(now) {
+        if self.must_restart
+            || self.rescan_at.is_some_and(|at| at <= now) && self.has_caught_up(now)
+        {
             *self = Self::new(self.queue, self.page_rows);
         }
         let period = (now.as_millis() / READ_PERIOD_MS).saturating_add(2);
@@ -111,6 +115,12 @@ impl Scanner {
         self.rescan_at = Some(self.rescan_at.map_or(at, |earlier| earlier.min(at)));
     }
 
+    /// Like [`rescan`](Self::rescan), but at once, so that a lasting backlog cannot starve the
+    /// skipped rows.
+    pub(crate) fn restart(&mut self) {
+        self.must_restart = true;
+    }
+
     /// Returns whether all rows that are due have been handed out.
     pub(crate) fn has_caught_up(&self, now: WallTime) -> bool {
         let now = if self.queue.has_times() { now } else { WallTime::default() };
@@ -159,5 +169,22 @@ impl Scanner {
     fn drop_last(&mut self) {
         let last = self.by_time.pop_last().expect("the scanner has an entry");
         self.by_row.remove(&(last.key, last.row));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_does_not_wait_for_the_end_of_a_backlog() {
+        let shard = Shard::new("k", 0, 1);
+        let now = WallTime::from_millis(9);
+        let mut scanner = Scanner::new(Queue::Jobs, 1);
+        scanner.poll_query(now, &shard).unwrap();
+        scanner
+            .handle_page([DueRow { key: Key::new("7"), ..Queue::Jobs.before(now) }].into(), &shard);
+        scanner.restart();
+        assert_eq!(scanner.poll_query(now, &shard).unwrap().after, None);
     }
 }

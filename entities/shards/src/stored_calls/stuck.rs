@@ -41,6 +41,20 @@ impl StuckCalls {
 
     pub(crate) fn insert(&mut self, view: CallView) {
         let id = (view.entity.key.clone(), view.id.clone());
+        // A paused call needs an operator, so it displaces one that is still being retried.
+        if view.state == CallState::Paused
+            && LISTED_MAX <= self.listed.len()
+            && !self.listed.contains_key(&id)
+        {
+            let retried = self
+                .listed
+                .iter()
+                .find(|(_, other)| other.state != CallState::Paused)
+                .map(|(id, _)| id.clone());
+            if let Some(retried) = retried {
+                self.listed.remove(&retried);
+            }
+        }
         if self.listed.len() < LISTED_MAX || self.listed.contains_key(&id) {
             self.listed.insert(id, view.without_arguments());
         } else {
@@ -76,5 +90,28 @@ impl StuckCalls {
     /// Returns the stuck message that `message` waits behind, which can be that message itself.
     pub(crate) fn blocker_of(&self, key: &Key, message: &Blob) -> Option<&CallView> {
         self.iter().find(|view| view.entity.key == *key && Lane::of(&view.id) == Lane::of(message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::{Generation, TIMERS};
+
+    #[test]
+    fn paused_call_gets_into_a_full_list() {
+        let entity = EntityName { kind: "k".into(), key: Key::new("7") };
+        let timer = |name: u8| {
+            CallView::unread(
+                entity.clone(),
+                Generation::default().row(TIMERS, [name]),
+                WallTime::default(),
+            )
+        };
+        let mut stuck = StuckCalls::default();
+        (0..100).for_each(|name| stuck.insert(timer(name)));
+        stuck.insert(CallView { state: CallState::Paused, ..timer(100) });
+        assert!(stuck.contains(&entity.key, &timer(100).id));
+        assert_eq!(stuck.iter().count(), LISTED_MAX);
     }
 }

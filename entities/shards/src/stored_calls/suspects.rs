@@ -13,8 +13,8 @@
 //!    once a job has lasted longer than it did before the crashes.
 //! 4. A call that has died twice while it ran alone is paused.
 //!
-//! So a deadly message or timer causes eight crashes, and a deadly job six. The shared trials keep
-//! a thousand long jobs that died together from being tried one by one.
+//! So a deadly message or timer causes about eight crashes, and a deadly job six. The shared trials
+//! keep a thousand long jobs that died together from being tried one by one.
 
 use alloc::vec::Vec;
 use core::mem;

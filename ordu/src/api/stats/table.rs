@@ -249,9 +249,11 @@ const TABLE: &[Definition] = &[
     one("ordu_dropped_tasks_total", "Tasks that have not run to their end.", |stats| {
         stats.totals.dropped_tasks as f64
     }),
-    one("ordu_dropped_turns_total", "Methods and hooks that were cut off or discarded.", |stats| {
-        stats.totals.dropped_turns as f64
-    }),
+    one(
+        "ordu_dropped_turns_total",
+        "Methods and hooks that were cut off or have failed.",
+        |stats| stats.totals.dropped_turns as f64,
+    ),
     one("ordu_skipped_ticks_total", "Periods that periodic timers have skipped.", |stats| {
         stats.totals.skipped_ticks as f64
     }),

@@ -78,7 +78,9 @@ impl<E: Entity> Job<E> {
     /// other job. Use it as the idempotency key of a request.
     ///
     /// If a timer or a message runs again after the restore of a backup, the job that it starts has
-    /// the same id as before.
+    /// the same id as before. If the entity has sent that message to itself, or if it is the
+    /// outcome of a job, the job's arguments must be the same too, because such a loop can meet new
+    /// work.
     pub fn id(&self) -> JobId {
         self.scope.run.id
     }

@@ -308,8 +308,8 @@ impl<E: Entity> Turn<E> {
     /// dropped, so it reaches a new entity.
     ///
     /// The state leaves the store with the commit, the other rows right after it, and the replies
-    /// to earlier calls after a minute. Idempotency keys stay for their time, so a retry still does
-    /// not run.
+    /// to earlier calls after a minute. The ids of recent calls and sends stay for ten minutes.
+    /// Idempotency keys stay for their time, so a retry still does not run.
     pub fn delete(&mut self) {
         self.request(TurnEnd::Delete);
     }

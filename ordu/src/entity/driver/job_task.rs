@@ -18,7 +18,7 @@ use crate::telemetry::drops::Dropped;
 use crate::telemetry::repeats::counted;
 use crate::util::panics::{Contained, catch_future};
 
-/// The pause before the last report of an attempt is repeated.
+/// The pause before a report is retried.
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why an entity refuses the calls of an attempt.
@@ -128,8 +128,8 @@ impl JobTask {
             end = catch_future(&mut *code) => {
                 let panicked = |text| JobReport::Failed(shortened(&format!("it panicked: {text}")));
                 let end = end.unwrap_or_else(panicked);
-                // The code can return the error of a refused call at once.
-                if !(fence.is_refused() && matches!(end, JobReport::Failed(_))) {
+                // The code can return at once after a refused call, and that result must not count.
+                if !fence.is_refused() {
                     return self.judge(driver, &job, end, notices.has_any());
                 }
                 (JobReport::Broken(REFUSED.into()), REFUSED)
@@ -171,18 +171,21 @@ impl JobTask {
     async fn superseded(&self, driver: &ShardDriver) {
         loop {
             self.signals.check.notified().await;
-            match self.report(driver, JobReport::Running).await {
-                Some(JobVerdict::Superseded) => return,
-                Some(JobVerdict::Stop) => self.signals.stop(),
-                Some(JobVerdict::Continue) | None => (),
+            match self.report_surely(driver, JobReport::Running).await {
+                JobVerdict::Superseded => return,
+                JobVerdict::Stop => self.signals.stop(),
+                JobVerdict::Continue => (),
             }
         }
     }
 
     /// The entity waits for the last report while the node is up, so the task never gives up.
-    async fn report_surely(&self, driver: &ShardDriver, report: JobReport) {
+    async fn report_surely(&self, driver: &ShardDriver, report: JobReport) -> JobVerdict {
         let runtime = driver.node.runtime();
-        while self.report(driver, report.clone()).await.is_none() {
+        loop {
+            if let Some(verdict) = self.report(driver, report.clone()).await {
+                return verdict;
+            }
             runtime.sleep_until(runtime.now() + REPORT_PAUSE).await;
         }
     }

@@ -92,8 +92,7 @@ impl Tail {
         };
         // The follower can be ahead of the tail, or have seen an entry that the store has lost.
         let skipped =
-            skipped.filter(|skipped| own(*skipped).is_none_or(|own| own.is_same_entry(after)));
-        let skipped = skipped.map(|skipped| skipped.min(state.entries.len()));
+            skipped.filter(|skipped| own(*skipped).is_some_and(|own| own.is_same_entry(after)));
         (state.version, skipped.map(|skipped| state.entries.range(skipped..).cloned().collect()))
     }
 

@@ -97,7 +97,7 @@ async fn steady_stream_of_keys_takes_bounded_room() {
         assert!(rig.rows().await.len() <= 1_601);
     }
     room.as_handle().delete().await.unwrap();
-pass(2 * RETENTION_S + 600).await;
+    pass(2 * RETENTION_S + 600).await;
     assert_eq!(rig.rows().await, []);
 }
 
