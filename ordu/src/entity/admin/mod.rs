@@ -224,6 +224,7 @@ impl EntityAdmin {
     /// * After a message, the later ones of its sender run. If it was an `ask`, that `ask` is
     ///   paused on the waiting entity, and health reports it until it is corrected or discarded
     ///   too.
+    /// * An `ask` that still waits is refused, because its reply would run anyway.
     ///
     /// If no member has the kind, this needs a node with the store.
     pub async fn discard_call(

@@ -360,6 +360,7 @@ async fn ask_whose_message_is_discarded_is_reported_until_it_is_repaired() {
         site.ask_mirror().await.unwrap();
         let ask = only_call(admin, "1").await;
         assert_eq!((ask.role, ask.state), (CallRole::Ask, CallState::Waiting));
+        admin.discard_call("1", &ask.id).await.unwrap_err();
 
         assert_eq!(mirrors.discard_call("x", &only_call(&mirrors, "x").await.id).await, Ok(true));
         mirrors.resume("x").await.unwrap();

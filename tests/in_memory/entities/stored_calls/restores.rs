@@ -44,6 +44,19 @@ impl Member {
         cx.send(cx.entity::<Self>("bob").renew());
     }
 
+    fn plan_billing(&mut self, cx: &mut Turn<Self>) {
+        cx.send(cx.handle().bill_news());
+    }
+
+    fn bill_news(&mut self, cx: &mut Turn<Self>) {
+        cx.start_job("bill", cx.handle().bill(self.news.len()), cx.handle().charged());
+    }
+
+    #[ordu(job)]
+    async fn bill(_entries: u64, job: &Job<Self>) -> JobResult<()> {
+        Self::charge(job).await
+    }
+
     fn renew(&mut self, cx: &mut Turn<Self>) {
         cx.start_job("charge", cx.handle().charge(), cx.handle().charged());
     }
@@ -190,4 +203,23 @@ async fn cluster_that_starts_paused_runs_nothing_until_it_is_resumed() {
     other.leave().await.unwrap();
     pass(30).await;
     assert_eq!(club.node.health().await.problems, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_message_reuses_an_id_only_for_the_same_item() {
+    for has_new_item in [false, true] {
+        let mut club = Club::start().await;
+        club.node.admin().pause_calls().await.unwrap();
+        club.ann().plan_billing().await.unwrap();
+        let backup = club.rig.store.backup();
+        club.node.admin().resume_calls().await.unwrap();
+        let [id] = club.charges_within(5).await;
+
+        club.restore(&backup).await;
+        if has_new_item {
+            club.ann().post("new".into()).await.unwrap();
+        }
+        club.node.admin().resume_calls().await.unwrap();
+        assert_eq!(club.charges_within(5).await != [id], has_new_item);
+    }
 }
