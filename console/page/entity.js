@@ -103,12 +103,12 @@ function repairButtons(target, call) {
       },
     });
   const canRestart = role !== "ask" && call.state !== "waiting";
-  // An ask has nothing to correct until its message is discarded.
+  // An ask can be corrected or discarded only after its message is discarded.
   const canCorrect = role !== "ask" || call.state === "paused";
   return html`<div class="buttons">
     ${canRestart ? button("Restart", "It starts again from its first attempt.", restart) : nothing}
     ${canCorrect ? button("Correct", "It starts again with these arguments.", correct) : nothing}
-    ${button("Discard", CONSEQUENCES[role], discard)}
+    ${canCorrect ? button("Discard", CONSEQUENCES[role], discard) : nothing}
   </div>`;
 }
 

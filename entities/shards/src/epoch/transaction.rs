@@ -288,7 +288,8 @@ impl<S: Shell> Transaction<'_, '_, S> {
             && !self.own.pauses().contains(&self.entity.key)
             && self.cx.outputs.attempts().may_begin()
             && self.cx.kind.jobs().has_room()
-            && self.suspects.has_room(self.cx.outputs.trials(), call.crashes)
+            && (call.crashes.count() == 0
+                || self.suspects.has_room(self.cx.outputs.trials(), call.crashes))
     }
 
     fn begin_job(&mut self, row: &Blob, call: &mut CallRow) {
@@ -296,7 +297,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
         cx.kind.jobs().take();
         let id = cx.outputs.attempts_mut().claim(cx.tickets.next(), cx.kind_index, self.epoch);
         call.begin(self.run(id));
-        if call.crashes.is_suspect() {
+        if 0 < call.crashes.count() {
             self.admit(row, call);
         }
         let policy = call.job_mut().policy;

@@ -19,7 +19,8 @@ pub(crate) const LISTED_MAX: usize = 64;
 /// growing, because its oldest calls keep getting older.
 pub(crate) const LATE: Duration = Duration::from_secs(10);
 
-/// Outside services fail now and then, so a job counts as stuck only after so many failures.
+/// Outside services fail now and then, so a job counts as stuck only after so many failures. If
+/// the job is already old, for example because its first attempt hung, one failure is enough.
 const JOB_FAILURES: u32 = 3;
 
 #[derive(Default)]
@@ -31,7 +32,8 @@ pub(crate) struct StuckCalls {
 impl StuckCalls {
     /// Follows a read or a write of a row.
     pub(crate) fn update(&mut self, entity: &EntityName, row: &Blob, call: &CallRow) {
-        let failures = if let Role::Job(_) = call.role { JOB_FAILURES } else { 1 };
+        let is_young = call.ready_at.since(call.created) < BACKOFF.max;
+        let failures = if matches!(call.role, Role::Job(_)) && is_young { JOB_FAILURES } else { 1 };
         if call.stage == Stage::Paused || failures <= call.failures || call.crashes.is_suspect() {
             self.insert(CallView::new(entity.clone(), row.clone(), call));
         } else {
@@ -95,8 +97,33 @@ impl StuckCalls {
 
 #[cfg(test)]
 mod tests {
+    use ordu_core::internal::Random;
+
     use super::*;
-    use crate::rows::{Generation, TIMERS};
+    use crate::rows::{Generation, JOBS, TIMERS};
+    use crate::stored_calls::call::{Identity, StoredCall};
+    use crate::stored_calls::job::{JobPolicy, NewJob};
+
+    #[test]
+    fn old_job_is_stuck_after_one_failure() {
+        let entity = EntityName { kind: "k".into(), key: Key::new("7") };
+        let row = Generation::default().row(JOBS, "j");
+        let job = NewJob {
+            name: "j".into(),
+            call: StoredCall::default(),
+            reply_to: StoredCall::default(),
+            policy: JobPolicy::default(),
+        };
+        let new =
+            CallRow::new_job(WallTime::default(), Identity::draw(&mut Random::new(0), 1), job);
+        for (age_ms, is_stuck) in [(2_000, false), (301_000, true)] {
+            let failed =
+                CallRow { failures: 1, ready_at: WallTime::from_millis(age_ms), ..new.clone() };
+            let mut stuck = StuckCalls::default();
+            stuck.update(&entity, &row, &failed);
+            assert_eq!(stuck.contains(&entity.key, &row), is_stuck);
+        }
+    }
 
     #[test]
     fn paused_call_gets_into_a_full_list() {

@@ -32,8 +32,11 @@ pub(crate) const FAILOVERS_BEFORE_RECORDING: u32 = 2;
 const SUSPECT_CRASHES: u32 = 3;
 const DEADLY_CRASHES: u32 = 6;
 
-/// How many suspects share a node in their first trial.
-const TRIAL_SHARES: usize = 64;
+/// A node's room for trials works like a reader-writer lock. A suspect that runs alone takes all
+/// shares. Any other recorded call takes at least one, because it may be deadly too, and its crash
+/// must not count against that suspect.
+const TRIAL_SHARES: usize = 64 * FIRST_TRIAL_SHARES;
+const FIRST_TRIAL_SHARES: usize = 1 << 20;
 
 /// The shortest trial of a job that does not end. An attempt that has lasted for the longest time
 /// has not killed its node, so its earlier crashes are forgotten.
@@ -72,8 +75,8 @@ impl Crashes {
     /// Returns how much of the node's room for trials the next attempt needs.
     fn shares(self) -> usize {
         match self.count {
-            ..SUSPECT_CRASHES => 0,
-            SUSPECT_CRASHES => 1,
+            ..SUSPECT_CRASHES => 1,
+            SUSPECT_CRASHES => FIRST_TRIAL_SHARES,
             _ => TRIAL_SHARES,
         }
     }
@@ -89,7 +92,8 @@ pub(crate) struct Trials {
 impl Trials {
     pub(crate) fn end(&mut self, shares: usize) {
         self.used -= shares;
-        self.has_ended_one |= 0 < shares;
+        // A single share only makes room if it was the last one.
+        self.has_ended_one |= 1 < shares || shares == 1 && self.used == 0;
     }
 
     /// Returns whether a trial has ended since the last call.

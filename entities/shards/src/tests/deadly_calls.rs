@@ -53,6 +53,20 @@ fn deadly_call_is_paused_and_all_bystanders_finish() {
     }
 }
 
+/// An entity runs one timer at a time, so its deadly timers become suspects one after another.
+#[test]
+fn long_job_is_not_blamed_for_a_series_of_deadly_calls() {
+    let mut world = World::simple();
+    world.is_broken = true;
+    world.call(1, &code([order(CallRole::Job, 1, false, 200_000)]));
+    world.set_fate(Fate::Answer(1, 1));
+    world.call(0, &code([0, 1, 2].map(|name| Do::Arm(name, 0, code([Do::Kill])))));
+    world.pass(600_000);
+    assert_eq!(world.tokens(1), [1]);
+    let stuck = Vec::from_iter(world.report().stuck.iter().map(|call| (call.role, call.state)));
+    assert_eq!(stuck, [(CallRole::Timer, CallState::Paused); 3]);
+}
+
 #[test]
 fn attempts_are_recorded_only_after_repeated_crashes() {
     for role in [CallRole::Message, CallRole::Timer] {

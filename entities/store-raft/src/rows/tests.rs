@@ -35,7 +35,7 @@ enum Step {
 
 fn any_step() -> impl Strategy<Value = Step> {
     // Most rows are in the queue that the test queries.
-    let due = (prop::sample::select(vec![0, 1, 1, 1, 2]), 0..3_u64);
+    let due = (select(vec![0, 1, 1, 1, 2]), 0..3_u64);
     let due = due.prop_map(|(queue, at)| Due { queue, at: WallTime::from_millis(at) });
     let due = prop::option::of(due);
     let row = (any_text(), due, any::<bool>());
