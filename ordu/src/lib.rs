@@ -507,6 +507,7 @@ pub use crate::api::registry::Registry;
 pub use crate::builder::{NodeBuilder, StartNodeError, SupervisorConfig};
 pub use crate::call::Call;
 pub use crate::call::recipient::Recipient;
+pub use crate::encoding::unknown_fields::UnknownFields;
 pub use crate::encoding::versions::Upgrade;
 #[cfg(feature = "entities")]
 pub use crate::entity::api::Entity;

@@ -26,7 +26,7 @@ use crate::entity::api::job_call::JobOutcome;
 use crate::entity::call::shard::{
     EntityPlace, KeysPage, KeysQuery, SHARD_METHOD, ShardReply, ShardRequest,
 };
-use crate::entity::collections::value::encode_key;
+use crate::entity::collections::key::EncodedKey;
 use crate::entity::collections::{Cursor, Log, Map, entry_number};
 use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
 use crate::entity::execution::sweep::{Sweep, Tally};
@@ -269,7 +269,7 @@ fn golden_records_are_decoded_and_encoded_again() {
     }
 }
 
-/// The store has the first three for ever, and followers of other releases send the last.
+/// Followers of other releases send the cursor, and the store keeps the others for ever.
 #[test]
 fn collections_match_their_golden_file() {
     let id = "0123456789abcdef";
@@ -281,8 +281,9 @@ fn collections_match_their_golden_file() {
     let samples = [
         encode(&log).unwrap(),
         encode(&map).unwrap(),
-        encode_key(&key).unwrap().to_vec(),
+        EncodedKey::new(&key).unwrap().raw.to_vec(),
         encode(&Cursor { after: Some(log.end()), waits: true }).unwrap(),
+        encode(&EncodedKey::new(&key).unwrap().shape).unwrap(),
     ];
     assert_golden("collections-1.txt", &samples);
 }

@@ -129,8 +129,15 @@ impl Node {
 
     /// The shard's side: drives the machine until it responds.
     fn serve(&mut self, store: &mut Store, request: Request, deadline: Time) -> Response {
-        let arrival =
-            Arrival { request, method: 0, at: self.now(), deadline, caller: (), context: () };
+        let arrival = Arrival {
+            request,
+            method: 0,
+            fingerprint: None,
+            at: self.now(),
+            deadline,
+            caller: (),
+            context: (),
+        };
         self.handle(Input::Request(SHARD, arrival));
         loop {
             match self.shards.poll_output() {

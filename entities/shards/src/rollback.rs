@@ -113,15 +113,18 @@ pub enum RollbackCause {
         /// The record, or the type and the field.
         reason: String,
     },
-    /// Another release has stored a field that this one does not know. The turn has changed the
-    /// values so that the field may be lost, or may belong to another value.
+    /// The turn has changed a stored field that this release does not read in full, so a commit
+    /// would lose data. That usually follows a rollback to an older release.
     #[error(
-        "it may drop or misplace the unknown field `{field}`; run a release that knows the field, \
-         change one value in each turn, or declare the field as `removed`"
+        "it changes stored data, but {reason}; run the release that wrote the data, keep an old \
+         name with `rename`, convert the data with a `version`, or, only if the field is obsolete, \
+         declare it as `removed`"
     )]
-    UnknownField {
-        /// The name of the field.
+    Misread {
+        /// The path to the part that is dropped or misread, such as `best_bid.card`.
         field: String,
+        /// What this release makes of that part.
+        reason: String,
     },
     /// The turn has started a job under the name of one that has not ended.
     #[error("its job {name:?} has not ended; cancel it first, or give the new one another name")]

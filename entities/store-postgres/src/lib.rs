@@ -189,6 +189,10 @@ impl Store for Postgres {
         self.procedures().await?.heartbeat(heartbeat).await
     }
 
+    async fn kinds(&self) -> Result<Vec<String>, StoreError> {
+        self.procedures().await?.kinds().await
+    }
+
     async fn export(
         &self,
         after: Option<&RowId>,

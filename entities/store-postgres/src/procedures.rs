@@ -200,6 +200,10 @@ impl<'a> Procedures<'a> {
         Ok(keys(&call.run(2).await?).collect())
     }
 
+    pub(crate) async fn kinds(&self) -> Result<Vec<String>, StoreError> {
+        Ok(self.call("ordu_kinds").run(1).await?.array("kinds"))
+    }
+
     pub(crate) async fn heartbeat(
         &self,
         Heartbeat { note, removed }: &Heartbeat,

@@ -6,6 +6,7 @@
 mod state;
 mod trees;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -150,6 +151,12 @@ impl Machine {
             Query::Scan { kind, after, limit } => {
                 let find = move |rows: &Layers| rows.scan(&kind, after.as_ref(), limit);
                 self.read(find).await.map(Answer::Keys)
+            }
+            Query::Kinds => {
+                let kinds = self.with_head(|head| {
+                    BTreeSet::from_iter(head.shards.keys().map(|shard| shard.kind().to_owned()))
+                });
+                Ok(Answer::Kinds(kinds.into_iter().collect()))
             }
             Query::Export { after, limit } => {
                 self.read(move |rows| rows.export(after.as_ref(), limit)).await.map(Answer::Rows)

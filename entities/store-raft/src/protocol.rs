@@ -113,6 +113,7 @@ pub(crate) enum Query {
         after: Option<RowId>,
         limit: usize,
     },
+    Kinds,
 }
 
 /// What the leader does for any node.
@@ -217,6 +218,7 @@ pub(crate) enum Answer {
     Voted(VoteResponse<Types>),
     Transferred(TransferLeaderResponse<Types>),
     Installed(SnapshotResponse<Types>),
+    Kinds(Vec<String>),
 }
 
 /// Returns the error for an [`Answer`] that does not fit its request.

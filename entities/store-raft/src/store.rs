@@ -89,6 +89,10 @@ macro_rules! impl_store {
                 ask!(self, Read(Query::Scan { kind, after, limit }), Keys)
             }
 
+            async fn kinds(&self) -> Result<Vec<String>, StoreError> {
+                ask!(self, Read(Query::Kinds), Kinds)
+            }
+
             async fn export(
                 &self,
                 after: Option<&RowId>,

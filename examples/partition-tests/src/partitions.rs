@@ -45,8 +45,8 @@ fn merge_keeps_its_laws() -> Result<(), BrokenLaw> {
 
 #[test]
 fn released_carts_stay_readable() -> Result<(), SampleError> {
-    Samples::<Cart>::new("samples/cart.txt")
-        .state(&Cart { items: vec![1, 2] })
+    Samples::of_entity("samples/cart.txt")
+        .state(Cart { items: vec![1, 2] })
         .entity_call(|cart| cart.add(3), &3)
         .check()
 }

@@ -52,6 +52,7 @@ impl Cart {
 #[cfg(test)]
 mod tests {
     use ordu::collections::PositionError;
+    use ordu::test::{SampleError, Samples};
     use tokio::time::{sleep, timeout};
 
     use super::*;
@@ -67,5 +68,14 @@ mod tests {
         let end = timeout(EXPIRY / 2, cart.changes().after(position).next()).await;
         assert_eq!(end, Ok(Some(Err(PositionError::Unknown.into()))));
         assert_eq!(cart.items().await, Ok((Items::new(), Position::START)));
+    }
+
+    #[test]
+    fn stored_data_stays_readable() -> Result<(), SampleError> {
+        let items = Items::from([("tea".into(), 2)]);
+        Samples::of_entity("samples/cart.txt")
+            .state(Cart { changes: Log::from_iter([items.clone()]), items })
+            .entity_call(|cart| cart.add("tea".into()), &2)
+            .check()
     }
 }

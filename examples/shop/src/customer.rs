@@ -26,3 +26,19 @@ impl Customer {
         orders.into_iter().map(|(order, ())| order).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ordu::test::{SampleError, Samples};
+
+    use super::*;
+
+    #[test]
+    fn stored_data_stays_readable() -> Result<(), SampleError> {
+        Samples::of_entity("samples/customer.txt")
+            .state(Customer { open_orders: Map::from_iter([("7".into(), ())]) })
+            .entity_call(|customer| customer.opened("7".into()), &())
+            .entity_call(|customer| customer.closed("7".into()), &())
+            .check()
+    }
+}

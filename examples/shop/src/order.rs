@@ -152,6 +152,7 @@ impl Order {
 #[cfg(test)]
 mod tests {
     use ordu::store::MemoryStore;
+    use ordu::test::{SampleError, Samples};
     use tokio::time::sleep;
 
     use super::*;
@@ -176,5 +177,39 @@ mod tests {
         assert_eq!(order.place(purchase(3)).await, Ok(None));
         assert_eq!(stock.units().await, Ok(5));
         assert_eq!(node.entity::<Customer>("ann").open_orders().await, Ok(Vec::new()));
+    }
+
+    #[test]
+    fn stored_data_stays_readable() -> Result<(), SampleError> {
+        use Status::*;
+        let purchase = || Purchase { customer: "ann".into(), article: "tea".into(), units: 2 };
+        let charge = JobId::new(1, 2);
+        [
+            NotPlaced,
+            Reserving,
+            Charging,
+            Paid,
+            Refunding,
+            RefundInDoubt,
+            Cancelled,
+            SoldOut,
+            Declined,
+        ]
+        .into_iter()
+        .map(|status| Order {
+            purchase: purchase(),
+            status,
+            is_cancelled: false,
+            charge: Some(charge),
+        })
+        .fold(Samples::of_entity("samples/order.txt"), Samples::state)
+        .entity_call(|order| order.place(purchase()), &Some(Reserving))
+        .reply_to(|order| order.reserved(), &Ok(500))
+        .reply_to(|order| order.reserved(), &Err(super::SoldOut))
+        .job(|order| order.charge(500))
+        .reply_to(|order| order.charged(), &JobOutcome::Done(charge))
+        .job(|order| order.refund(charge))
+        .reply_to(|order| order.refunded(charge), &JobOutcome::Done(()))
+        .check()
     }
 }

@@ -34,3 +34,21 @@ impl Stock {
         self.units
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ordu::test::{SampleError, Samples};
+
+    use super::*;
+
+    #[test]
+    fn stored_data_stays_readable() -> Result<(), SampleError> {
+        Samples::of_entity("samples/stock.txt")
+            .state(Stock { units: 3, cents_per_unit: 250 })
+            .entity_call(|stock| stock.deliver(3, 250), &3)
+            .entity_call(|stock| stock.reserve(2), &Ok(500))
+            .entity_call(|stock| stock.reserve(2), &Err(SoldOut))
+            .entity_call(|stock| stock.put_back(2), &())
+            .check()
+    }
+}

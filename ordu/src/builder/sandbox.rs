@@ -16,7 +16,7 @@ use crate::builder::sandbox_rows::SandboxRows;
 use crate::builder::with_observer;
 use crate::encoding::EncodingError;
 use crate::encoding::message::{AnyData, Message};
-use crate::encoding::unknown::Unknown;
+use crate::encoding::preserved::Preserved;
 use crate::engine::lifecycle::Phase;
 use crate::instance::current::{Caller, run_as};
 use crate::instance::gate::{Barrier, Gate};
@@ -111,7 +111,7 @@ impl<P: Process> Sandbox for ProcessSandbox<P> {
         let value = match state {
             Some(state) => self.cx.unpack(state).map_err(undecodable)?,
             None => {
-                *self.cx.unknown() = Unknown::default();
+                *self.cx.preserved() = Preserved::default();
                 let args = decode_on(self.cx.node(), args).map_err(undecodable)?;
                 finish(P::KIND, &self.name, P::create(args, &mut self.cx))?.map_err(not_started)?
             }

@@ -5,8 +5,10 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::arguments::fingerprint_of_arguments;
+use crate::encoding::codec::Codec;
 use crate::encoding::parts::{Parts, check, digest, has_some, split};
-use crate::encoding::unknown::Unknown;
+use crate::encoding::preserved::Preserved;
 use crate::encoding::{Data, decode, encode};
 
 #[derive(Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -52,13 +54,16 @@ pub fn encoding(bytes: &[u8]) -> usize {
 fn run<T: Data>(states: &[&[u8]]) -> Option<bool> {
     let known = |bytes: &[u8]| encode(&decode::<T>(bytes).ok()?).ok();
     let stored = states.first()?;
-    let decodes = |bytes: &[u8]| decode::<T>(bytes).is_ok();
-    let mut unknown = Unknown::find(stored, known(stored)?, &decodes).ok()?;
-    let has_fields = unknown.name().is_some();
+    let recode = |form, bytes: &[u8]| Codec::of::<T>().recode(form, bytes);
+    let mut preserved = Preserved::find(stored, &|form| recode(form, stored), &recode).ok()?;
+    fingerprint_of_arguments(Codec::of::<T>(), stored);
+    let has_fields = !preserved.is_empty();
     for state in states.iter().filter_map(|state| known(state)) {
         assert_eq!(known(&state).as_ref(), Some(&state), "a value arrives unchanged");
-        drop(unknown.follow(&state));
-        if let Some(whole) = unknown.restore() {
+        if let Ok(written) = preserved.write(&|form| recode(form, &state), &recode)
+            && written.read_back.is_ok()
+        {
+            let whole = written.bytes;
             assert_eq!(check(&whole), Ok(()));
             assert_eq!(known(&whole), Some(state), "unknown fields change no known one");
         }

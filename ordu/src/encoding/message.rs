@@ -13,13 +13,14 @@ use ordu_core::limits::PAYLOAD_BYTES_MAX;
 use ordu_core::messages::Payload;
 use ordu_core::{Blob, CallFailure, RequestError, wire};
 
+use crate::encoding::codec::Codec;
 use crate::encoding::{Data, EncodingError, encode_onto};
 
 /// The name of the method that `#[ordu(gap)]` declares. No Rust function can have this name.
 pub(crate) const GAP_METHOD: &str = "#gap";
 
 /// An empty MessagePack map.
-const NO_ARGUMENTS: u8 = 0x80;
+pub(crate) const NO_ARGUMENTS: u8 = 0x80;
 
 /// Begins a MessagePack array of two values.
 const PAIR: u8 = 0x92;
@@ -28,11 +29,17 @@ const PAIR: u8 = 0x92;
 pub(crate) trait AnyData: Any + Send {
     /// Returns `prefix`, followed by the encoded value.
     fn encode_after(&self, prefix: Vec<u8>) -> Result<Vec<u8>, EncodingError>;
+
+    fn codec(&self) -> Codec;
 }
 
 impl<T: Data> AnyData for T {
     fn encode_after(&self, mut prefix: Vec<u8>) -> Result<Vec<u8>, EncodingError> {
         encode_onto(self, &mut prefix).map(|()| prefix)
+    }
+
+    fn codec(&self) -> Codec {
+        Codec::of::<T>()
     }
 }
 

@@ -6,15 +6,28 @@
 //! could otherwise be written, but not read.
 //!
 //! The core treats these values as bytes. `process/state.rs` adds the kind and the version to a
-//! state. `versions` converts earlier versions, and `unknown` keeps the fields that the running
-//! code does not know. `entity/execution/sweep.rs` counts and rewrites the versions in a store.
+//! state. `versions` converts earlier versions, and `entity/execution/sweep.rs` counts and rewrites
+//! them in a store.
+//!
+//! Code never silently overwrites data that it has misread. `loss` finds out what a type has
+//! misread, `preserved` keeps those parts of a state or an entry, and `codec` has the checks for
+//! stored arguments and for each value that is written.
 
+pub(crate) mod arguments;
+mod capture;
+pub(crate) mod census;
+pub(crate) mod codec;
+pub(crate) mod fingerprint;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+pub(crate) mod loss;
 pub(crate) mod message;
 pub(crate) mod parts;
+pub(crate) mod preserved;
 mod reader;
-pub(crate) mod unknown;
+pub(crate) mod scalar;
+pub(crate) mod scope;
+pub(crate) mod unknown_fields;
 pub(crate) mod versions;
 mod writer;
 
@@ -25,10 +38,10 @@ use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::encoding::versions::scope::{Form, Scope};
+use crate::encoding::scope::{Form, Scope};
 
 /// Limits the text of an error, which can quote the value.
-const REASON_CHARS_MAX: usize = 200;
+const REASON_CHARS_MAX: usize = 400;
 
 /// A type that can travel between nodes. Each type with `Serialize` and `Deserialize` has this
 /// trait.
@@ -52,8 +65,12 @@ pub struct EncodingError(String);
 
 impl EncodingError {
     pub(crate) fn of<T: ?Sized>(reason: impl fmt::Display) -> Self {
+        Self::named(type_name::<T>(), reason)
+    }
+
+    fn named(type_name: &str, reason: impl fmt::Display) -> Self {
         let reason: String = reason.to_string().chars().take(REASON_CHARS_MAX).collect();
-        Self(format!("type `{}`: {reason}", type_name::<T>()))
+        Self(format!("type `{type_name}`: {reason}"))
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
+use ordu_core::internal::{hash64, hash64_seeded};
 use rmp::Marker;
 
 pub(super) const DEPTH_MAX: usize = 128;
 
-pub(super) const NIL: &[u8] = &[0xc0];
+pub(crate) const NIL: &[u8] = &[0xc0];
 
 /// The header of an extension that stands for a nil within `Some`. Its one byte counts the `Some`.
 pub(super) const SOME: &[u8] = &[0xd4, b'S'];
@@ -28,8 +29,11 @@ const TRUNCATED: &str = "the bytes end within a value";
 pub(crate) enum Parts<'a> {
     Scalar,
     List(Vec<&'a [u8]>),
-    Map(Vec<(&'a [u8], &'a [u8])>),
+    Map(Vec<Entry<'a>>),
 }
+
+/// An encoded key and its encoded value.
+pub(crate) type Entry<'a> = (&'a [u8], &'a [u8]);
 
 /// What follows the header of a value.
 enum Content {
@@ -137,6 +141,35 @@ pub(crate) fn split(mut bytes: &[u8]) -> Parts<'_> {
     parts.unwrap_or(Parts::Scalar)
 }
 
+/// Returns the version of a value, and its plain encoding.
+pub(super) fn split_version(bytes: &[u8]) -> (u32, &[u8]) {
+    let versioned = || {
+        // A map with one entry, whose key has the header and four bytes.
+        let (key, plain) = bytes.strip_prefix(&[0x81])?.split_at_checked(VERSION.len() + 4)?;
+        Some((version_of(key)?, plain))
+    };
+    versioned().unwrap_or((1, bytes))
+}
+
+/// Encodes a list of encoded `elements`.
+pub(crate) fn join_list(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    rmp::encode::write_array_len(&mut bytes, elements.len() as u32).expect("a vector has room");
+    elements.iter().for_each(|element| bytes.extend(element.as_ref()));
+    bytes
+}
+
+/// Encodes a map of encoded keys and values.
+pub(crate) fn join_map(entries: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    rmp::encode::write_map_len(&mut bytes, entries.len() as u32).expect("a vector has room");
+    for (key, value) in entries {
+        bytes.extend(key.as_ref());
+        bytes.extend(value.as_ref());
+    }
+    bytes
+}
+
 /// Returns a hash that ignores the order within maps and lists. Equal hash maps and hash sets are
 /// encoded in different orders. `bytes` must be a valid value.
 pub fn digest(mut bytes: &[u8]) -> u64 {
@@ -149,14 +182,19 @@ fn take_digest(bytes: &mut &[u8]) -> u64 {
         None => 0,
         Some(Content::Bytes(length)) => {
             *bytes = &bytes[length..];
-            hash(&all[..all.len() - bytes.len()])
+            hash64(&all[..all.len() - bytes.len()])
         }
         Some(Content::Elements(count)) => {
-            hash((0..count).map(|_| take_digest(bytes)).fold(0, u64::wrapping_add))
+            let sum = (0..count).map(|_| take_digest(bytes)).fold(0, u64::wrapping_add);
+            hash64_seeded(&sum.to_le_bytes(), 1)
         }
         Some(Content::Entries(count)) => {
-            let entry = |_| hash((take_value(bytes, DEPTH_MAX), take_digest(bytes)));
-            hash((0..count).map(entry).fold(1, u64::wrapping_add))
+            let entry = |_| {
+                let key = hash64(take_value(bytes, DEPTH_MAX).unwrap_or_default());
+                hash64_seeded(&take_digest(bytes).to_le_bytes(), key)
+            };
+            let sum = (0..count).map(entry).fold(0, u64::wrapping_add);
+            hash64_seeded(&sum.to_le_bytes(), 2)
         }
     }
 }

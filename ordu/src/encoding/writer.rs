@@ -1,8 +1,12 @@
 //! Adapts the serializer, so that the decoder gives back what was written.
 
-use serde::ser::{self, Error as _, Serialize, Serializer};
+use std::any::type_name;
 
+use serde::ser::{self, Error as _, Serialize, SerializeMap as _, SerializeSeq as _, Serializer};
+
+use crate::encoding::fingerprint::{ORDERED, UNORDERED, is_unordered};
 use crate::encoding::parts::{DEPTH_MAX, SOME, TOO_DEEP};
+use crate::encoding::scope::{Form, form};
 
 /// Wraps a value or a serializer. It limits the depth, and marks each nil within a `Some`.
 pub(super) struct Exact<T> {
@@ -91,7 +95,7 @@ impl<S: Serializer> Serializer for Exact<S> {
     scalars! {
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
-        serialize_i128(i128) serialize_u128(u128) serialize_f32(f32) serialize_f64(f64)
+        serialize_f32(f32) serialize_f64(f64)
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
     }
 
@@ -103,6 +107,47 @@ impl<S: Serializer> Serializer for Exact<S> {
         1 SerializeTupleStruct serialize_tuple_struct(name: Label, len: usize)
         2 SerializeTupleVariant serialize_tuple_variant(of: Label, i: u32, name: Label, n: usize)
         2 SerializeStructVariant serialize_struct_variant(of: Label, i: u32, name: Label, n: usize)
+    }
+
+    /// The library always writes 16 bytes, which a release with a narrower type could not read.
+    fn serialize_i128(self, value: i128) -> Result<S::Ok, S::Error> {
+        match (u64::try_from(value), i64::try_from(value)) {
+            (Ok(narrow), _) => self.inner.serialize_u64(narrow),
+            (_, Ok(narrow)) => self.inner.serialize_i64(narrow),
+            _ => self.inner.serialize_i128(value),
+        }
+    }
+
+    fn serialize_u128(self, value: u128) -> Result<S::Ok, S::Error> {
+        match u64::try_from(value) {
+            Ok(narrow) => self.inner.serialize_u64(narrow),
+            Err(_) => self.inner.serialize_u128(value),
+        }
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<S::Ok, S::Error> {
+        let mut elements = elements.into_iter();
+        let mark = mark_for(type_name::<I>(), None);
+        let mut list = self.serialize_seq(length(elements.size_hint(), mark.is_some()))?;
+        if let Some(mark) = mark {
+            list.serialize_element(&mark)?;
+        }
+        elements.try_for_each(|element| list.serialize_element(&element))?;
+        list.end()
+    }
+
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(
+        self,
+        entries: I,
+    ) -> Result<S::Ok, S::Error> {
+        let mut entries = entries.into_iter();
+        let mark = mark_for(type_name::<I>(), Some(ORDERED));
+        let mut map = self.serialize_map(length(entries.size_hint(), mark.is_some()))?;
+        if let Some(mark) = mark {
+            map.serialize_entry(&mark, &())?;
+        }
+        entries.try_for_each(|(key, value)| map.serialize_entry(&key, &value))?;
+        map.end()
     }
 
     #[inline]
@@ -149,6 +194,20 @@ impl<S: Serializer> Serializer for Exact<S> {
         let value = Exact::at(self.deeper(1)?, value);
         self.inner.serialize_newtype_variant(of, index, name, &value)
     }
+}
+
+/// Returns the first item of a collection in [`Form::Marked`].
+fn mark_for(type_name: &str, if_ordered: Option<&'static [u8]>) -> Option<Extension<'static>> {
+    if form() != Some(Form::Marked) {
+        return None;
+    }
+    let mark = if is_unordered(type_name) { UNORDERED } else { if_ordered? };
+    Some(Extension::new(mark, &mark[2..]))
+}
+
+#[inline]
+fn length((least, most): (usize, Option<usize>), has_mark: bool) -> Option<usize> {
+    (most == Some(least)).then(|| least + usize::from(has_mark))
 }
 
 macro_rules! elements {

@@ -3,7 +3,9 @@
 use std::any::Any;
 use std::cell::RefCell;
 
-use crate::encoding::message::Value;
+use ordu_core::{Blob, RequestError};
+
+use crate::encoding::message::{Message, Value};
 use crate::encoding::{Data, EncodingError, decode};
 use crate::node::Node;
 
@@ -20,6 +22,15 @@ pub(crate) fn decoding_node() -> Option<Node> {
 /// Binds the handles in the value to `node`.
 pub(crate) fn decode_on<T: Data>(node: &Node, bytes: &[u8]) -> Result<T, EncodingError> {
     on_node(node, || decode(bytes))
+}
+
+/// Encodes a call that will be stored. Fails unless its arguments read back unchanged.
+pub(crate) fn encode_for_store(node: &Node, message: &Message) -> Result<Blob, RequestError> {
+    let encoded = Message::Encoded(message.encode()?);
+    if let (Message::Moved(_, arguments), Some((_, offset))) = (message, encoded.header()) {
+        on_node(node, || arguments.codec().check_written(&encoded.bytes()[offset..]))?;
+    }
+    Ok(encoded.bytes().into())
 }
 
 /// Binds the handles that `work` decodes to `node`.

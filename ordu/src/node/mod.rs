@@ -335,6 +335,12 @@ impl Node {
         reason
     }
 
+    /// Shows in the health and in the log that code has tried to change data that it has misread.
+    pub(crate) fn record_misread(&self, reason: &str) {
+        self.reporter().symptoms().add_misread(self.runtime().now(), reason);
+        counted!(self.reporter().repeats(), warn, "misreads stored data", reason);
+    }
+
     /// Returns whether the node is [ready](Node::wait_ready), can serve its entities, and does not
     /// leave. This is the answer for a readiness probe, and [`Node::health`] has the reason.
     pub fn is_in_service(&self) -> bool {

@@ -16,8 +16,8 @@ use ordu_core::{
 
 use crate::call::Call;
 use crate::call::route::Route;
-use crate::encoding::unknown::Unknown;
-use crate::encoding::unknown::footprint::Footprint;
+use crate::encoding::loss::Loss;
+use crate::encoding::preserved::Preserved;
 use crate::encoding::{Data, EncodingError};
 use crate::instance::current::{current_call, current_trace};
 use crate::node::Node;
@@ -43,7 +43,7 @@ const TIMER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 pub struct Context<P = ()> {
     local: LocalProcess,
     /// The fields of the received state that `P` lacks.
-    unknown: Unknown,
+    preserved: Preserved,
     kind: PhantomData<fn() -> P>,
 }
 
@@ -77,18 +77,18 @@ impl<P: Process> Context<P> {
             return false;
         }
         let report = |error| self.report_undecodable("a state to merge", &error);
-        let Ok((other, unknown)) = codec.unpack(self.node(), loser).map_err(report) else {
+        let Ok((other, preserved)) = codec.unpack(self.node(), loser).map_err(report) else {
             return false;
         };
         merge(state, other);
-        self.unknown.covers(&unknown)
+        self.preserved.covers(&preserved)
     }
 
-    /// Lets the unknown fields follow the parts of `state` that a method has moved or removed.
-    pub(super) fn track_unknown(&mut self, state: &P) {
-        if self.unknown.is_nested() {
-            // The next handover reports a state that cannot be encoded.
-            self.follow(state).ok();
+    /// Reports at once if a method has changed a field that the code has misread.
+    pub(super) fn check_misread(&mut self, state: &P) {
+        if self.preserved.misread().is_some() {
+            // `pack` also reports its own errors.
+            self.pack(state, false).ok();
         }
     }
 }
@@ -96,15 +96,16 @@ impl<P: Process> Context<P> {
 impl<P: Process> StateOwner<P> for Context<P> {
     const PACKED_BYTES_MAX: usize = STATE_BYTES_MAX;
 
-    fn unknown(&mut self) -> &mut Unknown {
-        &mut self.unknown
+    fn preserved(&mut self) -> &mut Preserved {
+        &mut self.preserved
     }
 
-    /// A process cannot undo a message, so it only reports.
-    fn note_change(&mut self, footprint: Footprint) {
-        if let Some(doubt) = footprint.doubt() {
-            self.report_doubt(&format!("{} {doubt}", self.describe()));
-        }
+    /// A child cannot roll a method back.
+    fn note_overwritten(&mut self, loss: Loss) {
+        self.node().record_misread(&format!(
+            "{} has overwritten data, and this release {loss}",
+            self.describe()
+        ));
     }
 
     fn describe(&self) -> String {
@@ -120,7 +121,7 @@ impl<P> AsRef<Node> for Context<P> {
 
 impl<P> Context<P> {
     pub(crate) fn new(local: LocalProcess) -> Self {
-        Self { local, unknown: Unknown::default(), kind: PhantomData }
+        Self { local, preserved: Preserved::default(), kind: PhantomData }
     }
 
     /// Returns the name of the child, if it has one.

@@ -8,10 +8,10 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 
 use crate::call::Call;
+use crate::encoding::codec::Codec;
 use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError, encode};
-use crate::node::Node;
-use crate::node::decoder::{decode_on, take_on};
+use crate::node::decoder::take_on;
 use crate::process::handle::Handle;
 use crate::process::{Actor, Process};
 
@@ -69,21 +69,14 @@ type Begin<P> = for<'a> fn(
     &'a mut <P as Actor>::Context,
 ) -> Result<MethodFuture<'a>, EncodingError>;
 
-/// Checks that bytes decode as a certain type.
-pub(crate) type TrialDecoder = fn(&Node, &[u8]) -> Result<(), EncodingError>;
-
-pub(crate) fn read<T: Data>(node: &Node, bytes: &[u8]) -> Result<(), EncodingError> {
-    decode_on::<T>(node, bytes).map(drop)
-}
-
 /// An entry of [`Actor::METHODS`].
 pub struct Handler<P: Actor> {
     pub(crate) name: &'static str,
     pub(crate) only_reads: bool,
     pub(crate) public_parameters: Option<&'static [(&'static str, &'static str)]>,
     pub(crate) begin: Begin<P>,
-    pub(crate) read_arguments: TrialDecoder,
-    pub(crate) read_reply: TrialDecoder,
+    pub(crate) arguments: Codec,
+    pub(crate) reply: Codec,
     pub(crate) error_of: fn(&dyn AnyData) -> Option<String>,
 }
 
@@ -99,8 +92,8 @@ impl<P: Actor> Handler<P> {
             only_reads: M::ONLY_READS,
             public_parameters: M::PUBLIC_PARAMETERS,
             begin,
-            read_arguments: read::<M>,
-            read_reply: read::<M::Reply>,
+            arguments: Codec::of::<M>(),
+            reply: Codec::of::<M::Reply>(),
             error_of: |reply| M::error_of((reply as &dyn Any).downcast_ref()?),
         }
     }

@@ -13,13 +13,14 @@ use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use crate::encoding::EncodingError;
+use crate::encoding::codec::Codec;
 use crate::encoding::message::GAP_METHOD;
 use crate::instance::current::{Caller, run_as};
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::instance::inspection::shown_state;
 use crate::instance::kind::Kind;
 use crate::instance::{Incoming, Instance, UserCode};
-use crate::node::decoder::decode_on;
+use crate::node::decoder::{decode_on, on_node};
 use crate::node::local::LocalProcess;
 use crate::process::context::Context;
 use crate::process::gaps::report_gaps;
@@ -106,9 +107,17 @@ impl<'a, P: Process> Runner<'a, P> {
                 cx.unpack(&state).map_err(|error| undecodable(&cx, "the state", error))?
             }
             None => {
-                let args = decode_on(local.node(), &args);
-                P::create(args.map_err(|error| undecodable(&cx, "the arguments", error))?, &mut cx)
-                    .await?
+                let decoded = decode_on(local.node(), &args)
+                    .map_err(|error| undecodable(&cx, "the arguments", error))?;
+                // Refusing would leave the child without any process after a rollback.
+                if let Err(error) =
+                    on_node(local.node(), || Codec::of::<P::Args>().check_read(&args))
+                {
+                    local
+                        .node()
+                        .record_misread(&format!("the arguments of {}: {error}", cx.describe()));
+                }
+                P::create(decoded, &mut cx).await?
             }
         });
         process.start(&mut cx).await?;
@@ -121,7 +130,7 @@ impl<'a, P: Process> Runner<'a, P> {
         // Yields the reason of a planned move, once the move may go ahead.
         let mut postponed: Option<BoxFuture<StopReason>> = None;
         loop {
-            self.cx.track_unknown(&self.process);
+            self.cx.check_misread(&self.process);
             self.watch.note(|| Fact::State(self.cx.pack(&self.process, false).unwrap_or_default()));
             let next = match &mut postponed {
                 None => instance.next().await,

@@ -1,19 +1,20 @@
 //! The encoded state, which a process passes on and an entity stores.
 
+use std::mem;
+
 use ordu_core::Blob;
 use ordu_core::limits::STATE_BYTES_MAX;
 use ordu_core::wire::PackedState;
 
-use crate::encoding::parts::digest;
-use crate::encoding::unknown::Unknown;
-use crate::encoding::unknown::footprint::Footprint;
-use crate::encoding::versions::scope::Form;
-use crate::encoding::versions::{Versions, census};
+use crate::encoding::codec::Codec;
+use crate::encoding::loss::Loss;
+use crate::encoding::preserved::Preserved;
+use crate::encoding::scope::Form;
+use crate::encoding::versions::Versions;
 use crate::encoding::{Data, EncodingError, decode, encode_as};
 use crate::node::Node;
 use crate::node::decoder::on_node;
 use crate::process::Actor;
-use crate::telemetry::repeats::counted;
 
 /// The kind in the state of an entity while its rows are imported. No release reads that state.
 pub(crate) const UNFINISHED_IMPORT: &str = "ordu/import";
@@ -23,6 +24,7 @@ pub(crate) const UNFINISHED_IMPORT: &str = "ordu/import";
 pub struct State<P: 'static> {
     encode: fn(Form, &P) -> Result<Vec<u8>, EncodingError>,
     decode: fn(&[u8]) -> Result<P, EncodingError>,
+    codec: Codec,
     pub(crate) merge: Option<fn(&mut P, P)>,
     versions: Versions<P>,
 }
@@ -35,7 +37,13 @@ impl<P: Actor> State<P> {
     where
         P: Data,
     {
-        Self { encode: encode_as, decode, merge: None, versions: Versions::only(P::VERSION) }
+        Self {
+            encode: encode_as,
+            decode,
+            codec: Codec::of::<P>(),
+            merge: None,
+            versions: Versions::only(P::VERSION),
+        }
     }
 
     /// Lets the winner of a conflict add the state of the loser by `merge`.
@@ -58,28 +66,39 @@ impl<P: Actor> State<P> {
         (self.encode)(Form::Compatible, state)
     }
 
-    /// Returns the encoding to which the places of unknown fields refer.
+    /// Like [`encode`](Self::encode), but fails unless the result reads back unchanged.
+    pub(crate) fn encode_checked(&self, state: &P) -> Result<Vec<u8>, EncodingError> {
+        let bytes = self.encode(state)?;
+        self.codec.check_written(&bytes).map(|()| bytes)
+    }
+
+    /// Visits each part of `state` exactly once, because it tries no downgrade.
     pub(crate) fn encode_current(&self, state: &P) -> Result<Vec<u8>, EncodingError> {
         (self.encode)(Form::Current, state)
     }
 
-    /// `encoded` is `state` with its unknown fields.
+    /// Adds the kind, the version and the previous version to the `encoded` state.
     pub(crate) fn pack(&self, node: &Node, state: &P, encoded: Vec<u8>) -> Blob {
-        self.pack_within(STATE_BYTES_MAX, node, state, encoded)
+        let previous = on_node(node, || self.downgrade(state));
+        PackedState::new(P::KIND, P::VERSION, encoded.into()).encode(previous, STATE_BYTES_MAX)
     }
 
-    fn pack_within(&self, limit: usize, node: &Node, state: &P, encoded: Vec<u8>) -> Blob {
-        let previous = on_node(node, || {
-            let previous = self.versions.downgrade(state)?;
-            let back = self.encode(&self.versions.upgrade(P::VERSION - 1, &previous).ok()?).ok()?;
-            (back == encoded || digest(&back) == digest(&encoded)).then_some(previous)
-        });
-        PackedState::new(P::KIND, P::VERSION, encoded.into())
-            .encode(previous.map(Blob::from), limit)
+    fn downgrade(&self, state: &P) -> Option<Blob> {
+        let mark = |state: &P| (self.encode)(Form::Marked, state).ok();
+        self.versions.downgrade(Form::Compatible, state, &mark).map(Blob::from)
+    }
+
+    fn recode(&self, form: Form, bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
+        self.versions.refuse_probe(bytes)?;
+        self.codec.recode(form, bytes)
     }
 
     /// Reads the result of [`State::pack`] of any node.
-    pub(crate) fn unpack(&self, node: &Node, packed: &[u8]) -> Result<(P, Unknown), EncodingError> {
+    pub(crate) fn unpack(
+        &self,
+        node: &Node,
+        packed: &[u8],
+    ) -> Result<(P, Preserved), EncodingError> {
         let packed = PackedState::decode(packed).map_err(EncodingError::of::<P>)?;
         let kind = packed.kind();
         if kind == UNFINISHED_IMPORT {
@@ -92,14 +111,13 @@ impl<P: Actor> State<P> {
         let (version, stored) = readable.unwrap_or(packed.own());
         on_node(node, || {
             if *version != P::VERSION {
-                return Ok((self.versions.upgrade(*version, stored)?, Unknown::default()));
+                return Ok((self.versions.upgrade(*version, stored)?, Preserved::default()));
             }
             let state = (self.decode)(stored)?;
-            let known = self.encode_current(&state)?;
-            let decodes =
-                |bytes: &[u8]| !self.versions.refuses_probe(bytes) && (self.decode)(bytes).is_ok();
-            let unknown = census::paused(|| Unknown::find(stored, known, &decodes));
-            Ok((state, unknown.map_err(EncodingError::of::<P>)?))
+            let encode = |form| (self.encode)(form, &state);
+            let preserved =
+                Preserved::find(stored, &encode, &|form, bytes| self.recode(form, bytes))?;
+            Ok((state, preserved))
         })
     }
 }
@@ -109,10 +127,10 @@ pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
     /// The most bytes of a packed state that has the previous version too.
     const PACKED_BYTES_MAX: usize;
 
-    fn unknown(&mut self) -> &mut Unknown;
+    fn preserved(&mut self) -> &mut Preserved;
 
-    /// Receives what a change of the state has done to the values with unknown fields.
-    fn note_change(&mut self, footprint: Footprint);
+    /// Receives a misread field that the code has changed. The packed state has the new value.
+    fn note_overwritten(&mut self, loss: Loss);
 
     /// Names the child or the entity for operators.
     fn describe(&self) -> String;
@@ -122,48 +140,43 @@ pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
         self.as_ref().record_undecodable(format!("{what} of {}: {error}", self.describe()))
     }
 
-    /// Encodes `state` with its unknown fields; `None` if `P` is stateless. With `must_decode`, an
-    /// unreadable result is an error.
-    fn pack(&mut self, state: &P, must_decode: bool) -> Result<Option<Blob>, EncodingError> {
+    /// Encodes `state` with its preserved fields; `None` if `P` is stateless. With
+    /// `must_read_back`, it is an error if the result decodes as another value.
+    fn pack(&mut self, state: &P, must_read_back: bool) -> Result<Option<Blob>, EncodingError> {
         let Some(codec) = P::STATE else { return Ok(None) };
-        let report = |owner: &Self, error: &_| drop(owner.report_undecodable("the state", error));
-        self.follow(state).inspect_err(|error| report(self, error))?;
-        let restored = self.unknown().restore();
-        let node = self.as_ref();
-        let encoded = on_node(node, || {
-            let encoded = restored.map_or_else(|| codec.encode(state), Ok)?;
-            if must_decode {
-                (codec.decode)(&encoded)?;
+        let mut preserved = mem::take(self.preserved());
+        let mut overwritten = None;
+        let result = on_node(self.as_ref(), || {
+            if !preserved.is_empty() {
+                // The previous version would lack the preserved fields.
+                let encode = |form| (codec.encode)(form, state);
+                let written = preserved.write(&encode, &|form, bytes| codec.recode(form, bytes))?;
+                if must_read_back {
+                    written.read_back?;
+                }
+                overwritten = written.overwritten;
+                return Ok((written.bytes, None));
             }
-            Ok(encoded)
+            let bytes =
+                if must_read_back { codec.encode_checked(state)? } else { codec.encode(state)? };
+            Ok((bytes, codec.downgrade(state)))
         });
-        let encoded = encoded.inspect_err(|error| report(self, error))?;
-        Ok(Some(codec.pack_within(Self::PACKED_BYTES_MAX, node, state, encoded)))
+        *self.preserved() = preserved;
+        let (bytes, previous) =
+            result.inspect_err(|error| drop(self.report_undecodable("the state", error)))?;
+        if let Some(loss) = overwritten {
+            self.note_overwritten(loss);
+        }
+        let packed = PackedState::new(P::KIND, P::VERSION, bytes.into());
+        Ok(Some(packed.encode(previous, Self::PACKED_BYTES_MAX)))
     }
 
-    /// Decodes a state, and keeps its unknown fields.
+    /// Decodes a state, and preserves the fields that the code drops or misreads.
     fn unpack(&mut self, packed: &[u8]) -> Result<P, EncodingError> {
         let codec = P::STATE.ok_or_else(|| EncodingError::of::<P>("this code keeps no state"))?;
-        let (state, unknown) = codec.unpack(self.as_ref(), packed)?;
-        *self.unknown() = unknown;
+        let (state, preserved) = codec.unpack(self.as_ref(), packed)?;
+        *self.preserved() = preserved;
         Ok(state)
-    }
-
-    /// Moves the unknown fields to their places in `state`.
-    fn follow(&mut self, state: &P) -> Result<(), EncodingError> {
-        if let Some(codec) = P::STATE.filter(|_| self.unknown().name().is_some()) {
-            let footprint = self.unknown().follow(&codec.encode_current(state)?);
-            self.note_change(footprint);
-        }
-        Ok(())
-    }
-
-    /// Shows `reason` in the node's health and in the log.
-    fn report_doubt(&self, reason: &str) {
-        let node = self.as_ref();
-        let reporter = node.reporter();
-        reporter.symptoms().add_unknown_field(node.runtime().now(), reason);
-        counted!(reporter.repeats(), warn, "cannot keep an unknown field in its place", reason);
     }
 }
 

@@ -4,34 +4,35 @@
 mod entities;
 
 use std::fmt::{self, Write as _};
-use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::{fs, io};
 
-use ordu_core::NodeId;
+use ordu_core::internal::hash64_seeded;
+use ordu_core::{Blob, NodeId, wire};
 
 use crate::builder::sandbox::idle_node;
-#[cfg(not(feature = "entities"))]
-use crate::builder::sandbox::unpack_state;
 use crate::call::Call;
+use crate::encoding::codec::Codec;
 use crate::encoding::message::Message;
 use crate::encoding::parts::digest;
 use crate::encoding::{Data, encode};
-#[cfg(feature = "entities")]
-use crate::entity::testing::rows::unpack_state;
 use crate::node::Node;
-use crate::process::method::{TrialDecoder, read};
+use crate::node::decoder::on_node;
 use crate::process::state::fields_of;
 use crate::process::{Actor, Process};
 
 const BLESS: &str = "ORDU_BLESS";
 
-/// Checks that the present types of `P` can read what its earlier releases have written.
+/// Checks that the present types of `P` read all that its earlier releases have written, without
+/// dropping or misreading any of it.
 ///
 /// A file in your repository has a line for each encoding that a sample has ever had. Give a sample
 /// of each state, argument, call and reply that differs in its shape, such as one for each variant.
 /// If a sample has a new encoding, [`check`](Self::check) fails. With the variable `ORDU_BLESS` it
-/// adds the line instead. Delete a line once no node and no store can have that encoding.
+/// adds the line instead. Blessing never changes or removes a line, so it cannot hide a breaking
+/// change. Delete a line by hand once no node and no store can have that encoding.
+///
+/// For an entity, begin with [`of_entity`](Self::of_entity).
 ///
 /// ```no_run
 /// # #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -39,7 +40,7 @@ const BLESS: &str = "ORDU_BLESS";
 /// # #[ordu::process(kind = "cart")]
 /// # impl Cart { fn add(&mut self, item: String) -> usize { 1 } }
 /// ordu::test::Samples::<Cart>::new("samples/cart.txt")
-///     .state(&Cart { items: vec!["tea".into()] })
+///     .state(Cart { items: vec!["tea".into()] })
 ///     .call(|cart| cart.add("tea".into()), &1)
 ///     .check()?;
 /// # Ok::<(), ordu::test::SampleError>(())
@@ -49,14 +50,29 @@ pub struct Samples<P> {
     path: PathBuf,
     node: Node,
     present: Vec<Result<Specimen, String>>,
-    /// The jobs of `P`, from its first sample of a job.
-    jobs: Vec<(&'static str, TrialDecoder)>,
-    kind: PhantomData<fn() -> P>,
+    flavor: Flavor<P>,
+}
+
+/// The entries of the maps and logs in a state, by the keys of their rows.
+type Entries = Vec<(Blob, Blob)>;
+
+/// A packed state with its entries.
+type StateSample = (Blob, Entries);
+
+/// What differs between processes and entities.
+struct Flavor<P> {
+    /// Whether calls and replies can wait in a store.
+    stores_calls: bool,
+    jobs: Vec<(&'static str, Codec)>,
+    write_state: fn(&Node, &P) -> Result<StateSample, String>,
+    read_state: fn(&Node, &StateSample) -> Result<(), String>,
+    /// Returns the samples that the test must still add.
+    missing: fn(&Samples<P>, &[&Specimen]) -> Vec<String>,
 }
 
 /// A line of the file.
 struct Specimen {
-    /// `state`, `args`, `call`, `reply` or `job`.
+    /// `state`, `args`, `call`, `reply` or `job`. A call without bytes only records its name.
     sort: String,
     /// The name of the method or the job, or else the version of the kind.
     name: String,
@@ -72,19 +88,32 @@ pub struct SampleError {
 }
 
 impl<P: Actor> Samples<P> {
-    /// Uses the file at `path`. In a test, a relative path begins in the folder of its package.
-    pub fn new(path: impl Into<PathBuf>) -> Self {
-        let node = idle_node(&NodeId::new("test").expect("valid name"), None);
-        Self { path: path.into(), node, present: Vec::new(), jobs: Vec::new(), kind: PhantomData }
+    /// Checks a process against the file at `path`. In a test, a relative path begins in the folder
+    /// of its package.
+    pub fn new(path: impl Into<PathBuf>) -> Self
+    where
+        P: Process,
+    {
+        let flavor = Flavor {
+            stores_calls: false,
+            jobs: Vec::new(),
+            write_state: |node, state| Ok((pack(node, state)?, Entries::new())),
+            read_state: |node, (packed, _)| unpack::<P>(node, packed).map(drop),
+            missing: |_, _| Vec::new(),
+        };
+        Self::with_flavor(path.into(), flavor)
     }
 
-    /// Adds a state, as a move passes it on and as a store keeps it.
-    pub fn state(self, state: &P) -> Self {
-        let packed = P::STATE.ok_or_else(|| "the kind is stateless".to_owned()).and_then(|codec| {
-            let encoded = codec.encode(state).map_err(|error| error.to_string())?;
-            Ok(codec.pack(&self.node, state, encoded).to_vec())
-        });
-        self.add("state", &format!("v{}", P::VERSION), packed)
+    fn with_flavor(path: PathBuf, flavor: Flavor<P>) -> Self {
+        let node = idle_node(&NodeId::new("test").expect("valid name"), None);
+        Self { path, node, present: Vec::new(), flavor }
+    }
+
+    /// Adds a state, as a move passes it on and as a store keeps it. That includes the entries of
+    /// its maps and logs, which you can fill with `collect`.
+    pub fn state(self, state: P) -> Self {
+        let sample = (self.flavor.write_state)(&self.node, &state);
+        self.add("state", &format!("v{}", P::VERSION), sample.map(|sample| wire::encode(&sample)))
     }
 
     /// Adds the arguments of a child, which the cluster keeps until the child ends.
@@ -136,7 +165,8 @@ impl<P: Actor> Samples<P> {
     ///
     /// # Errors
     ///
-    /// Fails if a line cannot be read, if a sample has no line yet, or on an error of the file.
+    /// Fails if the present types refuse or misread a line, if a sample has no line yet, if an
+    /// entity lacks a sample, or on an error of the file. The message says what to add.
     pub fn check(self) -> Result<(), SampleError> {
         let may_add = std::env::var_os(BLESS).is_some();
         self.compare(may_add).map_err(|reason| SampleError { path: self.path, reason })
@@ -153,9 +183,17 @@ impl<P: Actor> Samples<P> {
             self.read(&sample).map_err(|error| format!("line {number}: {error}"))?;
             known.push(sample.identity());
         }
+        let present = self.present.iter().map(|sample| sample.as_ref().map_err(Clone::clone));
+        let present = present.collect::<Result<Vec<_>, _>>()?;
+        let missing = (self.flavor.missing)(self, &present);
+        if !missing.is_empty() {
+            return Err(format!(
+                "the store can hold more than the samples cover; add {}",
+                missing.join(", ")
+            ));
+        }
         let length = text.len();
-        for sample in &self.present {
-            let sample = sample.as_ref().map_err(Clone::clone)?;
+        for sample in present {
             self.read(sample)?;
             if known.contains(&sample.identity()) {
                 continue;
@@ -167,7 +205,7 @@ impl<P: Actor> Samples<P> {
             }
             known.push(sample.identity());
             text += if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-            text += &format!("{sort} {name} ");
+            text += &format!("{sort} {name} {}", if bytes.is_empty() { "-" } else { "" });
             bytes.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
             text.push('\n');
         }
@@ -178,25 +216,48 @@ impl<P: Actor> Samples<P> {
         if text.len() == length { Ok(()) } else { write().map_err(|error| error.to_string()) }
     }
 
-    fn read(&self, Specimen { sort, name, bytes }: &Specimen) -> Result<(), String> {
+    fn read(&self, sample: &Specimen) -> Result<(), String> {
+        let Specimen { sort, name, bytes } = sample;
         let method = P::METHODS.iter().find(|method| method.name == name);
-        let method = method.ok_or_else(|| "the method is gone".to_owned());
-        let decode =
-            |read: TrialDecoder| read(&self.node, bytes).map_err(|error| error.to_string());
-        let result = match sort.as_str() {
-            "state" => unpack_state::<P>(&self.node, bytes).map(drop),
-            "args" => decode(read::<P::Args>),
-            "call" => method.and_then(|method| decode(method.read_arguments)),
-            "reply" => method.and_then(|method| decode(method.read_reply)),
-            "job" => match self.jobs.iter().find(|(job, _)| job == name) {
-                Some((_, read)) => decode(*read),
-                None => Err("the job is gone, or has no sample".to_owned()),
-            },
-            _ => Err("this sort of sample is unknown".to_owned()),
+        let codec = match sort.as_str() {
+            "state" => {
+                let result =
+                    sample.state().and_then(|state| (self.flavor.read_state)(&self.node, &state));
+                return result.map_err(|error| sample.unreadable(&error));
+            }
+            "args" => Some(Codec::of::<P::Args>()),
+            "call" => method.map(|method| method.arguments),
+            "reply" => method.map(|method| method.reply),
+            "job" => self.flavor.jobs.iter().find(|(job, _)| job == name).map(|(_, codec)| *codec),
+            _ => return Err(format!("`{sort}` is no sort of sample")),
         };
-        result
-            .map_err(|error| format!("the present types cannot read the {sort} `{name}`: {error}"))
+        let Some(codec) = codec else {
+            return Err(format!(
+                "the method is gone, but a call may still name `{name}`; keep it, or give its \
+                 successor `#[ordu(name = \"{name}\")]`"
+            ));
+        };
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let is_stored = self.flavor.stores_calls || sort == "args";
+        let check = if is_stored { Codec::check_read } else { Codec::check_decodes };
+        on_node(&self.node, || check(codec, bytes))
+            .map_err(|error| sample.unreadable(&error.to_string()))
     }
+}
+
+fn pack<P: Actor>(node: &Node, state: &P) -> Result<Blob, String> {
+    let codec = P::STATE.ok_or("the kind is stateless")?;
+    let encoded =
+        on_node(node, || codec.encode_checked(state)).map_err(|error| error.to_string())?;
+    Ok(codec.pack(node, state, encoded))
+}
+
+fn unpack<P: Actor>(node: &Node, packed: &[u8]) -> Result<P, String> {
+    let codec = P::STATE.ok_or("the kind is stateless")?;
+    let (state, preserved) = codec.unpack(node, packed).map_err(|error| error.to_string())?;
+    preserved.losses().next().map_or(Ok(state), |loss| Err(format!("this release {loss}")))
 }
 
 impl Specimen {
@@ -205,6 +266,7 @@ impl Specimen {
             .trim()
             .rsplit_once(' ')
             .and_then(|halves| Some((halves.0.split_once(' ')?, halves.1)))?;
+        let digits = if digits == "-" { "" } else { digits };
         let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
         let bytes = (0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?;
         Some(Self { sort: sort.into(), name: name.into(), bytes })
@@ -212,8 +274,36 @@ impl Specimen {
 
     /// Ignores the order within collections, which varies in a hash map. The bytes must be valid.
     fn identity(&self) -> (String, String, u64) {
-        let fields = fields_of(&self.bytes).filter(|_| self.sort == "state");
-        (self.sort.clone(), self.name.clone(), digest(fields.as_deref().unwrap_or(&self.bytes)))
+        let hash = match self.state() {
+            Ok((packed, entries)) => {
+                let entries = entries.iter().map(|(row, value)| hash64_seeded(row, digest(value)));
+                entries.fold(digest(&fields_of(&packed).unwrap_or_default()), u64::wrapping_add)
+            }
+            Err(_) => digest(&self.bytes),
+        };
+        (self.sort.clone(), self.name.clone(), hash)
+    }
+
+    fn state(&self) -> Result<StateSample, String> {
+        wire::decode(&self.bytes)
+            .ok()
+            .filter(|_| self.sort == "state")
+            .ok_or("it is damaged".into())
+    }
+
+    fn unreadable(&self, error: &str) -> String {
+        let advice = if error.contains("`move_from`") || error.contains("`oldest`") {
+            ""
+        } else if error.contains("missing field") {
+            "; add `#[serde(default)]` to a new field, or `#[serde(rename)]` to a renamed one"
+        } else if error.contains("drops the field") {
+            "; if it is renamed, keep the old name with `#[serde(rename)]`; if it is obsolete, \
+             declare a field as `removed`, or keep a parameter as `_name`"
+        } else {
+            "; keep old variants and their names, or convert the type with a new `version` and \
+             `Upgrade`"
+        };
+        format!("the present types cannot read the {} `{}`: {error}{advice}", self.sort, self.name)
     }
 }
 
@@ -230,91 +320,4 @@ impl fmt::Debug for SampleError {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde::{Deserialize, Serialize};
-
-    use super::*;
-
-    macro_rules! release {
-        ($name:ident, [$($field:tt)*], $($method:tt)*) => {
-            #[derive(Default, Serialize, Deserialize)]
-            struct $name { count: u8, $($field)* }
-
-            #[ordu::process(kind = "cart")]
-            impl $name { $($method)* }
-        };
-    }
-
-    release! { First, [], fn add(&self, _more: u8) -> u8 { 0 } }
-    release! { Compatible, [#[serde(default)] new: u8], fn add(&self, _more: u16) -> u16 { 0 } }
-    release! { NewField, [new: u8], fn add(&self, _more: u8) -> u8 { 0 } }
-    release! { NewParameter, [], fn add(&self, _more: u8, _new: u8) -> u8 { 0 } }
-    release! { NewReply, [], fn add(&self, _more: u8) -> bool { true } }
-    release! { Renamed, [], fn put(&self, _more: u8) -> u8 { 0 } }
-
-    macro_rules! order {
-        ($name:ident, $argument:ty, $result:ty) => {
-            #[derive(Default, Serialize, Deserialize)]
-            struct $name;
-
-            #[ordu::entity(kind = "order")]
-            impl $name {
-                #[ordu(job)]
-                async fn charge(_cents: $argument) -> ordu::JobResult<$result> {
-                    Ok(Default::default())
-                }
-
-                #[ordu(reply)]
-                fn charged(&mut self, _outcome: ordu::JobOutcome<$result>) {}
-            }
-        };
-    }
-
-    order! { Order, u8, u8 }
-    order! { NewArgument, bool, u8 }
-    order! { NewOutcome, u8, bool }
-
-    #[test]
-    fn later_releases_must_read_stored_jobs_and_their_outcomes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("order.txt");
-        let first = Samples::<Order>::new(&path).job(|order| order.charge(5));
-        first.reply_to(|order| order.charged(), &ordu::JobOutcome::Done(7)).compare(true).unwrap();
-
-        let next = Samples::<NewArgument>::new(&path).job(|order| order.charge(true));
-        assert!(next.compare(true).unwrap_err().contains("cannot read the job `charge`"));
-        let next = Samples::<NewOutcome>::new(&path).job(|order| order.charge(5));
-        assert!(next.compare(true).unwrap_err().contains("cannot read the call `charged`"));
-    }
-
-    #[test]
-    fn later_releases_must_read_each_kept_encoding() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("samples/cart.txt");
-        let first = Samples::<First>::new(&path).state(&First::default()).args(&());
-        let first = first.call(|cart| cart.add(1), &2);
-        assert!(first.compare(false).unwrap_err().contains("run the test with ORDU_BLESS=1"));
-        assert_eq!((first.compare(true), first.compare(false)), (Ok(()), Ok(())));
-
-        let second = Samples::<Compatible>::new(&path).state(&Compatible::default());
-        let error = second.compare(false).unwrap_err();
-        assert!(error.starts_with("the state `v1` has a new encoding"), "{error}");
-        assert_eq!(second.compare(true), Ok(()));
-        assert_eq!(fs::read_to_string(&path).unwrap().lines().count(), 5);
-
-        for (result, line, reason) in [
-            (Samples::<NewField>::new(&path).compare(true), 1, "missing field `new`"),
-            (Samples::<NewParameter>::new(&path).compare(true), 3, "missing field `new`"),
-            (Samples::<NewReply>::new(&path).compare(true), 4, "the reply `add`"),
-            (Samples::<Renamed>::new(&path).compare(true), 3, "the method is gone"),
-        ] {
-            let error = result.unwrap_err();
-            let line = format!("line {line}: ");
-            assert!(error.starts_with(&line) && error.contains(reason), "{error}");
-        }
-        for damaged in ["state v1 8", "state v1 zz", "state", "call add 82", "song v1 00"] {
-            fs::write(&path, damaged).unwrap();
-            assert!(first.compare(true).unwrap_err().starts_with("line 1"), "{damaged}");
-        }
-    }
-}
+mod tests;

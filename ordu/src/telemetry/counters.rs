@@ -258,7 +258,7 @@ impl MachineReading {
     }
 }
 
-/// All results of [`reason_of`].
+/// The reasons by which failed calls are counted.
 pub(crate) const CALL_ERRORS: [&str; 10] = [
     "not_found",
     "unreachable",

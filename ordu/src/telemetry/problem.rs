@@ -271,10 +271,10 @@ pub enum Problem {
         /// The kind, the child, the type and the field of the last value.
         reason: String,
     },
-    /// Within the last minute, the node could not tell to which value of a state an unknown field
-    /// belongs. An entity has rolled back that turn.
-    #[error("{reason} ({count} in all); run the release that knows the field")]
-    UnknownFields {
+    /// Within the last minute, code has changed stored data that it does not read in full. An
+    /// entity rolls such a turn back. A child cannot, so it has lost what it did not read.
+    #[error("{reason} ({count} in all); run the release that wrote the data")]
+    MisreadData {
         /// The number of such changes of a state since the problem began.
         count: u64,
         /// The kind, the child and the field of the last change, and what became of the field.
@@ -474,7 +474,7 @@ impl Problem {
             Self::Quarantined { .. } => "quarantined",
             Self::StateTooLarge { .. } => "state-too-large",
             Self::Undecodable { .. } => "undecodable",
-            Self::UnknownFields { .. } => "unknown-fields",
+            Self::MisreadData { .. } => "misread-data",
             Self::Panicked { .. } => "panicked",
             Self::StoreUnavailable { .. } => "store-unavailable",
             Self::StoreShared { .. } => "store-shared",

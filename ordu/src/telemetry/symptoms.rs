@@ -60,8 +60,8 @@ struct Observed {
     other_args: VecDeque<ChildArgs>,
     /// When the last value could not be decoded, how many could not, and the last reason.
     undecodable: Option<(Time, u64, String)>,
-    /// The same for unknown fields that were dropped or may be misplaced.
-    unknown_fields: Option<(Time, u64, String)>,
+    /// The same for changes of data that the code has misread.
+    misread: Option<(Time, u64, String)>,
 }
 
 #[derive(Debug)]
@@ -194,8 +194,8 @@ impl Symptoms {
         count_recent(&mut lock(&self.observed).undecodable, now, reason);
     }
 
-    pub(crate) fn add_unknown_field(&self, now: Time, reason: &str) {
-        count_recent(&mut lock(&self.observed).unknown_fields, now, reason);
+    pub(crate) fn add_misread(&self, now: Time, reason: &str) {
+        count_recent(&mut lock(&self.observed).misread, now, reason);
     }
 
     /// Returns whether the difference was not known yet.
@@ -280,8 +280,8 @@ impl Symptoms {
         if let Some((_, count, reason)) = recent(&observed.undecodable) {
             problems.push(Problem::Undecodable { count, reason });
         }
-        if let Some((_, count, reason)) = recent(&observed.unknown_fields) {
-            problems.push(Problem::UnknownFields { count, reason });
+        if let Some((_, count, reason)) = recent(&observed.misread) {
+            problems.push(Problem::MisreadData { count, reason });
         }
         let error = observed.credentials_error.clone();
         problems.extend(error.map(|error| Problem::InvalidCredentials { error }));

@@ -249,6 +249,10 @@ impl Store for MirroredStore {
         self.inner.scan(kind, after, limit).await
     }
 
+    async fn kinds(&self) -> Result<Vec<String>, StoreError> {
+        self.inner.kinds().await
+    }
+
     async fn export(
         &self,
         after: Option<&RowId>,

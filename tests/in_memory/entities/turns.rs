@@ -519,7 +519,8 @@ async fn receivers_can_call_a_sender_with_many_unsent_messages() {
     node.entity::<Tally>("7").scatter(20).await.unwrap();
     pass(1).await;
     assert_eq!(app.outside().wakes, 21);
-    assert_eq!(node.entity_keys::<Tally>(None, 9).await, Ok(vec![]));
+    // The receivers have only read, so they do not exist.
+    assert_eq!(node.entity_keys::<Tally>(None, 9).await, Ok(vec![ordu::Name::new("7").unwrap()]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ordu::admin::copy_store;
 use ordu::store::Store;
+use ordu_shards::CallRole;
 use ordu_store_postgres::Postgres;
 use ordu_store_raft::Backup;
 use ordu_tests::workloads::books::{Turnover, violations};
@@ -108,7 +109,7 @@ async fn assert_backlog(store: &dyn Store) {
     let mut after = None;
     loop {
         let mut page = store.export(after.as_ref(), 1_000).await.unwrap();
-        waiting += page.iter().filter(|(id, row)| row.due.is_some() && !id.is_record()).count();
+        waiting += page.iter().filter(|(id, _)| CallRole::of(&id.row).is_some()).count();
         let Some((last, _)) = page.pop() else { break };
         after = Some(last);
     }

@@ -201,7 +201,7 @@ async fn run_node() {
     };
     join_all((0..CALLERS).map(caller)).await;
     for problem in node.health().await.problems {
-        assert!(!["undecodable", "unknown-fields"].contains(&problem.code()), "{problem}");
+        assert!(!["undecodable", "misread-data"].contains(&problem.code()), "{problem}");
     }
     node.leave().await.unwrap();
     process::exit(0);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use madsim::time::{sleep, timeout};
 use ordu::admin::copy_store;
 use ordu::store::{MemoryStore, Row, RowId, Store};
+use ordu_shards::CallRole;
 use ordu_sim::seeds;
 use ordu_sim::shell::{Cluster, Log, simulate};
 use ordu_tests::workloads::accounts::{SETTLEMENT, rush};
@@ -142,7 +143,7 @@ async fn all_rows(store: &MemoryStore) -> Vec<(RowId, Row)> {
 /// Returns the rows of messages and jobs. Beside the records, only they have a due time.
 async fn stored_calls(store: &MemoryStore) -> Vec<RowId> {
     let rows = all_rows(store).await.into_iter();
-    rows.filter(|(id, row)| row.due.is_some() && !id.is_record()).map(|(id, _)| id).collect()
+    rows.filter(|(id, _)| CallRole::of(&id.row).is_some()).map(|(id, _)| id).collect()
 }
 
 /// Two lives of Ann have sent three payments to the shop, and an outsider has sent one.

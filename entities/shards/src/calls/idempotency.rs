@@ -15,12 +15,14 @@ use crate::store::Row;
 pub(crate) struct IdempotencyKey {
     row: Blob,
     message_hash: u64,
+    fingerprint: Option<u64>,
 }
 
 /// The content of the row of a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct KeyedCall {
     message_hash: u64,
+    fingerprint: Option<u64>,
     /// By the clock of the shard.
     expiry: WallTime,
     /// That of the entity when the call began.
@@ -29,8 +31,8 @@ pub(crate) struct KeyedCall {
 }
 
 impl IdempotencyKey {
-    pub(crate) fn new(name: &Name, message: &[u8]) -> Self {
-        Self { row: idempotency_row(name), message_hash: hash64(message) }
+    pub(crate) fn new(name: &Name, message: &[u8], fingerprint: Option<u64>) -> Self {
+        Self { row: idempotency_row(name), message_hash: hash64(message), fingerprint }
     }
 
     pub(crate) fn row(&self) -> &Blob {
@@ -44,13 +46,21 @@ impl IdempotencyKey {
         generation: Generation,
         reply: Option<Blob>,
     ) -> Row {
-        KeyedCall { message_hash: self.message_hash, expiry, generation, reply }.encode()
+        KeyedCall {
+            message_hash: self.message_hash,
+            fingerprint: self.fingerprint,
+            expiry,
+            generation,
+            reply,
+        }
+        .encode()
     }
 
     /// Compares this call with the one in the `bytes` of its row.
     pub(crate) fn recall(&self, bytes: &Blob) -> Result<Recall, String> {
         let earlier = KeyedCall::decode(bytes)?;
-        let is_same = earlier.message_hash == self.message_hash;
+        let is_same = earlier.message_hash == self.message_hash
+            || self.fingerprint.is_some() && earlier.fingerprint == self.fingerprint;
         Ok(if is_same { Recall::Handled(earlier.reply) } else { Recall::KeyReused })
     }
 }

@@ -67,10 +67,9 @@ impl<S: Shell> ShardEpoch<S> {
             return cx.outputs.respond(arrival.caller, refusal);
         }
         let request = &arrival.request;
-        let idempotency_key = request
-            .action
-            .message()
-            .and_then(|(message, name)| Some(IdempotencyKey::new(name?, message)));
+        let idempotency_key = request.action.message().and_then(|(message, name)| {
+            Some(IdempotencyKey::new(name?, message, arrival.fingerprint))
+        });
         let rows = match rows_for(request, idempotency_key.as_ref()) {
             Ok(rows) if request.has_valid_id(cx.wall) => rows,
             Ok(_) => {

@@ -272,6 +272,10 @@ pub struct Arrival<S: Shell> {
     pub request: Request,
     /// Tells the methods of a kind apart, so that the machine learns how long each takes.
     pub method: u16,
+    /// For a call with an idempotency key, a hash of its method and its argument values. A retry is
+    /// recognised by this hash or by its bytes, so it can be `None` if equal values have equal
+    /// bytes.
+    pub fingerprint: Option<u64>,
     /// When the request reached this node.
     pub at: Time,
     /// When the caller stops waiting.

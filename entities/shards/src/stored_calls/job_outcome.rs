@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub struct JobId(u64, u64);
 
 impl JobId {
-    pub(crate) fn new(high: u64, low: u64) -> Self {
+    /// Creates an id from two numbers, for example for a test. Real jobs get theirs from Ordu.
+    pub fn new(high: u64, low: u64) -> Self {
         // These bits mark a UUID of version 4.
         Self(high & !0xf000 | 0x4000, low >> 2 | 1 << 63)
     }

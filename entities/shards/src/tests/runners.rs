@@ -149,6 +149,7 @@ impl World {
         let key = Name::new(Blob::clone(entity.key.bytes())).unwrap();
         let action = Action::Report(attempt, report);
         let arrival = Arrival {
+            fingerprint: None,
             request: Request {
                 store_id: Some(STORE_ID),
                 key,

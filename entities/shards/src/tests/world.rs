@@ -540,7 +540,15 @@ impl World {
         let seen = seen.copied().unwrap_or_default();
         let request = Request { seen, ..call.request.clone() };
         let caller = Caller::Call(caller);
-        let arrival = Arrival { request, method, at: self.now, deadline, caller, context: () };
+        let arrival = Arrival {
+            request,
+            method,
+            fingerprint: None,
+            at: self.now,
+            deadline,
+            caller,
+            context: (),
+        };
         self.input(node, Input::Request(id, arrival));
     }
 

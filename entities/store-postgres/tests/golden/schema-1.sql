@@ -354,6 +354,15 @@ BEGIN
     COMMIT;
 END $$;
 
+CREATE OR REPLACE PROCEDURE "public".ordu_kinds(store bigint, OUT kinds text[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := "public".ordu_begin(store);
+BEGIN
+    SELECT array_agg(DISTINCT kind) INTO kinds FROM "public".ordu_shards;
+    COMMIT;
+END $$;
+
 -- A page ends with the row that reaches 8 MB.
 CREATE OR REPLACE PROCEDURE "public".ordu_export(
     store bigint, after_hash bigint, after_kind text, after_key bytea, after_row_key bytea,

@@ -223,6 +223,10 @@ impl Store for Counted {
         self.count().scan(kind, after, limit).await
     }
 
+    async fn kinds(&self) -> Result<Vec<String>, StoreError> {
+        self.count().kinds().await
+    }
+
     async fn export(
         &self,
         after: Option<&RowId>,

@@ -1,11 +1,12 @@
 //! Offers a child and an entity more calls than they can answer.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use ordu::{EntityError, Node};
+use ordu::Node;
 use ordu_store_postgres::{Postgres, TestServer};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -64,9 +65,9 @@ pub(crate) async fn run(server: &TestServer) {
     node.abort().await;
 }
 
-async fn measure<F>(row: &str, serve: impl Fn(u32) -> F)
+async fn measure<F, E: Debug>(row: &str, serve: impl Fn(u32) -> F)
 where
-    F: Future<Output = Result<(), EntityError>> + Send + 'static,
+    F: Future<Output = Result<(), E>> + Send + 'static,
 {
     let capacity = capacity(&serve).await;
     println!("{row}: a capacity of {capacity:.1} calls/s");
@@ -89,9 +90,9 @@ where
 }
 
 /// Returns the calls a second in a closed loop. Its callers keep the queue short, but never empty.
-async fn capacity<F>(serve: impl Fn(u32) -> F) -> f64
+async fn capacity<F, E: Debug>(serve: impl Fn(u32) -> F) -> f64
 where
-    F: Future<Output = Result<(), EntityError>>,
+    F: Future<Output = Result<(), E>>,
 {
     const CALLERS: u32 = 8;
     const CALLS: u32 = 25;
@@ -107,9 +108,9 @@ where
 
 /// Makes `rate` calls a second in an open loop. Returns for each call the time from the start of
 /// the loop to its answer, or `None` if it has failed.
-async fn offer<F>(rate: f64, serve: impl Fn(u32) -> F) -> Vec<Option<Duration>>
+async fn offer<F, E: Debug>(rate: f64, serve: impl Fn(u32) -> F) -> Vec<Option<Duration>>
 where
-    F: Future<Output = Result<(), EntityError>> + Send + 'static,
+    F: Future<Output = Result<(), E>> + Send + 'static,
 {
     let began = Instant::now();
     let count = (rate * (WARM_UP + MEASURED).as_secs_f64()) as u32;

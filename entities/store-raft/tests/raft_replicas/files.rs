@@ -138,8 +138,8 @@ async fn backup_keeps_states_and_timers_through_a_restore_and_a_copy() {
     let old = three(&network, &path("old")).await;
     add(&old[0].0, 1).await;
     old[0].0.entity::<Counter>("timed").add_later().await.unwrap();
-    // Three shards have the seven entities, and each has a record of its own.
-    assert_eq!(old[2].1.backup(path("backup")).await, Ok(7 + 3));
+    // Three shards have the seven entities, and each has a record of its own. The timer is a row.
+    assert_eq!(old[2].1.backup(path("backup")).await, Ok(7 + 3 + 1));
     assert!(old[2].1.backup(path("backup")).await.is_err(), "no file is replaced");
     add(&old[0].0, 2).await;
     for (node, _) in old {

@@ -3,18 +3,14 @@
 //! The version of a state stands beside its encoding (`process::state`). The version of any other
 //! value is a part of its encoding (`value`). Both are read by the same [`Versions`].
 
-mod capture;
-pub(crate) mod census;
 pub(super) mod removed;
-pub(crate) mod scope;
 pub(crate) mod value;
 
 use std::fmt;
 
-use serde::de::DeserializeOwned;
-
-use crate::encoding::unknown::Unknown;
-use crate::encoding::versions::scope::{Form, Scope};
+use crate::encoding::codec::{Codec, loss_of};
+use crate::encoding::fingerprint::{count_unordered, fingerprint};
+use crate::encoding::scope::{Form, Scope};
 use crate::encoding::{Data, EncodingError, decode, encode_as};
 
 /// The conversion between a version of a type and the version before it. The type is the state of
@@ -106,7 +102,7 @@ pub struct Versions<T: 'static> {
     oldest: u32,
     /// One for each version from `oldest` up to the previous one.
     conversions: &'static [Conversion<T>],
-    downgrade: fn(&T) -> Option<Vec<u8>>,
+    downgrade: fn(Form, &T) -> Option<Vec<u8>>,
     removed: &'static [&'static str],
 }
 
@@ -118,7 +114,7 @@ impl<T> Versions<T> {
     /// Panics if `version` is 0. In a constant, that is an error of the compiler.
     pub const fn only(version: u32) -> Self {
         assert!(1 <= version, "the first version is 1");
-        Self { oldest: version, conversions: &[], downgrade: |_| None, removed: &[] }
+        Self { oldest: version, conversions: &[], downgrade: |_, _| None, removed: &[] }
     }
 
     /// Declares that `T` reads the version `oldest` by the first of the `conversions`, the next
@@ -132,7 +128,7 @@ impl<T> Versions<T> {
         T: Upgrade,
     {
         assert!(!conversions.is_empty(), "a type without conversions needs `Versions::only`");
-        let downgrade = |value: &T| encode_as(Form::Compatible, &value.downgrade()?).ok();
+        let downgrade = |form, value: &T| encode_as(form, &value.downgrade()?).ok();
         Self { conversions, downgrade, ..Self::only(oldest) }
     }
 
@@ -149,15 +145,35 @@ impl<T> Versions<T> {
         (self.oldest..=self.current()).contains(&version)
     }
 
-    /// Returns whether the search for unknown fields must take `bytes` as undecodable.
-    pub(crate) fn refuses_probe(&self, bytes: &[u8]) -> bool {
-        removed::holds_probe(bytes, self.removed)
+    /// Fails if `bytes` have a probe in a removed field, which tells that field from an unknown
+    /// one.
+    pub(crate) fn refuse_probe(&self, bytes: &[u8]) -> Result<(), EncodingError> {
+        removed::refuse_probe(bytes, self.removed)
     }
 
-    /// Returns `value` in the previous version. The result can have lost something.
-    pub(crate) fn downgrade(&self, value: &T) -> Option<Vec<u8>> {
+    /// Returns `value` in the previous version, if an upgrade gives the same value back. That
+    /// includes the order of its lists. `mark` encodes a value in [`Form::Marked`].
+    pub(crate) fn downgrade(
+        &self,
+        form: Form,
+        value: &T,
+        mark: &dyn Fn(&T) -> Option<Vec<u8>>,
+    ) -> Option<Vec<u8>> {
         let _scope = Scope::leave();
-        (self.downgrade)(value)
+        let previous = (self.downgrade)(form, value)?;
+        let original = mark(value)?;
+        let comes_back = |_| {
+            let back =
+                self.upgrade(self.current() - 1, &previous).ok().and_then(|back| mark(&back));
+            back.is_some_and(|back| {
+                back == original || fingerprint(&back) == fingerprint(&original)
+            })
+        };
+        // If a list becomes a hash set, its order can survive one round trip by luck.
+        let adds_hashing =
+            count_unordered(&original) < count_unordered(&(self.downgrade)(Form::Marked, value)?);
+        let round_trips = if adds_hashing { 32 } else { 1 };
+        (0..round_trips).all(comes_back).then_some(previous)
     }
 
     /// Converts the `bytes` of any `version` but the current one.
@@ -199,29 +215,21 @@ impl Stored<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the value is no `T`. Also fails if `T` lacks a field that is not declared as
-    /// removed, because the conversion would drop that field.
+    /// Fails if the value is no `T`. Also fails if `T` misreads it, or lacks a field that is not
+    /// declared as removed, because the conversion would lose that data.
     pub fn decode<T: Data>(self) -> Result<T, EncodingError> {
         let value = decode(self.bytes)?;
-        let known = encode_as(Form::Current, &value)?;
-        self.check_whole(known, accepts::<T>).map_err(EncodingError::of::<T>)?;
-        Ok(value)
-    }
-
-    fn check_whole(self, known: Vec<u8>, accepts: fn(&[u8]) -> bool) -> Result<(), String> {
-        let decodes = |bytes: &[u8]| !removed::holds_probe(bytes, self.removed) && accepts(bytes);
-        let unknown = census::paused(|| Unknown::find(self.bytes, known, &decodes))?;
-        match unknown.name() {
-            Some(name) => Err(format!(
-                "the upgrade would drop the field `{name}`; add it, or declare it as `removed`"
-            )),
-            None => Ok(()),
+        let recode = |form, bytes: &[u8]| {
+            removed::refuse_probe(bytes, self.removed)?;
+            Codec::of::<T>().recode(form, bytes)
+        };
+        match loss_of(self.bytes, &recode)? {
+            None => Ok(value),
+            Some(loss) => Err(EncodingError::of::<T>(format!(
+                "the upgrade {loss}; correct this type, or declare a dropped field as `removed`"
+            ))),
         }
     }
-}
-
-fn accepts<T: DeserializeOwned>(bytes: &[u8]) -> bool {
-    decode::<T>(bytes).is_ok()
 }
 
 #[cfg(test)]

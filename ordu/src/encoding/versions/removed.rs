@@ -5,13 +5,18 @@
 //! it, so the search leaves that field out. The decoder gets the stored bytes as they are, so a
 //! wrong declaration cannot erase a field that the type still has.
 
+use crate::encoding::EncodingError;
 use crate::encoding::parts::{PROBE, Parts, has_extension, name_of, split, version_of};
 
-/// Returns whether a field of `value` at one of the `paths` contains the probe.
-pub(super) fn holds_probe(value: &[u8], paths: &[&str]) -> bool {
-    !paths.is_empty()
+/// Fails if a field of `value` at one of the `paths` contains the probe.
+pub(super) fn refuse_probe(value: &[u8], paths: &[&str]) -> Result<(), EncodingError> {
+    if !paths.is_empty()
         && has_extension(value, PROBE)
         && paths.iter().any(|path| holds_probe_at(value, path))
+    {
+        return Err(EncodingError("a removed field has a probe".into()));
+    }
+    Ok(())
 }
 
 fn holds_probe_at(value: &[u8], path: &str) -> bool {

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::net::IpAddr;
 
@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::Versioned;
-use crate::encoding::encode;
+use crate::encoding::preserved::Preserved;
+use crate::encoding::{census, encode};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -81,9 +82,10 @@ fn read_as<T: Data>(value: &impl Serialize) -> Result<T, String> {
 /// Returns what code with the type `T` writes back of `stored`.
 fn rewritten<T: Data>(stored: &[u8]) -> Result<Vec<u8>, String> {
     let value: T = decode(stored).map_err(|error| error.to_string())?;
-    let known = encode_as(Form::Current, &value).unwrap();
-    let unknown = Unknown::find(stored, known, &accepts::<T>)?;
-    Ok(unknown.restore().unwrap_or_else(|| encode(&value).unwrap()))
+    let encode = |form| encode_as(form, &value);
+    let recode = |form, bytes: &[u8]| Codec::of::<T>().recode(form, bytes);
+    let mut preserved = Preserved::find(stored, &encode, &recode).unwrap();
+    Ok(preserved.write(&encode, &recode).unwrap().bytes)
 }
 
 #[test]
@@ -184,7 +186,7 @@ fn other_formats_see_no_version() {
 fn upgrade_refuses_a_field_unless_it_is_removed() {
     assert_eq!(read_as(&json!({"euros": 1, "token": [1]})), Ok(Second { cents: 100 }));
     let error = read_as::<Second>(&json!({"euros": 1, "gift": 1})).unwrap_err();
-    assert!(error.contains("would drop the field `gift`"), "{error}");
+    assert!(error.contains("drops the field `gift`"), "{error}");
 }
 
 #[test]
@@ -201,20 +203,20 @@ fn removed_fields_go_and_all_others_stay() {
         map: BTreeMap<String, Option<Inner>>,
     }
     let tokens = BTreeMap::from_iter((0..1_000).map(|key| (key.to_string(), key)));
-    let stored = json!([{
+    let stored = json!({
         "alive": 1,
-        "list": [{"id": 1, "note": 1, "gift": 1}],
+        "list": [{"id": 1, "note": 1}],
         "map": {"a": {"id": 2, "note": 2}},
         "note": 3,
         "token": tokens,
-    }]);
-    let written = rewritten::<Vec<Outer>>(&encode(&stored).unwrap()).unwrap();
-    let expected = json!([{
+    });
+    let written = rewritten::<Outer>(&encode(&stored).unwrap()).unwrap();
+    let expected = json!({
         "alive": 1,
-        "list": [{"id": 1, "gift": 1}],
+        "list": [{"id": 1}],
         "map": {"a": {"id": 2}},
         "note": 3,
-    }]);
+    });
     assert_eq!(decode::<Value>(&written), Ok(expected));
 }
 
@@ -229,8 +231,9 @@ fn value_with_an_unknown_field_stays_in_its_version_beside_a_converted_one() {
     }
     let stored = encode(&(InEuros { euros: 1 }, Extended { cents: 200, gift: true })).unwrap();
     let written = rewritten::<Vec<Second>>(&stored).unwrap();
-    let expected = [Extended { cents: 100, gift: false }, Extended { cents: 200, gift: true }];
-    assert_eq!(decode(&written), Ok(expected));
+    assert_eq!(written, stored);
+    let alone = encode(&Extended { cents: 200, gift: true }).unwrap();
+    assert_eq!(rewritten::<Second>(&alone), Ok(alone));
 }
 
 #[test]
@@ -239,4 +242,26 @@ fn census_counts_each_value_once() {
     let (values, counts) = census::take(|| read_as::<Vec<Second>>(&stored));
     assert_eq!(values.unwrap().len(), 3);
     assert_eq!(Vec::from_iter(counts), [(("Second", 1), 1), (("Second", 2), 2)]);
+}
+
+#[test]
+fn order_does_not_survive_a_hash_set_by_luck() {
+    #[derive(Versioned)]
+    #[ordu(version = 2)]
+    struct Queue {
+        all: Vec<u8>,
+    }
+    impl Upgrade for Queue {
+        type Previous = HashSet<u8>;
+
+        fn upgrade(previous: HashSet<u8>) -> Self {
+            Self { all: previous.into_iter().collect() }
+        }
+
+        fn downgrade(&self) -> Option<HashSet<u8>> {
+            Some(self.all.iter().copied().collect())
+        }
+    }
+    assert!(read_as::<HashSet<u8>>(&Queue { all: vec![1] }).is_ok());
+    assert!((0..30).all(|_| read_as::<HashSet<u8>>(&Queue { all: vec![1, 2] }).is_err()));
 }

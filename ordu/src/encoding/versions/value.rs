@@ -7,12 +7,12 @@
 use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use crate::encoding::parts::{Parts, VERSION, digest, split, version_of};
-use crate::encoding::versions::capture::capture;
-use crate::encoding::versions::scope::{Form, Scope, form};
-use crate::encoding::versions::{Upgrade, Versions, census};
+use crate::encoding::capture::capture;
+use crate::encoding::parts::{VERSION, split_version};
+use crate::encoding::scope::{Form, Scope, form};
+use crate::encoding::versions::{Upgrade, Versions};
 use crate::encoding::writer::Extension;
-use crate::encoding::{EncodingError, decode_once, encode_as};
+use crate::encoding::{EncodingError, census, decode_once, encode_as};
 
 /// A type with versions that is no state. The [derive](macro@crate::Versioned) implements this
 /// trait, and both traits of serde by the provided methods.
@@ -127,42 +127,21 @@ fn serialize_as<S: Serializer>(
     map.end()
 }
 
-/// The result is the only form that is stored, so the order within collections must survive too.
 fn downgrade_without_loss<T: Versioned + Upgrade>(value: &T) -> Option<T::Previous> {
     let _scope = Scope::leave();
-    let encode = |value: &T| encode_as(Form::Current, &Plain(value)).ok();
-    let previous = value.downgrade()?;
-    let stored = encode_as(Form::Current, &previous).ok()?;
-    let original = encode(value)?;
-    let back = encode(&T::VERSIONS.upgrade(T::VERSIONS.current() - 1, &stored).ok()?)?;
-    if back == original {
-        return Some(previous);
-    }
-    // A decoded hash map has another order. Without the bytes between them, the conversions show
-    // whether they keep the order.
-    let keeps_order = encode(&T::upgrade(value.downgrade()?))? == original;
-    (keeps_order && digest(&back) == digest(&original)).then_some(previous)
+    T::VERSIONS
+        .downgrade(Form::Current, value, &|value| encode_as(Form::Marked, &Plain(value)).ok())?;
+    value.downgrade()
 }
 
 fn decode_versioned<T: Versioned>(bytes: &[u8]) -> Result<T, EncodingError> {
     let (version, plain) = split_version(bytes);
     let value = if version != T::VERSIONS.current() {
         T::VERSIONS.upgrade(version, plain)?
-    } else if T::VERSIONS.refuses_probe(plain) {
-        return Err(EncodingError::of::<T>("a removed field has a probe"));
     } else {
+        T::VERSIONS.refuse_probe(plain)?;
         decode_once::<Plain<T>>(plain).map_err(EncodingError::of::<T>)?.0
     };
     census::count(T::NAME, version);
     Ok(value)
-}
-
-fn split_version(bytes: &[u8]) -> (u32, &[u8]) {
-    if let Parts::Map(entries) = split(bytes)
-        && let [(key, plain)] = entries[..]
-        && let Some(version) = version_of(key)
-    {
-        return (version, plain);
-    }
-    (1, bytes)
 }

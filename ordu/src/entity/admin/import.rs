@@ -213,9 +213,9 @@ impl Filling {
             return Ok(number.to_be_bytes().into());
         }
         match (key, decoded.codec_of(&self.collection).and_then(|codec| codec.keys)) {
-            (EntryKey::Value(key), Some(keys)) => decoded.run(|| (keys.from_value)(&key)),
+            (EntryKey::Value(key), Some(keys)) => decoded.run(|| keys.to_raw(&key)),
             (EntryKey::Value(_), None) => Err("this release does not know the map".into()),
-            (EntryKey::Raw(raw), Some(keys)) => decoded.run(|| (keys.to_value)(&raw)).and(Ok(raw)),
+            (EntryKey::Raw(raw), Some(keys)) => keys.check_raw(&raw).and(Ok(raw)),
             (EntryKey::Raw(raw), None) => Ok(raw),
         }
     }

@@ -196,7 +196,7 @@ impl EntityAdmin {
             }
             let decoded = decoded.as_ref()?;
             let keys = decoded.codec_of(collection)?.keys?;
-            decoded.run(|| (keys.to_value)(raw_key)).ok()
+            decoded.run(|| keys.to_value(raw_key)).ok()
         };
         let entry = |(row, value)| {
             let raw_key = rows.key(&row);

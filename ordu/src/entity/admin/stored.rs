@@ -9,7 +9,7 @@ use ordu_shards::{
 };
 
 use crate::encoding::message::parts_of;
-use crate::entity::api::reply::NIL;
+use crate::encoding::parts::NIL;
 use crate::entity::collections::stored::{StoredCollection, collections_in};
 use crate::entity::execution::edit::tag_of;
 use crate::entity::execution::turn::with_argument;
@@ -217,9 +217,10 @@ impl StoredTimer {
 impl StoredCall {
     pub(super) fn new(view: CallView) -> Self {
         // `nil` stands for the reply that an `ask` lacks.
-        let missing = (view.role == CallRole::Ask).then(|| Argument::Encoded([NIL].into()));
+        let missing = (view.role == CallRole::Ask).then(|| Argument::Encoded([NIL[0]].into()));
         let message = with_argument(&view.call, view.argument.as_ref().or(missing.as_ref()));
-        let arguments = parts_of(&message).map_or_else(|| [NIL].into(), |(_, arguments)| arguments);
+        let arguments =
+            parts_of(&message).map_or_else(|| [NIL[0]].into(), |(_, arguments)| arguments);
         let call = MethodCall { method: view.call.method.clone(), arguments };
         let timer = (view.role == CallRole::Timer && view.created.is_some()).then(|| StoredTimer {
             period: if let Repeat::Every(period) = view.repeat { Some(period) } else { None },

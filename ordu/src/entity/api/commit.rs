@@ -1,10 +1,9 @@
-//! Encodes what a turn leaves behind, and checks that each unknown field is still with its value.
+//! Encodes what a turn leaves behind, and checks that it overwrites nothing that it has misread.
 
 use ordu_core::Blob;
 use ordu_shards::{RollbackCause, RowChanges};
 
-use crate::encoding::unknown::footprint::Footprint;
-use crate::encoding::{EncodingError, unknown};
+use crate::encoding::EncodingError;
 use crate::entity::api::Entity;
 use crate::entity::api::turn::Turn;
 use crate::entity::collections::turn_rows::{Purpose, TurnRows};
@@ -16,39 +15,29 @@ pub(crate) fn finish<E: Entity>(
     value: &E,
     rows: &TurnRows,
 ) -> Result<(Blob, RowChanges), RollbackCause> {
-    let (state, changes) = rows.finish(|| visit(value), || pack(cx, value))?;
-    let mut footprint = rows.footprints().finish(!changes.garbage.is_empty());
-    match cx.take_footprint() {
-        Some(of_state) => footprint.join(of_state),
-        // An entry can have moved into a state that has no unknown fields itself.
-        None if footprint.has_unknown_fields() => footprint.join(compare(value, rows)?),
-        None => (),
-    }
-    check(cx, &footprint).map(|()| (state, changes))
+    rows.finish(|| visit(value), || pack(cx, value))
 }
 
-/// Fails if a turn that deletes its entity has sent values without their unknown fields.
+/// A turn may delete an entity that it has misread. But if it has taken misread values out of the
+/// state first, it is probably moving them to another entity, without the parts that it lacks.
 pub(crate) fn check_deletion<E: Entity>(
     cx: &mut Turn<E>,
+    value: &E,
     rows: &TurnRows,
 ) -> Result<(), RollbackCause> {
-    let mut footprint = rows.footprints().finish(true);
-    footprint.join(cx.unknown().copying());
-    if cx.unknown().is_nested() {
-        footprint.join(cx.unknown().removal());
+    if cx.preserved().misread().is_some() {
+        rows.with(Purpose::State, || pack(cx, value))?;
     }
-    check(cx, &footprint)
-}
-
-fn check<E: Entity>(cx: &Turn<E>, footprint: &Footprint) -> Result<(), RollbackCause> {
-    let Some(doubt) = footprint.doubt() else { return Ok(()) };
-    cx.report_doubt(&format!("{} has rolled back a turn that {doubt}", cx.describe()));
-    Err(RollbackCause::UnknownField { field: doubt.field().to_owned() })
+    Ok(())
 }
 
 /// Fails unless the next wake can read the result.
 pub(crate) fn pack<E: Entity>(cx: &mut Turn<E>, value: &E) -> Result<Blob, RollbackCause> {
-    Ok(cx.pack(value, true).map_err(unencodable)?.expect("an entity has a state"))
+    let packed = cx.pack(value, true).map_err(unencodable)?.expect("an entity has a state");
+    let Some(loss) = cx.take_overwritten() else { return Ok(packed) };
+    let reason = format!("this release {loss}");
+    cx.node().record_misread(&format!("{} has rolled back a turn: {reason}", cx.describe()));
+    Err(RollbackCause::Misread { field: loss.field, reason })
 }
 
 /// Lets each collection in `value` meet the encoder exactly once.
@@ -62,14 +51,6 @@ pub(crate) fn read<E: Entity>(packed: &[u8], rows: &TurnRows) -> Result<E, Rollb
         Ok((value, _)) => Ok(value),
         Err(error) => Err(RollbackCause::Undecodable { reason: error.to_string() }),
     }
-}
-
-/// Returns what the turn has done to the stored state.
-fn compare<E: Entity>(value: &E, rows: &TurnRows) -> Result<Footprint, RollbackCause> {
-    let stored = rows.stored_state().map(|packed| read(packed, rows)).transpose()?;
-    let encode = |value| codec::<E>().encode_current(value).map_err(unencodable);
-    let stored = stored.unwrap_or_default();
-    rows.with(Purpose::State, || Ok(unknown::plain_change(&encode(&stored)?, &encode(value)?)))
 }
 
 fn codec<E: Entity>() -> State<E> {

@@ -12,6 +12,7 @@ use ordu_core::{Name, NameError};
 use ordu_shards::{JobId, JobRun};
 use tokio::sync::SetOnce;
 
+use crate::encoding::codec::Codec;
 use crate::encoding::message::{AnyData, Message, Value};
 use crate::encoding::{Data, EncodingError};
 use crate::entity::api::Entity;
@@ -22,7 +23,6 @@ use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::node::decoder::take_on;
 use crate::process::context::Clock;
-use crate::process::method::{TrialDecoder, read};
 
 /// One attempt of a job of the entity `E`.
 ///
@@ -229,7 +229,7 @@ type Begin<E> = for<'a> fn(Value, &'a Job<E>) -> Result<JobFuture<'a>, EncodingE
 pub struct JobHandler<E> {
     pub(crate) name: &'static str,
     pub(crate) begin: Begin<E>,
-    pub(crate) read_arguments: TrialDecoder,
+    pub(crate) arguments: Codec,
 }
 
 impl<E: Entity> JobHandler<E> {
@@ -241,7 +241,7 @@ impl<E: Entity> JobHandler<E> {
                 Ok(Box::new(arguments.run(job).await.into_outcome()?) as Box<dyn AnyData>)
             }))
         };
-        Self { name: M::NAME, begin, read_arguments: read::<M> }
+        Self { name: M::NAME, begin, arguments: Codec::of::<M>() }
     }
 }
 

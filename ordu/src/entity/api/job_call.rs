@@ -7,14 +7,15 @@ use std::iter::successors;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use ordu_core::{Backoff, Blob, Name, NameError, WallTime};
+use ordu_core::{Backoff, Name, NameError, WallTime};
 use ordu_shards::{JobEnd, JobId, JobPolicy, StoredCall, UnfinishedJob};
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
 use crate::encoding::message::Message;
-use crate::entity::collections::value::note_sent;
 use crate::instance::current::current_trace;
+use crate::node::Node;
+use crate::node::decoder::encode_for_store;
 
 /// What a job returns: its result `T`, a final error `E`, or the reason for another attempt.
 pub type JobResult<T, E = String> = Result<T, JobError<E>>;
@@ -204,6 +205,7 @@ impl<E, O> JobCall<E, O> {
     /// Fails unless the job belongs to the entity `own`.
     pub(super) fn into_stored(
         self,
+        node: &Node,
         own: &Name,
         now: impl FnOnce() -> WallTime,
     ) -> Result<(StoredCall, JobPolicy), String> {
@@ -213,8 +215,7 @@ impl<E, O> JobCall<E, O> {
         if self.policy.attempt_timeout.is_zero() {
             return Err("no attempt could finish; set an `attempt_timeout` above zero".into());
         }
-        let message = Blob::from(&*self.message.encode().map_err(|error| error.to_string())?);
-        note_sent(&message);
+        let message = encode_for_store(node, &self.message).map_err(|error| error.to_string())?;
         let mut policy = self.policy;
         policy.deadline = self.timeout.map(|timeout| now().saturating_add(timeout));
         let method = self.message.method().into();

@@ -8,12 +8,11 @@ use ordu_shards::StoredCall;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
-use crate::encoding::message::{Message, open_pair};
-use crate::entity::collections::value::note_sent;
+use crate::encoding::codec::Codec;
+use crate::encoding::message::{AnyData, Message, open_pair};
 use crate::instance::current::current_trace;
-
-/// The MessagePack value `nil`.
-pub(crate) const NIL: u8 = 0xc0;
+use crate::node::Node;
+use crate::node::decoder::on_node;
 
 /// A method of the entity `E` that still lacks its last argument, a `V`. [`Turn::ask`] and
 /// [`Turn::start_job`] take it. A handle returns it for each method with `#[ordu(reply)]`.
@@ -26,6 +25,7 @@ pub struct ReplyTo<E, V> {
     method: &'static str,
     /// The encoded message up to that argument.
     message: Result<Blob, RequestError>,
+    arguments: Codec,
     types: PhantomData<fn(V) -> E>,
 }
 
@@ -39,7 +39,13 @@ impl<E, V> ReplyTo<E, V> {
         names: (&'static str, &'static str),
         arguments: &impl Data,
     ) -> Self {
-        Self { key, method: names.1, message: open_pair(names, arguments), types: PhantomData }
+        Self {
+            key,
+            method: names.1,
+            message: open_pair(names, arguments),
+            arguments: arguments.codec(),
+            types: PhantomData,
+        }
     }
 
     /// Returns the message as its method gets it, with the `encoded` last argument.
@@ -48,12 +54,15 @@ impl<E, V> ReplyTo<E, V> {
     }
 
     /// Fails unless the method belongs to the entity `own`.
-    pub(super) fn into_stored(self, own: &Name) -> Result<StoredCall, String> {
+    pub(super) fn into_stored(self, node: &Node, own: &Name) -> Result<StoredCall, String> {
         if self.key.as_ref() != Ok(own) {
             return Err("a reply goes to the entity that asks; use `cx.handle()`".into());
         }
         let message = self.message.map_err(|error| error.to_string())?;
-        note_sent(&[&message, &[NIL][..]].concat().into());
+        let (_, offset) = Message::Encoded(message.clone().into()).header().expect("it has names");
+        // The arguments follow the one byte that begins the pair.
+        on_node(node, || self.arguments.check_written(&message[offset + 1..]))
+            .map_err(|error| error.to_string())?;
         Ok(StoredCall {
             method: self.method.into(),
             message,

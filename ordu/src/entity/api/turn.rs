@@ -11,8 +11,8 @@ use ordu_core::wire::PACKED_BYTES_MAX;
 use ordu_core::{Name, NameError, Time, WallTime};
 use ordu_shards::{Message, NewJob, Order, Repeat, Timer};
 
-use crate::encoding::unknown::Unknown;
-use crate::encoding::unknown::footprint::Footprint;
+use crate::encoding::loss::Loss;
+use crate::encoding::preserved::Preserved;
 use crate::entity::api::Entity;
 use crate::entity::api::handle::EntityHandle;
 use crate::entity::api::job_call::JobCall;
@@ -40,9 +40,9 @@ pub struct Turn<E> {
     /// Has the environment.
     kind: Arc<Kind>,
     /// The fields of the stored state that `E` lacks.
-    unknown: Unknown,
-    /// What this turn has done to the values with unknown fields.
-    footprint: Option<Footprint>,
+    preserved: Preserved,
+    /// A misread field that this turn has changed.
+    overwritten: Option<Loss>,
     key: Name,
     missed_periods: u64,
     commits_on_error: bool,
@@ -65,8 +65,8 @@ impl<E: Entity> Turn<E> {
         Self {
             node,
             kind,
-            unknown: Unknown::default(),
-            footprint: None,
+            preserved: Preserved::default(),
+            overwritten: None,
             key,
             commits_on_error: false,
             missed_periods: 0,
@@ -193,7 +193,7 @@ impl<E: Entity> Turn<E> {
                 return Err("its reply includes the error; remove `ignore_error`".into());
             }
 
-            Ok(Message { reply_to: Some(reply_to.into_stored(&self.key)?), ..message })
+            Ok(Message { reply_to: Some(reply_to.into_stored(&self.node, &self.key)?), ..message })
         });
         match asked {
             Ok(message) => self.orders.push(Order::Send(message)),
@@ -239,10 +239,12 @@ impl<E: Entity> Turn<E> {
     /// }
     /// ```
     pub fn start_job<O>(&mut self, name: &str, job: JobCall<E, O>, reply_to: ReplyTo<E, O>) {
-        let order = job.into_stored(&self.key, || self.wall_time()).and_then(|(call, policy)| {
-            let reply_to = reply_to.into_stored(&self.key)?;
-            Ok(Order::StartJob(NewJob { name: name.to_owned(), call, reply_to, policy }))
-        });
+        let order = job.into_stored(&self.node, &self.key, || self.wall_time()).and_then(
+            |(call, policy)| {
+                let reply_to = reply_to.into_stored(&self.node, &self.key)?;
+                Ok(Order::StartJob(NewJob { name: name.to_owned(), call, reply_to, policy }))
+            },
+        );
         match order {
             Ok(order) => self.orders.push(order),
             Err(reason) => self.fail(format!("cannot start the job {name:?}: {reason}")),
@@ -334,7 +336,7 @@ impl<E: Entity> Turn<E> {
 
     /// Prepares the context for the next turn.
     pub(crate) fn begin(&mut self, missed_periods: u64) {
-        self.footprint = None;
+        self.overwritten = None;
         self.orders.clear();
         self.commits_on_error = false;
         self.missed_periods = missed_periods;
@@ -355,9 +357,8 @@ impl<E: Entity> Turn<E> {
         lock(&self.end).take()
     }
 
-    /// Returns `None` unless the state has had unknown fields in this turn.
-    pub(super) fn take_footprint(&mut self) -> Option<Footprint> {
-        self.footprint.take()
+    pub(super) fn take_overwritten(&mut self) -> Option<Loss> {
+        self.overwritten.take()
     }
 
     pub(crate) fn relocate(&mut self, node: Node) {
@@ -385,12 +386,12 @@ impl<E: Entity> Turn<E> {
 impl<E: Entity> StateOwner<E> for Turn<E> {
     const PACKED_BYTES_MAX: usize = PACKED_BYTES_MAX;
 
-    fn unknown(&mut self) -> &mut Unknown {
-        &mut self.unknown
+    fn preserved(&mut self) -> &mut Preserved {
+        &mut self.preserved
     }
 
-    fn note_change(&mut self, footprint: Footprint) {
-        self.footprint.get_or_insert_default().join(footprint);
+    fn note_overwritten(&mut self, loss: Loss) {
+        self.overwritten.get_or_insert(loss);
     }
 
     fn describe(&self) -> String {

@@ -18,11 +18,10 @@ use crate::encoding::message::Message;
 use crate::encoding::{Data, EncodingError, encode};
 use crate::entity::call::fence::{JobFence, Origin, check_write};
 use crate::entity::call::route::{self, Query};
-use crate::entity::collections::value::note_sent;
 use crate::entity::store::Key;
 use crate::instance::current::current_trace;
 use crate::node::Node;
-use crate::node::decoder::decode_on;
+use crate::node::decoder::{decode_on, encode_for_store};
 use crate::telemetry::observer::{Activity, Fact, Watch};
 
 /// The default timeout in a job. It outlasts a failover, because an error begins the job anew.
@@ -116,8 +115,8 @@ impl<E, R> EntityCall<E, R> {
     /// it after each error, while the entity remembers the key.
     ///
     /// A call with the same key and another method or other arguments fails with
-    /// [`NotRunCause::IdempotencyKeyReused`]. The encodings are compared, so avoid a `HashMap` in
-    /// the arguments.
+    /// [`NotRunCause::IdempotencyKeyReused`]. Arguments are compared by value, so the order of a
+    /// `HashMap` does not matter, nor does a new parameter that has its default.
     ///
     /// An entity keeps each key with its reply for [24 hours](crate::EntityConfig), at any rate and
     /// whatever the clocks of the nodes show. A call with a key costs a read and a further row. If
@@ -174,7 +173,7 @@ impl<E, R> EntityCall<E, R> {
 
 impl UntypedEntityCall {
     fn stored_call(&self) -> Result<StoredCall, RequestError> {
-        let message = Blob::from(&*self.message.encode()?);
+        let message = encode_for_store(&self.node, &self.message)?;
         let trace = self.trace.or_else(current_trace);
         Ok(StoredCall {
             method: self.message.method().into(),
@@ -192,9 +191,7 @@ impl UntypedEntityCall {
         if self.timeout.is_some() {
             return Err("a stored call waits as long as it takes; remove its timeout".into());
         }
-        let call = self.stored_call().map_err(|error| error.to_string())?;
-        note_sent(&call.message);
-        Ok(call)
+        self.stored_call().map_err(|error| error.to_string())
     }
 
     /// Returns the encoded reply. The borrow is exclusive because the arguments are not `Sync`.

@@ -1,7 +1,10 @@
-//! Finds messages to a kind that no member has. No shard runs for them, so their senders look.
+//! Finds the stored calls of a kind that no member has. No shard runs for them, so other nodes
+//! look: at the kinds that were in the store when they started, and at those to which their
+//! entities send.
 
 use std::time::Duration;
 
+use ordu_core::internal::Set;
 use ordu_core::{Blob, Name, Time};
 use ordu_shards::{
     Action, Arrival, CallId, CallView, Config, EntityError, EntityName, Input, KindConfig, Next,
@@ -15,19 +18,28 @@ use crate::node::Node;
 
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Keeps the first such message of each kind in the health of `node`. Never completes.
+/// Keeps the first such call of each kind in the health of `node`. Never completes.
 pub(crate) async fn watch(node: &Node, store: &dyn Store) {
     let runtime = node.runtime();
+    let mut stored_kinds: Option<Vec<String>> = None;
     'rounds: loop {
         runtime.sleep_until(runtime.now() + PERIOD).await;
+        if stored_kinds.is_none() {
+            stored_kinds =
+                store_calls::limited(node, runtime.now() + PERIOD, store.kinds()).await.ok();
+        }
+        let Some(stored_kinds) = &mut stored_kinds else { continue };
+        let mut kinds = Set::from_iter(stored_kinds.iter().cloned());
+        kinds.extend(node.entity_store().receivers().iter().map(ToString::to_string));
         let mut stranded = Vec::new();
-        for kind in node.entity_store().receivers() {
+        for kind in kinds {
             if has_kind(node, &kind) {
                 continue;
             }
-            let first = first_message(node, store, &kind);
+            let first = first_call(node, store, &kind);
             match store_calls::limited(node, runtime.now() + PERIOD, first).await {
-                Ok(found) => stranded.extend(found),
+                Ok(Some(call)) => stranded.push(call),
+                Ok(None) => stored_kinds.retain(|other| *other != kind),
                 // Health keeps the last complete result.
                 Err(_) => continue 'rounds,
             }
@@ -46,7 +58,7 @@ impl Shell for WithoutCode {
     type Effect = ();
 }
 
-/// Discards such a message, and returns whether it was there.
+/// Discards such a call, and returns whether it was there.
 ///
 /// A machine owns the shard for this one repair, so all its rules hold: it notices lost commits,
 /// and tells the sender of an `ask`. A node that has got the kind meanwhile is fenced for a moment.
@@ -81,6 +93,7 @@ pub(crate) async fn discard(
             Arrival {
                 request: request.clone(),
                 method: 0,
+                fingerprint: None,
                 at: runtime.now(),
                 deadline,
                 caller: (),
@@ -122,23 +135,28 @@ pub(crate) async fn discard(
     Err(UnknownCause::StoreUnavailable { reason }.into())
 }
 
-async fn first_message(
+async fn first_call(
     node: &Node,
     store: &dyn Store,
     kind: &str,
 ) -> Result<Option<CallView>, StoreError> {
     let count = node.entity_store().shards();
     let shards = Vec::from_iter((0..count).map(|number| Shard::new(kind, number, count)));
-    let queries = Vec::from_iter(shards.iter().map(|shard| Queue::Messages.query(shard, 1)));
+    let queues = [Queue::Messages, Queue::Timers, Queue::Jobs, Queue::Watched];
+    let queries = Vec::from_iter(
+        queues.iter().flat_map(|queue| shards.iter().map(|shard| queue.query(shard, 1))),
+    );
     let pages = store.due(&queries).await?;
-    let first =
-        shards.into_iter().zip(pages).find_map(|(shard, mut page)| Some((shard, page.pop()?)));
+    let first = queries
+        .into_iter()
+        .zip(pages)
+        .find_map(|(query, mut page)| Some((query.shard, page.pop()?)));
     let Some((shard, first)) = first else { return Ok(None) };
     let id = shard.row_id(first.key.clone(), first.row.clone());
     let read = Read { shard, key: first.key, rows: Selection::One(first.row) };
     let bytes = store.read(&[read]).await?.pop().and_then(|page| page.into_bytes());
     let Some(bytes) = bytes else { return Ok(None) };
-    let mut message = CallView::decode(EntityName { kind: id.kind, key: id.key }, id.row, &bytes);
-    message.last_error = Some("no member has this kind; start a node with it".into());
-    Ok(Some(message))
+    let mut call = CallView::decode(EntityName { kind: id.kind, key: id.key }, id.row, &bytes);
+    call.last_error = Some("no member has this kind; start a node with it".into());
+    Ok(Some(call))
 }

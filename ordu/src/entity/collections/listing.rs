@@ -1,10 +1,10 @@
 //! The stored entries of a state's collections, without their types.
 
-use ordu_core::Blob;
-use ordu_shards::RollbackCause;
 use ordu_shards::store::RowRange;
 
 use crate::encoding::EncodingError;
+use crate::encoding::codec::Codec;
+use crate::entity::collections::key::KeyCodec;
 
 /// The rows of one collection.
 pub(crate) struct Listing {
@@ -13,19 +13,11 @@ pub(crate) struct Listing {
 }
 
 /// Handles the values of one type.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct EntryCodec {
     /// Decodes a value once.
     pub(crate) read: fn(&[u8]) -> Result<(), EncodingError>,
-    /// Returns a value as this release writes it, with its unknown fields.
-    pub(crate) rewrite: fn(&Blob) -> Result<Blob, RollbackCause>,
+    pub(crate) values: Codec,
     /// `None` for a log.
     pub(crate) keys: Option<KeyCodec>,
-}
-
-/// Converts the keys of a map between their sorting form and the encoding of values.
-#[derive(Clone, Copy)]
-pub(crate) struct KeyCodec {
-    pub(crate) to_value: fn(&[u8]) -> Result<Blob, String>,
-    pub(crate) from_value: fn(&[u8]) -> Result<Blob, String>,
 }

@@ -200,9 +200,6 @@ impl<T> Log<T> {
     }
 
     fn drop_through(&mut self, number: u64) {
-        if let Some(rows) = TurnRows::current().filter(|_| self.truncated < number) {
-            rows.footprints().add_unseen_removal();
-        }
         if number - self.truncated <= REMOVALS_MAX {
             for removed in self.truncated..number {
                 self.table.set(key(removed + 1), None);
@@ -226,7 +223,7 @@ impl<T> Log<T> {
 impl<T: Data> Log<T> {
     /// Adds an entry at the end, and returns its position. Reads nothing.
     pub fn append(&mut self, entry: T) -> Position {
-        match value::encode(&entry).map(value::Encoded::add) {
+        match value::encode(&entry) {
             Ok(bytes) => {
                 self.last += 1;
                 self.note_writer();
@@ -275,12 +272,16 @@ impl<T: Data> Log<T> {
                     break;
                 }
                 after = header.at(after.number() + 1);
-                entries.push((after, value::decode(&bytes)?));
+                let place = || format!("the entry at {after} of {}", value::path_of(header.id));
+                entries.push((after, value::decode(&bytes, &place)?));
             }
             rest = page.rest;
         }
         if after.number() < last {
-            return Err(value::undecodable(&format!("the store lacks the entry after {after}")));
+            return Err(value::undecodable(
+                &value::path_of(header.id),
+                &format!("the store lacks the entry after {after}"),
+            ));
         }
         Ok(entries)
     }
@@ -355,7 +356,7 @@ impl<T: Data> FromIterator<T> for Log<T> {
 impl<T: Data> Serialize for Log<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let entries = || keys(self.truncated, self.last);
-        let id = self.table.id_to_encode(&entries, value::codec::<T>());
+        let id = self.table.id_to_encode(&entries, &value::codec::<T>);
         let id = id.map_err(ser::Error::custom)?;
         LogHeader { id, ..self.header() }.serialize(serializer)
     }

@@ -11,8 +11,8 @@
 //!   an entry of another collection, an argument or a reply.
 //! * **They return no errors of the store.** A read waits while the store is away. A value that
 //!   does not encode or decode, or that exceeds a limit, discards the turn.
-//! * **The type of their values can change** like that of a state. Old code keeps unknown fields,
-//!   or discards the turn. [`Versioned`](macro@crate::Versioned) adds versions and removed fields.
+//! * **The type of their values can change** like that of a state. Code never overwrites what it
+//!   has misread. [`Versioned`](macro@crate::Versioned) adds versions and removed fields.
 //!
 //! | limit | |
 //! |---|---|
@@ -23,8 +23,8 @@
 //! Outside a turn, a new collection works in memory, so a unit test needs no node. A stored one
 //! panics there if it must read.
 
-mod footprints;
 mod id;
+pub(crate) mod key;
 pub(crate) mod listing;
 mod log;
 mod map;

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use crate::encoding::decode_own;
 use crate::encoding::parts::{Parts, check, name_of, split, version_of};
 use crate::entity::collections::id::CollectionId;
+use crate::entity::collections::key::Shape;
 
 /// A [`Map`](super::Map) or a [`Log`](super::Log) in a stored state.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -19,11 +20,13 @@ pub struct StoredCollection {
 }
 
 /// What a state has in the place of a map or a log.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Deserialize)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Deserialize)]
 pub(crate) struct Header {
     #[serde(rename = "$rows")]
     id: CollectionId,
     len: Option<u64>,
+    #[serde(default)]
+    keys: Shape,
     truncated: Option<u64>,
     last: Option<u64>,
 }

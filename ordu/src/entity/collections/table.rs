@@ -71,7 +71,7 @@ impl Table {
     pub(super) fn id_to_encode(
         &self,
         keys: &dyn Fn() -> RowRange,
-        codec: EntryCodec,
+        codec: &dyn Fn() -> EntryCodec,
     ) -> Result<CollectionId, String> {
         let mut state = lock(&self.0);
         let has_changes = !state.writes.is_empty() || !state.garbage.is_empty();
@@ -88,7 +88,7 @@ impl Table {
             Purpose::List if !state.has_rows => (),
             Purpose::List => {
                 let collection = rows.collection(state.id).map_err(|cause| cause.to_string())?;
-                rows.add_listing(Listing { rows: rows_of(&collection, &keys()), codec });
+                rows.add_listing(Listing { rows: rows_of(&collection, &keys()), codec: codec() });
             }
             Purpose::Code => {
                 return Err("a map or a log cannot leave its state; pass its entries".into());

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Poll;
 
 use ordu_core::Blob;
@@ -17,7 +17,6 @@ use ordu_core::transport::BoxFuture;
 use ordu_shards::store::Selection;
 use ordu_shards::{Collection, Feed, Generation, RollbackCause, RowChanges, Rows};
 
-use crate::entity::collections::footprints::RowFootprints;
 use crate::entity::collections::id::{CollectionId, ids_in};
 use crate::entity::collections::listing::Listing;
 use crate::node::Node;
@@ -51,7 +50,6 @@ pub(crate) struct TurnRows {
     /// Why the turn must be rolled back.
     failure: OnceLock<RollbackCause>,
     progress: Mutex<Progress>,
-    footprints: Mutex<RowFootprints>,
 }
 
 struct Progress {
@@ -127,7 +125,6 @@ impl TurnRows {
             stored: OnceLock::new(),
             failure: OnceLock::new(),
             progress: Mutex::new(progress),
-            footprints: Mutex::default(),
         })
     }
 
@@ -223,10 +220,6 @@ impl TurnRows {
     /// Replaces the bytes of a stored entry. The code of the user must not run in this turn.
     pub(crate) fn overwrite(&self, row: Blob, value: Blob) {
         lock(&self.progress).changes.writes.push((row, Some(value)));
-    }
-
-    pub(crate) fn footprints(&self) -> MutexGuard<'_, RowFootprints> {
-        lock(&self.footprints)
     }
 
     pub(crate) fn stored_state(&self) -> Option<&Blob> {

@@ -51,7 +51,7 @@ impl Decoded {
     /// Returns `None` if the collection is empty, or lies in a field of another release.
     pub(crate) fn codec_of(&self, collection: &StoredCollection) -> Option<EntryCodec> {
         let rows = collection.rows(self.generation);
-        Some(self.listings.iter().find(|listing| listing.rows.overlaps(&rows))?.codec)
+        Some(self.listings.iter().find(|listing| listing.rows.overlaps(&rows))?.codec.clone())
     }
 
     /// Runs a decoder of the user, which can panic.

@@ -9,7 +9,8 @@ use ordu_shards::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::unknown::field_paths;
+use crate::encoding::loss::Loss;
+use crate::encoding::preserved::field_paths;
 use crate::encoding::{EncodingError, decode_own, encode};
 use crate::entity::collections::stored::{headers_in, keeps_collections};
 use crate::process::state::{UNFINISHED_IMPORT, fields_of};
@@ -67,6 +68,7 @@ pub(crate) struct Rewritten {
     pub(crate) packed: Blob,
     pub(crate) version: u32,
     pub(crate) unknown_fields: Vec<String>,
+    pub(crate) losses: Vec<Loss>,
 }
 
 type Rewrite<'a> = &'a dyn Fn(&[u8]) -> Result<Rewritten, EncodingError>;
@@ -148,6 +150,11 @@ impl<S: Shell> Editor<'_, S> {
         if let Some(field) = rewritten.unknown_fields.iter().find(is_new) {
             return Err(no_field(field));
         }
+        let old_losses = self.check(*version, old).map(|old| old.losses).unwrap_or_default();
+        let is_slip = |loss: &&Loss| loss.change.is_some() && !old_losses.contains(loss);
+        if let Some(loss) = rewritten.losses.iter().find(is_slip) {
+            return Err(misread(loss));
+        }
         // An upgrade would drop such a field without a sign.
         if rewritten.version != *version
             && self.check(*version, old).is_ok()
@@ -179,8 +186,8 @@ impl<S: Shell> Editor<'_, S> {
         let state = [earlier, &step.state_part].concat();
         let packed = match &step.end {
             Some(version) => {
-                let Rewritten { packed, unknown_fields, .. } = self.check(*version, &state)?;
-                unknown_fields.first().map_or(Ok(packed), |field| Err(no_field(field)))?
+                let Rewritten { packed, losses, .. } = self.check(*version, &state)?;
+                losses.first().map_or(Ok(packed), |loss| Err(misread(loss)))?
             }
             None => pack(UNFINISHED_IMPORT, 0, [&step.token[..], &state].concat().into()),
         };
@@ -202,6 +209,13 @@ impl<S: Shell> Editor<'_, S> {
             rewritten.packed = given;
         }
         Ok(rewritten)
+    }
+}
+
+fn misread(loss: &Loss) -> Verdict {
+    match loss.change {
+        None => no_field(&loss.field),
+        Some(_) => Verdict::Invalid(format!("its type {loss}")),
     }
 }
 

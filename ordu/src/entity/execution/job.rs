@@ -11,6 +11,8 @@ use crate::entity::api::Entity;
 use crate::entity::api::job::{Job, JobScope};
 use crate::entity::execution::turn::shortened;
 use crate::instance::current::{Aside, Caller, run_as};
+use crate::node::Node;
+use crate::node::decoder::on_node;
 use crate::telemetry::observer::{Activity, Fact};
 
 /// The largest result. It leaves room in a request for the key of its entity.
@@ -59,23 +61,28 @@ fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
             return JobReport::Refused(format!("this release has no job {name:?}"));
         };
         let job = Job::<E>::new(scope);
-        let attempt = match (handler.begin)(message.into_arguments(offset), &job) {
-            Ok(attempt) => attempt,
-            Err(error) => {
-                let what = format!("the arguments for the job {:?}: {error}", handler.name);
-                let what = job.node().record_undecodable(what);
-                return JobReport::Refused(format!("cannot decode {what}"));
-            }
-        };
+        let checked =
+            on_node(job.node(), || handler.arguments.check_read(&message.bytes()[offset..]));
+        let attempt =
+            match checked.and_then(|()| (handler.begin)(message.into_arguments(offset), &job)) {
+                Ok(attempt) => attempt,
+                Err(error) => {
+                    let what = format!("the arguments for the job {:?}: {error}", handler.name);
+                    let what = job.node().record_undecodable(what);
+                    return JobReport::Refused(format!("cannot decode {what}"));
+                }
+            };
         match run_as(caller, pin!(attempt)).await {
-            Ok(outcome) => encode_outcome(&*outcome),
+            Ok(outcome) => encode_outcome(job.node(), &*outcome),
             Err(reason) => JobReport::Failed(shortened(&reason)),
         }
     })
 }
 
-fn encode_outcome(outcome: &dyn AnyData) -> JobReport {
-    match outcome.encode_after(Vec::new()) {
+fn encode_outcome(node: &Node, outcome: &dyn AnyData) -> JobReport {
+    let check =
+        |bytes: Vec<u8>| on_node(node, || outcome.codec().check_written(&bytes)).map(|()| bytes);
+    match outcome.encode_after(Vec::new()).and_then(check) {
         Ok(bytes) if bytes.len() <= RESULT_BYTES_MAX => JobReport::Finished(bytes.into()),
         Ok(bytes) => JobReport::Broken(format!(
             "its result has {} bytes, over the limit of {RESULT_BYTES_MAX}; let the job store it \

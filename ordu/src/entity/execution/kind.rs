@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu_core::Blob;
-use ordu_shards::{Action, KindConfig, Repeat, RollbackCause, Timer};
+use ordu_core::internal::hash64_seeded;
+use ordu_shards::{Action, KindConfig, Repeat, RollbackCause, StoredCall, Timer};
 
 use crate::encoding::EncodingError;
+use crate::encoding::arguments::fingerprint_of_arguments;
+use crate::encoding::codec::Codec;
 use crate::encoding::message::Message;
 use crate::encoding::parts::{Parts, name_of, split};
 use crate::entity::api::config::EntityConfig;
@@ -18,8 +21,9 @@ use crate::entity::execution::turn::{self, TurnFn};
 use crate::entity::telemetry::kind_meter::KindMeter;
 use crate::instance::kind::Kind;
 use crate::node::Node;
+use crate::node::decoder::on_node;
 use crate::process::kind_of;
-use crate::process::method::{Handler, TrialDecoder};
+use crate::process::method::Handler;
 use crate::util::panics::catch;
 
 type ListFn = fn(&[u8], &TurnRows) -> Result<Vec<Listing>, RollbackCause>;
@@ -30,13 +34,13 @@ pub struct PublicMethod {
     name: &'static str,
     parameters: &'static [(&'static str, &'static str)],
     only_reads: bool,
-    read_arguments: TrialDecoder,
+    arguments: Codec,
 }
 
 impl PublicMethod {
     fn new<E: Entity>(handler: &Handler<E>) -> Option<Self> {
-        let Handler { name, only_reads, read_arguments, .. } = *handler;
-        Some(Self { name, parameters: handler.public_parameters?, only_reads, read_arguments })
+        let Handler { name, only_reads, arguments, .. } = *handler;
+        Some(Self { name, parameters: handler.public_parameters?, only_reads, arguments })
     }
 
     /// Returns its name in messages.
@@ -64,7 +68,8 @@ impl PublicMethod {
                 return Err(format!("the method has no parameter `{name}`"));
             }
         }
-        catch(|| (self.read_arguments)(node, arguments))?.map_err(|error| error.to_string())
+        catch(|| on_node(node, || self.arguments.check_decodes(arguments)))?
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -73,8 +78,8 @@ pub(crate) struct EntityKind {
     version: u32,
     public_methods: Vec<PublicMethod>,
     /// The decoder for the arguments of each method, also of a private one.
-    argument_decoders: Vec<TrialDecoder>,
-    job_decoders: Vec<(&'static str, TrialDecoder)>,
+    argument_decoders: Vec<Codec>,
+    job_decoders: Vec<(&'static str, Codec)>,
     meter: Arc<KindMeter>,
     /// The methods and the environment.
     methods: Arc<Kind>,
@@ -94,8 +99,8 @@ impl EntityKind {
             name: E::KIND,
             version: E::VERSION,
             public_methods: E::METHODS.iter().filter_map(PublicMethod::new).collect(),
-            argument_decoders: E::METHODS.iter().map(|method| method.read_arguments).collect(),
-            job_decoders: E::JOBS.iter().map(|job| (job.name, job.read_arguments)).collect(),
+            argument_decoders: E::METHODS.iter().map(|method| method.arguments).collect(),
+            job_decoders: E::JOBS.iter().map(|job| (job.name, job.arguments)).collect(),
             meter: Arc::default(),
             methods: kind_of::<E>(env),
             config,
@@ -138,15 +143,17 @@ impl EntityKind {
         arguments: &[u8],
     ) -> Result<(), String> {
         let job = self.job_decoders.iter().find(|(own, _)| *own == name);
-        let (_, decode) = job.ok_or_else(|| format!("this release has no job {name:?}"))?;
-        catch(|| decode(node, arguments))?.map_err(|error| error.to_string())
+        let (_, codec) = job.ok_or_else(|| format!("this release has no job {name:?}"))?;
+        catch(|| on_node(node, || codec.check_read(arguments)))?.map_err(|error| error.to_string())
     }
 
     /// Fails unless this release can run the method in `message`.
     pub(crate) fn check_message(&self, node: &Node, message: &Blob) -> Result<(), String> {
         let method = self.methods.accept(&Message::Encoded(message.clone().into()));
         let (index, offset) = method.map_err(|failure| format!("the kind {failure}"))?;
-        let decoded = catch(|| self.argument_decoders[index](node, &message[offset..]))?;
+        let decoded = catch(|| {
+            on_node(node, || self.argument_decoders[index].check_read(&message[offset..]))
+        })?;
         decoded.map_err(|error| error.to_string())
     }
 
@@ -184,6 +191,21 @@ impl EntityKind {
         let Action::Call { message, .. } = action else { return None };
         let (index, _) = self.methods.accept(&Message::Encoded(message.clone().into())).ok()?;
         index.try_into().ok()
+    }
+
+    /// Returns a hash of the method and its argument values, if the request has an idempotency key.
+    pub(crate) fn fingerprint_of(&self, node: &Node, action: &Action) -> Option<u64> {
+        let (Action::Call { message, idempotency_key: Some(_) }
+        | Action::Send { call: StoredCall { message, .. }, idempotency_key: Some(_) }) = action
+        else {
+            return None;
+        };
+        let (index, offset) =
+            self.methods.accept(&Message::Encoded(message.clone().into())).ok()?;
+        let (names, arguments) = message.split_at(offset);
+        let codec = self.argument_decoders[index];
+        let fingerprint = catch(|| on_node(node, || fingerprint_of_arguments(codec, arguments)));
+        Some(hash64_seeded(names, fingerprint.ok()??))
     }
 
     pub(crate) fn machine_config(&self, node: &Node) -> KindConfig {

@@ -10,11 +10,10 @@ use ordu_shards::{RollbackCause, TURN_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::message::Message;
-use crate::encoding::versions::census;
-use crate::encoding::{decode_own, encode_onto};
+use crate::encoding::{census, decode_own, encode_onto};
 use crate::entity::collections::listing::Listing;
 use crate::entity::collections::turn_rows::TurnRows;
-use crate::entity::collections::value::undecodable;
+use crate::entity::collections::value::{ANY_ENTRY, rewrite, undecodable};
 
 /// No function of Rust has this name.
 const METHOD: &str = "$versions";
@@ -69,8 +68,11 @@ impl Sweep {
                 tally.next = Some(row);
                 break;
             }
-            let value = if self.rewrites { (codec.rewrite)(&stored)? } else { stored.clone() };
-            tally.add_values(&|| (codec.read)(&value).map_err(|error| undecodable(&error)))?;
+            let value =
+                if self.rewrites { rewrite(codec.values, &stored)? } else { stored.clone() };
+            tally.add_values(&|| {
+                (codec.read)(&value).map_err(|error| undecodable(ANY_ENTRY, &error))
+            })?;
             if value != stored {
                 written_bytes += row.len() + value.len();
                 rows.overwrite(row, value);

@@ -21,12 +21,12 @@ use crate::entity::api::turn::{Turn, TurnEnd};
 use crate::entity::api::{Entity, commit};
 use crate::entity::call::shard::ShardCaller;
 use crate::entity::collections::turn_rows::{Purpose, ReplyKind, TurnRows};
-use crate::entity::collections::value::note_stored_reply;
 use crate::entity::execution::edit::{self, Rewritten};
 use crate::entity::execution::sweep::{Sweep, Tally};
 use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::gate::{Effect, Gate};
 use crate::instance::kind::Kind;
+use crate::node::decoder::on_node;
 use crate::node::local::LocalProcess;
 use crate::process::state::StateOwner;
 use crate::telemetry::observer::{self, Activity, Fact, TurnSeed, Watch};
@@ -162,13 +162,20 @@ impl<E: Entity> Awake<E> {
             Err(failure) => return Ok(Outcome::Refused(failure)),
         };
         let handler = &E::METHODS[method];
-        run.rows.footprints().set_only_reads(handler.only_reads);
+        let has_caller = matches!(run.turn.work, Work::Call { .. });
+        // A stored call can wait for a release that reads all its arguments.
+        let checked = if has_caller {
+            Ok(())
+        } else {
+            on_node(run.shard.node(), || handler.arguments.check_read(&message.bytes()[offset..]))
+        };
         let arguments = message.into_arguments(offset);
-        let reply = match (handler.begin)(arguments, &mut self.value, &mut self.cx) {
+        let reply = match checked
+            .and_then(|()| (handler.begin)(arguments, &mut self.value, &mut self.cx))
+        {
             Ok(method) => Ok(run_as(caller, run.watch.around(method).as_mut()).await),
             Err(error) => Err(error),
         };
-        let has_caller = matches!(run.turn.work, Work::Call { .. });
         let wants_reply = matches!(&run.turn.work, Work::Message(sent) if sent.wants_reply);
         let mut error = None;
         let reply = match reply.map(|reply| reply.into_inner()) {
@@ -184,13 +191,18 @@ impl<E: Entity> Awake<E> {
                     Either::Right(mut later) => run_as(self.caller(run), later.as_mut()).await,
                 };
                 error = (handler.error_of)(&*reply);
-                let reply = if wants_reply { encode_reply(&*reply)? } else { Blob::default() };
-                note_stored_reply(&reply);
+                let reply =
+                    if wants_reply { run.encode_saved_reply(&*reply)? } else { Blob::default() };
                 Reply::Now(reply)
             }
             Ok(Either::Left(reply)) => {
                 error = (handler.error_of)(&*reply);
-                run.reply_with(encode_reply(&*reply)?)
+                let reply = if handler.only_reads {
+                    encode_reply(&*reply)
+                } else {
+                    run.encode_saved_reply(&*reply)
+                };
+                run.reply_with(reply?)
             }
             Ok(Either::Right(later)) => {
                 run.later = Some(Contained::new(later));
@@ -280,7 +292,7 @@ impl<E: Entity> Awake<E> {
         let change = match &end {
             Some(TurnEnd::Fail(_)) => unreachable!("`take_end` has returned that failure"),
             Some(TurnEnd::Delete) => {
-                commit::check_deletion(&mut self.cx, &run.rows)?;
+                commit::check_deletion(&mut self.cx, &self.value, &run.rows)?;
                 Change::Delete
             }
             Some(TurnEnd::Sleep) | None if !may_have_changed => {
@@ -337,11 +349,19 @@ impl<'a> TurnRun<'a> {
             let mut cx =
                 Turn::<E>::new(self.shard.node().clone(), Arc::clone(self.kind), key.clone());
             let value = Contained::new(cx.unpack(packed)?);
-            let unknown_fields = cx.unknown().paths();
+            let unknown_fields = cx.preserved().unknown_paths();
+            let losses = cx.preserved().losses().cloned().collect();
             let packed = cx.pack(&value, true)?.expect("an entity has a state");
-            Ok(Rewritten { packed, version: E::VERSION, unknown_fields })
+            Ok(Rewritten { packed, version: E::VERSION, unknown_fields, losses })
         };
         Ok(self.rows.with(Purpose::State, || edit::run(self.turn, message, &rewrite)))
+    }
+
+    /// Encodes a reply that the store keeps, for an `ask` or for a retry of the call.
+    fn encode_saved_reply(&self, reply: &dyn AnyData) -> Result<Blob, RollbackCause> {
+        let bytes = encode_reply(reply)?;
+        on_node(self.shard.node(), || reply.codec().check_written(&bytes)).map_err(unencodable)?;
+        Ok(bytes)
     }
 
     fn reply_with(&self, reply: Blob) -> Reply {

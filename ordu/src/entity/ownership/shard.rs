@@ -226,6 +226,7 @@ impl ShardChild {
         let metered = is_metered.then(|| self.kind.meter().begin_call(node.runtime(), at));
         let arrival = Arrival {
             method: method.unwrap_or(u16::MAX),
+            fingerprint: self.kind.fingerprint_of(node, &request.action),
             request,
             at,
             deadline: context.until,

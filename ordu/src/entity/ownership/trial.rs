@@ -11,7 +11,7 @@ use ordu_core::wire::PackedState;
 use ordu_shards::EntityRecord;
 
 use crate::entity::collections::listing::Listing;
-use crate::entity::collections::value::undecodable;
+use crate::entity::collections::value::{ANY_ENTRY, undecodable};
 use crate::entity::execution::decoded::Decoded;
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::store::{Key, Read, Selection, Shard, Store, StoreError};
@@ -103,7 +103,7 @@ async fn decode_sample(
                     let rows =
                         Selection::Range { range: rows.clone(), is_reversed: true, limit: 1 };
                     entries.push(Read { shard: shard_of(key), key: key.clone(), rows });
-                    decoders.push((key, Arc::clone(&decoded), *codec));
+                    decoders.push((key, Arc::clone(&decoded), codec.clone()));
                 }
             }
             Err(reason) => drop(failures.insert(key, reason)),
@@ -113,7 +113,7 @@ async fn decode_sample(
     for ((key, decoded, codec), page) in decoders.into_iter().zip(pages) {
         if let Some(bytes) = page.into_bytes()
             && let Err(reason) =
-                decoded.run(|| (codec.read)(&bytes).map_err(|error| undecodable(&error)))
+                decoded.run(|| (codec.read)(&bytes).map_err(|error| undecodable(ANY_ENTRY, &error)))
         {
             failures.insert(key, reason);
         }

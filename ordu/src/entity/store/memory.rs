@@ -280,6 +280,13 @@ impl Store for MemoryStore {
         self.run(Access::Read, move |content| content.scan(&kind, after, limit)).await
     }
 
+    async fn kinds(&self) -> Result<Vec<String>, StoreError> {
+        let find = |content: &mut MemoryTables| {
+            BTreeSet::from_iter(content.fences.keys().map(|shard| shard.kind().to_owned()))
+        };
+        self.run(Access::Read, find).await.map(Vec::from_iter)
+    }
+
     async fn export(
         &self,
         after: Option<&RowId>,

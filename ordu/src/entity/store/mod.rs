@@ -84,6 +84,10 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<Key>, StoreError>;
 
+    /// Returns each kind of which a shard has ever been opened, once and in any order. A node asks
+    /// this when it starts, to find the stored calls of a kind that its release has dropped.
+    async fn kinds(&self) -> Result<Vec<String>, StoreError>;
+
     /// Returns up to `limit` rows of all kinds, in a fixed order of the store's choice. `after` is
     /// the last row of the previous page, which may be gone. A page can be short to bound its
     /// bytes. Only an empty page is the end.

@@ -50,12 +50,6 @@ pub fn stored_entities<E: Entity>(
     Ok(entities)
 }
 
-/// Like [`sandbox::unpack_state`], for a state that may have maps and logs. They have no stored
-/// entries, but an upgrade of the state may fill them.
-pub(crate) fn unpack_state<P: Actor>(node: &Node, packed: &[u8]) -> Result<P, String> {
-    unpack_with(node, packed, &SandboxRows::default(), Generation::default())
-}
-
 fn unpack_with<P: Actor>(
     node: &Node,
     packed: &[u8],
@@ -68,7 +62,7 @@ fn unpack_with<P: Actor>(
     unpacked.map_err(|cause| cause.to_string())?
 }
 
-pub(super) fn row_source(node: &Node, rows: &SandboxRows) -> Arc<dyn RowSource> {
+pub(crate) fn row_source(node: &Node, rows: &SandboxRows) -> Arc<dyn RowSource> {
     Arc::new(Source { node: node.clone(), rows: rows.clone() })
 }
 

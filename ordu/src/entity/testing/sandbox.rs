@@ -10,7 +10,7 @@ use crate::builder::sandbox::{
 };
 use crate::builder::sandbox_rows::SandboxRows;
 use crate::encoding::message::Message;
-use crate::encoding::unknown::Unknown;
+use crate::encoding::preserved::Preserved;
 use crate::entity::api::Entity;
 use crate::entity::api::turn::{Turn, TurnEnd};
 use crate::entity::collections::turn_rows::{Purpose, TurnRows};
@@ -88,7 +88,7 @@ impl<E: Entity> Sandbox for EntitySandbox<E> {
         let value = within(&self.rows, Purpose::State, || match state {
             Some(state) => self.cx.unpack(state).map_err(undecodable),
             None => {
-                *self.cx.unknown() = Unknown::default();
+                *self.cx.preserved() = Preserved::default();
                 Ok(E::default())
             }
         });

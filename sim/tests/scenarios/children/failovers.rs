@@ -112,7 +112,10 @@ fn crash_under(world: &mut World, child: ChildId) -> Option<Duration> {
         is_reported |= nodes.any(|node| !node.failing(scope()).is_empty());
         all_run(&[child])(world)
     });
-    assert_eq!(world.runs_of(child).last().unwrap().reason, Some(StartReason::FailedOver));
+    assert_eq!(
+        world.runs_of(child).last().and_then(|run| run.reason),
+        Some(StartReason::FailedOver)
+    );
     let backoff = world.events()[earlier_events..].iter().find_map(|(.., event)| {
         let Event::ChildFailed { backoff, .. } = event else { return None };
         Some(*backoff)

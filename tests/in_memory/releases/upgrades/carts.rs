@@ -116,18 +116,28 @@ async fn turn_that_may_lose_a_new_field_is_discarded_and_reported() {
 
     let node = deploys.next::<OldCart>().await;
     let cart = node.entity::<OldCart>("7");
-    cart.double(1).await.unwrap();
-    for call in [cart.double(2), cart.save(), cart.check_out(), cart.postpone(), cart.park()] {
-        assert_eq!(cause(call.await), RollbackCause::UnknownField { field: "gift".into() });
+    for call in [
+        cart.double(1),
+        cart.reverse(),
+        cart.save(),
+        cart.check_out(),
+        cart.postpone(),
+        cart.park(),
+    ] {
+        let cause = cause(call.await);
+        assert!(matches!(cause, RollbackCause::Misread { field, .. } if field == "lines.gift"));
     }
-    cart.reverse().await.unwrap();
+    cart.put(vec![OldLine { sku: 9, count: 1 }]).await.unwrap();
     let problems = node.health().await.problems;
-    let problem = problems.iter().find(|problem| problem.code() == "unknown-fields").unwrap();
+    let problem = problems.iter().find(|problem| problem.code() == "misread-data").unwrap();
     assert!(problem.to_string().contains("entity 7 of kind \"cart\" has rolled back"), "{problem}");
 
     let cart = deploys.next::<NewCart>().await.entity::<NewCart>("7");
     let line = |sku, count| NewLine { sku, count, gift: Some(sku) };
-    assert_eq!(cart.take().await.unwrap(), [line(2, 1), line(1, 2)]);
+    assert_eq!(
+        cart.take().await.unwrap(),
+        [line(1, 1), line(2, 1), NewLine { gift: None, ..line(9, 1) }]
+    );
     cart.add(3).await.unwrap();
     deploys.next::<OldCart>().await.entity::<OldCart>("7").expire().await.unwrap();
 }
@@ -158,4 +168,25 @@ async fn skipped_field_lets_old_code_move_its_struct() {
 
     let order = deploys.next::<NewCart>().await.entity::<NewCart>("order");
     assert_eq!(order.take().await.unwrap(), [NewLine { sku: 2, count: 1, gift: None }]);
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct RenamedCart;
+
+#[ordu::entity(kind = "basket")]
+impl RenamedCart {}
+
+#[tokio::test(start_paused = true)]
+async fn health_names_a_timer_whose_method_or_kind_is_gone() {
+    let mut deploys = Deploys::new();
+    deploys.next::<OldCart>().await.entity::<OldCart>("7").postpone().await.unwrap();
+    let stuck = async |node: ordu::Node| {
+        pass(70).await;
+        let problems = node.health().await.problems;
+        problems.iter().find(|problem| problem.code() == "calls-stuck").map(ToString::to_string)
+    };
+    assert!(stuck(deploys.next::<NewCart>().await).await.unwrap().contains("put"));
+    let text = stuck(deploys.next::<RenamedCart>().await).await.unwrap();
+    assert!(text.contains("cart") && text.contains("no member has this kind"), "{text}");
+    assert_eq!(stuck(deploys.next::<OldCart>().await).await, None);
 }

@@ -75,9 +75,8 @@ struct OldQueue(Vec<Old>);
 
 #[ordu::process(kind = "order")]
 impl OldQueue {
-    fn postpone(&mut self, fee: u64) {
+    fn charge(&mut self, fee: u64) {
         self.0[0].euros += fee;
-        self.0.rotate_left(1);
     }
 }
 
@@ -93,19 +92,19 @@ impl Queue {
 }
 
 #[tokio::test(start_paused = true)]
-async fn field_that_old_code_cannot_follow_is_reported() {
+async fn misread_field_that_a_child_overwrites_is_reported() {
     let releases = Releases::new();
     let first = started(releases.rig.node("old").kind::<Queue>(())).await;
     first.supervisor("default").ensure::<Queue>("order/7", ()).await.unwrap();
     let (node, queue) = releases.join::<OldQueue>("back").await;
     first.leave().await.unwrap();
     let reported = async |fee| {
-        queue.postpone(fee).await.unwrap();
-        node.health().await.problems.into_iter().find(|of| of.code() == "unknown-fields")
+        queue.charge(fee).await.unwrap();
+        node.health().await.problems.into_iter().find(|of| of.code() == "misread-data")
     };
     assert_eq!(reported(0).await, None);
     let text = reported(1).await.unwrap().to_string();
-    for part in ["kind \"order\"", "order/7", "dropped", "`coupons`"] {
+    for part in ["kind \"order\"", "order/7", "overwritten", "`coupons`"] {
         assert!(text.contains(part), "{text}");
     }
 }

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 
 use ordu::admin::{EntityAdminError, VersionReport};
-use ordu::{Log, Map, RollbackCause, Upgrade, Versioned};
+use ordu::{Log, Map, UnknownFields, Upgrade, Versioned};
 use ordu_core::internal::Random;
 use serde::{Deserialize, Serialize};
 
 use crate::releases::upgrades::pages::{Deploys, cause};
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct OldItem {
     id: u64,
     count: u64,
+    #[serde(flatten)]
+    unknown: UnknownFields,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,9 +45,6 @@ enum Step {
 }
 
 impl Step {
-    /// A turn with one of the steps below this number must commit.
-    const PLAIN: u64 = 6;
-
     /// `id` belongs to no item yet.
     fn draw(number: u64, id: u64, random: &mut Random) -> Self {
         let key = random.below(6);
@@ -97,8 +96,8 @@ impl OldDepot {
         match step {
             Step::Edit(key) => _ = map.insert(key, edited(map.get(&key).await?)).await,
             Step::EditByExtend(key) => map.extend([(key, edited(map.get(&key).await?))]).await,
-            Step::Add(id) => _ = map.insert(id, OldItem { id, count: 0 }).await,
-            Step::Append(id) => _ = log.append(OldItem { id, count: 0 }),
+            Step::Add(id) => _ = map.insert(id, OldItem { id, ..OldItem::default() }).await,
+            Step::Append(id) => _ = log.append(OldItem { id, ..OldItem::default() }),
             Step::Remove(key) => _ = map.remove(&key).await,
             Step::Truncate => log.keep_last(log.len().saturating_sub(1)),
             Step::Rename(key, to) => {
@@ -169,7 +168,7 @@ impl NewDepot {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_entry_keeps_its_own_new_field_or_the_turn_is_discarded() {
+async fn struct_with_unknown_fields_carries_them_through_all_collections() {
     const DEPOTS: u64 = 24;
     let mut deploys = Deploys::new();
     let node = deploys.next::<NewDepot>().await;
@@ -186,10 +185,7 @@ async fn each_entry_keeps_its_own_new_field_or_the_turn_is_discarded() {
             let draw = |number: &u64| Step::draw(*number, ids.next().unwrap(), &mut random);
             let steps = Vec::from_iter(numbers.iter().map(draw));
             let result = node.entity::<OldDepot>(depot.to_string()).run(steps.clone()).await;
-            if result.is_err() {
-                assert!(!matches!(numbers[..], [number] if number < Step::PLAIN), "{steps:?}");
-                assert_eq!(cause(result), RollbackCause::UnknownField { field: "mark".into() });
-            }
+            assert_eq!(result, Ok(()), "{steps:?}");
         }
     }
 
@@ -202,6 +198,52 @@ async fn each_entry_keeps_its_own_new_field_or_the_turn_is_discarded() {
             assert_eq!(item.mark, mark_of(item.id, depot), "depot {depot}: {item:?}");
         }
     }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Lots(Map<u8, serde_json::Value>);
+
+#[ordu::entity(kind = "lots")]
+impl Lots {
+    async fn set(&mut self, lot: serde_json::Value) -> Option<serde_json::Value> {
+        self.0.insert(0, lot).await
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct OldLot {
+    views: u64,
+    bid: InEuros,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct OldLots(Map<u8, OldLot>);
+
+#[ordu::entity(kind = "lots")]
+impl OldLots {
+    async fn set(&mut self, views: u64, euros: u64) {
+        self.0.insert(0, OldLot { views, bid: InEuros { euros } }).await;
+    }
+
+    async fn remove(&mut self) {
+        self.0.remove(&0).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fields_of_an_entry_behave_like_columns() {
+    let lot = |views| serde_json::json!({"views": views, "bid": {"euros": 1, "card": 7}, "tag": 8});
+    let mut deploys = Deploys::new();
+    deploys.next::<Lots>().await.entity::<Lots>("7").set(lot(0)).await.unwrap();
+    let lots = deploys.next::<OldLots>().await.entity::<OldLots>("7");
+    lots.set(5, 1).await.unwrap();
+    for call in [lots.set(5, 2), lots.remove()] {
+        assert!(cause(call.await).to_string().contains("`bid.card` in the entry 0"));
+    }
+    assert_eq!(
+        deploys.next::<Lots>().await.entity::<Lots>("7").set(lot(0)).await,
+        Ok(Some(lot(5)))
+    );
 }
 
 #[derive(Serialize, Deserialize)]

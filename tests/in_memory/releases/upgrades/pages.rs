@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ordu::admin::EntityAdminError;
 use ordu::store::MemoryStore;
-use ordu::{Entity, EntityError, Node, NotRunCause, RollbackCause, Upgrade};
+use ordu::{Entity, EntityError, Node, NodeBuilder, NotRunCause, RollbackCause, Upgrade};
 use ordu_shards::ENTITY_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -132,12 +132,19 @@ impl Deploys {
     }
 
     async fn start<E: Entity<Env = ()>>(&mut self) -> Node {
-        self.stop().await;
-        let builder = self.rig.node("a").store(self.store.clone()).shards(16);
-        self.running.insert(builder.entity::<E>(()).start().await.unwrap()).clone()
+        self.start_with(&|builder| builder.entity::<E>(())).await
     }
 
-    async fn stop(&mut self) {
+    pub(super) async fn start_with(
+        &mut self,
+        configure: &dyn Fn(NodeBuilder) -> NodeBuilder,
+    ) -> Node {
+        self.stop().await;
+        let builder = configure(self.rig.node("a").store(self.store.clone()).shards(16));
+        self.running.insert(builder.start().await.unwrap()).clone()
+    }
+
+    pub(super) async fn stop(&mut self) {
         if let Some(node) = self.running.take() {
             node.leave().await.unwrap();
         }

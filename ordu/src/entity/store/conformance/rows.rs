@@ -367,6 +367,7 @@ async fn scan_passes_over_rows_that_are_no_records(a: &dyn Store, b: &dyn Store)
     let listed = [0, 2, 4].map(|index| &entities[index]);
     writes.extend(listed.map(|entity| (entity.id(""), record("x".into()))));
     write(a, &entities[0].shard, writes).await?;
+    assert_eq!(b.kinds().await?.iter().filter(|kind| *kind == "crowded").count(), 1);
     let keys = listed.map(|entity| entity.key.clone());
     for (after, page) in pages(&keys) {
         assert_eq!(b.scan("crowded", after, 3).await?, page, "after {after:?}");

@@ -13,8 +13,10 @@ thread_local! {
 pub(crate) enum Form {
     /// The previous version wherever that loses nothing, so that the previous release can read it.
     Compatible,
-    /// The current version. The places of unknown fields refer to this form.
+    /// The current version, which shows all that the code has read.
     Current,
+    /// Like `Current`, with the marks that a [fingerprint](crate::encoding::fingerprint) needs.
+    Marked,
 }
 
 /// Returns `None` unless this thread runs Ordu's encoder or decoder.
@@ -23,13 +25,13 @@ pub(super) fn form() -> Option<Form> {
 }
 
 /// Sets the result of [`form`] until it is dropped.
-pub(in crate::encoding) struct Scope {
+pub(crate) struct Scope {
     outer: Option<Form>,
 }
 
 impl Scope {
     #[inline]
-    pub(in crate::encoding) fn enter(form: Form) -> Self {
+    pub(crate) fn enter(form: Form) -> Self {
         Self { outer: FORM.replace(Some(form)) }
     }
 

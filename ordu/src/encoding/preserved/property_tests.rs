@@ -1,5 +1,5 @@
-//! Old code changes a state at random. Each value keeps its own unknown field, or the change is in
-//! doubt.
+//! Old code changes a state at random. Each value keeps its own unknown field, or the change is
+//! refused.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -7,7 +7,8 @@ use std::mem;
 use ordu_core::internal::Random;
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::unknown::Unknown;
+use crate::encoding::codec::Codec;
+use crate::encoding::preserved::Preserved;
 use crate::encoding::{decode, encode};
 
 /// What old code knows of a value.
@@ -27,9 +28,6 @@ struct New {
     closed: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mark: Option<u64>,
-    /// Whether the running turn has created the value.
-    #[serde(skip)]
-    is_fresh: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,8 +66,6 @@ impl Shelf<New> {
     }
 }
 
-/// A turn with one of the steps below this number must not be in doubt.
-const PLAIN_STEPS: u64 = 8;
 const STEPS: u64 = 20;
 
 struct OldCode {
@@ -78,13 +74,13 @@ struct OldCode {
 }
 
 impl OldCode {
-    /// Most values have a mark. All differ in their names, which the node cannot know.
+    /// Some values have a mark. All differ in their names, which the node cannot know.
     fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let mut value = |_| {
             let name = random.below(1 << 60);
-            let mark = (!name.is_multiple_of(4)).then_some(name);
-            New { name, count: name % 3, closed: None, mark, is_fresh: false }
+            let mark = name.is_multiple_of(3).then_some(name);
+            New { name, count: name % 3, closed: None, mark }
         };
         let shelf = Shelf {
             list: (0..seed % 5).map(&mut value).collect(),
@@ -103,7 +99,7 @@ impl OldCode {
 
     fn create(&mut self) -> New {
         let name = self.random.below(1 << 60);
-        New { name, count: name % 3, closed: None, mark: None, is_fresh: true }
+        New { name, count: name % 3, closed: None, mark: None }
     }
 
     fn any_value(&mut self) -> &mut New {
@@ -187,29 +183,32 @@ impl OldCode {
 }
 
 #[test]
-fn each_surviving_value_keeps_its_own_field_or_the_turn_is_in_doubt() {
+fn each_surviving_value_keeps_its_own_field_or_the_turn_is_refused() {
     let mut certain = 0;
-    for seed in 0..150 {
+    for seed in 0..200 {
         let mut code = OldCode::new(seed);
         for _ in 0..8 {
             let before = code.shelf.clone();
             let stored = encode(&before).unwrap();
-            let mut unknown = Unknown::find(&stored, before.known(), &|_| true).unwrap();
+            let recode = |form, bytes: &[u8]| Codec::of::<Shelf<Old>>().recode(form, bytes);
+            let mut preserved =
+                Preserved::find(&stored, &|form| recode(form, &stored), &recode).unwrap();
             let steps = Vec::from_iter((0..=code.below(3)).map(|_| code.random.below(STEPS)));
             steps.iter().for_each(|step| code.step(*step));
 
             let known = code.shelf.known();
             let case = format!("seed {seed}, steps {steps:?}: {before:?} to {:?}", code.shelf);
-            if let Some(doubt) = unknown.follow(&known).doubt() {
-                assert!(!matches!(steps[..], [step] if step < PLAIN_STEPS), "{doubt}; {case}");
-                assert_eq!(doubt.field(), "mark");
+            let written = preserved.write(&|form| recode(form, &known), &recode).unwrap();
+            assert_eq!(written.read_back, Ok(()));
+            if let Some(loss) = written.overwritten {
+                assert!(loss.field.ends_with(".mark"), "{loss}; {case}");
                 code.shelf = before;
                 continue;
             }
 
-            let mut written: Shelf<New> = decode(&unknown.restore().unwrap_or(known)).unwrap();
+            let mut written: Shelf<New> = decode(&written.bytes).unwrap();
             for (written, truth) in written.values().into_iter().zip(code.shelf.values()) {
-                assert!(truth.is_fresh || written == truth, "{written:?}; {case}");
+                assert_eq!(written, truth, "{case}");
             }
             code.shelf = written;
             certain += 1;

@@ -1,0 +1,176 @@
+//! The keys of maps.
+//!
+//! A key is stored as bytes that sort like the key itself. Those bytes have no names or types, so a
+//! changed key type could take one key for another. Each map therefore records the [`Shape`] of the
+//! keys that it has written. A stored key is read by the names in that shape, like any other stored
+//! value, and a key that does not fit the shape is refused.
+
+mod shape;
+mod writer;
+
+use std::any::type_name;
+
+use ordu_core::Blob;
+use ordu_shards::{ENTRY_KEY_BYTES_MAX, RollbackCause};
+use serde::Serialize;
+
+use crate::encoding::codec::loss_of;
+use crate::encoding::scalar::Shown;
+use crate::encoding::{self, Data, EncodingError};
+pub(crate) use crate::entity::collections::key::shape::Shape;
+use crate::util::panics::catch;
+
+/// A key that has not been compared with the shape of its map yet.
+pub(crate) struct EncodedKey {
+    pub(crate) raw: Blob,
+    pub(crate) shape: Shape,
+}
+
+impl EncodedKey {
+    pub(crate) fn new<K: Serialize + ?Sized>(key: &K) -> Result<Self, RollbackCause> {
+        let mut raw = Vec::new();
+        let shape = writer::write(key, &mut raw).map_err(unencodable::<K>)?;
+        if ENTRY_KEY_BYTES_MAX < raw.len() {
+            return Err(RollbackCause::KeyTooLong { bytes: raw.len(), limit: ENTRY_KEY_BYTES_MAX });
+        }
+        Ok(Self { raw: raw.into(), shape })
+    }
+
+    /// Like [`new`](Self::new), but fails unless the key reads back.
+    pub(super) fn for_insert<K: Data>(key: &K) -> Result<Self, RollbackCause> {
+        let encoded = Self::new(key)?;
+        decode_in_place::<K>(&encoded.shape, &encoded.raw).map_err(unencodable::<K>)?;
+        Ok(encoded)
+    }
+
+    /// Adds the key to the `shape` of a map, and returns its bytes. Fails if the stored keys use
+    /// those bytes for another key, or other bytes for this key.
+    pub(super) fn fit<K: Data>(mut self, shape: &mut Shape) -> Result<Blob, String> {
+        let mut renamed = None;
+        let old_name = self.old_variant_name::<K>(shape);
+        shape.merge(self.shape, &mut renamed).map_err(misfit::<K>)?;
+        match (renamed, old_name) {
+            (Some(reason), _) if decode::<K>(shape, &self.raw).is_err() => Err(misfit::<K>(reason)),
+            (None, Some(name)) => {
+                Err(misfit::<K>(format!("the variant `{name}` has a new name and place")))
+            }
+            _ => Ok(self.raw),
+        }
+    }
+
+    /// A variant that the map has not seen can be a stored one with an alias. Returns that alias.
+    fn old_variant_name<K: Data>(&mut self, stored: &mut Shape) -> Option<String> {
+        let stored = stored.variant_names();
+        let own = self.shape.variant_names().into_iter().enumerate();
+        let unseen =
+            Vec::from_iter(own.filter(|(_, name)| !stored.contains(name)).map(|(at, _)| at));
+        let is_alias = |name: &String, at: usize| {
+            let mut shape = self.shape.clone();
+            shape.variant_names()[at].clone_from(name);
+            decode_in_place::<K>(&shape, &self.raw).is_ok()
+        };
+        stored.into_iter().find(|name| unseen.iter().any(|at| is_alias(name, *at))).cloned()
+    }
+}
+
+/// Reads a stored key. Fails unless a lookup of the result would find its entry.
+pub(super) fn decode<K: Data>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
+    decode_in_place(shape, raw).map_err(misfit::<K>)
+}
+
+fn decode_in_place<K: Data>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
+    let key = decode_by_names(shape, raw)?;
+    let mut again = Vec::with_capacity(raw.len());
+    let own = writer::write(&key, &mut again).map_err(|error| error.to_string())?;
+    shape.clone().merge(own, &mut None)?;
+    if again != raw {
+        return Err(format!(
+            "{} reads back as another key, or with reordered fields",
+            describe(shape, raw)
+        ));
+    }
+    Ok(key)
+}
+
+/// Reads a stored key without loss, even if `K` would encode it differently.
+pub(super) fn decode_by_names<K: Data>(shape: &Shape, raw: &[u8]) -> Result<K, String> {
+    let named = with_names(shape, raw)?;
+    // Unlike values, keys use the binary forms of their types.
+    let read = |bytes: &[u8]| rmp_serde::from_slice::<K>(bytes).map_err(EncodingError::of::<K>);
+    let recode =
+        |_, bytes: &[u8]| rmp_serde::to_vec_named(&read(bytes)?).map_err(EncodingError::of::<K>);
+    match loss_of(&named, &recode).map_err(|error| error.to_string())? {
+        Some(loss) => Err(format!("this release {loss}")),
+        None => read(&named).map_err(|error| error.to_string()),
+    }
+}
+
+/// Shows a key in an error message.
+pub(super) fn describe(shape: &Shape, raw: &[u8]) -> String {
+    with_names(shape, raw)
+        .map_or_else(|_| format!("{raw:02x?}"), |named| format!("{:?}", Shown(&named)))
+}
+
+fn with_names(shape: &Shape, raw: &[u8]) -> Result<Vec<u8>, String> {
+    let mut input = memcomparable::Deserializer::new(raw);
+    // The library panics if the bytes end early.
+    let named = catch(|| shape.read(&mut input, false))?.map_err(|error| error.to_string())?;
+    if input.has_remaining() { Err("more bytes follow the key".into()) } else { Ok(named) }
+}
+
+fn misfit<K>(reason: String) -> String {
+    format!(
+        "the type `{}` does not fit the stored keys: {reason}; undo that change, or keep the old \
+         type for this map and migrate it with `move_from`",
+        type_name::<K>()
+    )
+}
+
+fn unencodable<K: ?Sized>(reason: impl std::fmt::Display) -> RollbackCause {
+    RollbackCause::Unencodable {
+        reason: format!("a key of a map: {}", EncodingError::of::<K>(reason)),
+    }
+}
+
+/// Converts the keys of one map between their sortable bytes and the encoding of values.
+#[derive(Clone)]
+pub(crate) struct KeyCodec {
+    shape: Shape,
+    to_value: fn(&Shape, &[u8]) -> Result<Blob, String>,
+    encode: fn(&[u8]) -> Result<EncodedKey, String>,
+}
+
+impl KeyCodec {
+    pub(super) fn of<K: Data>(shape: Shape) -> Self {
+        Self {
+            shape,
+            to_value: |shape, raw| {
+                encoding::encode(&decode::<K>(shape, raw)?)
+                    .map(Blob::from)
+                    .map_err(|error| error.to_string())
+            },
+            encode: |value| {
+                let key: K = encoding::decode(value).map_err(|error| error.to_string())?;
+                EncodedKey::for_insert(&key).map_err(|cause| cause.to_string())
+            },
+        }
+    }
+
+    pub(crate) fn to_value(&self, raw: &[u8]) -> Result<Blob, String> {
+        (self.to_value)(&self.shape, raw)
+    }
+
+    /// Accepts the bytes of each key of that shape, also in a map that still needs a migration.
+    pub(crate) fn check_raw(&self, raw: &[u8]) -> Result<(), String> {
+        with_names(&self.shape, raw).map(drop)
+    }
+
+    /// Fails unless the shape of the map already describes the key.
+    pub(crate) fn to_raw(&self, value: &[u8]) -> Result<Blob, String> {
+        let raw = (self.encode)(value)?.raw;
+        self.to_value(&raw).and(Ok(raw))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
+use std::marker::PhantomData;
+use std::net::IpAddr;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use serde::Deserialize;
+
+use super::*;
+
+#[derive(Clone, Debug, PartialEq, PartialOrd, Serialize, Deserialize)]
+enum Key {
+    Empty,
+    Typed(PhantomData<u8>),
+    Signed(i128),
+    Pair(Reverse<(bool, Reverse<u8>, String)>, u128),
+    Named { list: Vec<Option<i8>>, address: IpAddr },
+    Float(f32, char),
+}
+
+fn key() -> impl Strategy<Value = Key> {
+    let signed = (any::<i128>(), 0..128).prop_map(|(number, shift)| Key::Signed(number >> shift));
+    let pair = (any::<bool>(), 0..2_u8, "a{0,9}b?", any::<u128>()).prop_map(
+        |(flag, byte, text, number)| Key::Pair(Reverse((flag, Reverse(byte), text)), number),
+    );
+    let named = (vec(any::<Option<i8>>(), 0..3), any::<IpAddr>())
+        .prop_map(|(list, address)| Key::Named { list, address });
+    let float =
+        (-9.0..9.0_f32, any::<char>()).prop_map(|(number, letter)| Key::Float(number, letter));
+    prop_oneof![
+        Just(Key::Empty),
+        Just(Key::Typed(PhantomData)),
+        Just(Key::Signed(i128::MIN)),
+        signed,
+        pair,
+        named,
+        float
+    ]
+}
+
+proptest! {
+    #[test]
+    fn keys_sort_as_their_type_and_read_back(mut keys in vec(key(), 0..20)) {
+        let mut shape = Shape::Unused;
+        let encode = |key| EncodedKey::for_insert(key).unwrap().fit::<Key>(&mut shape).unwrap();
+        let mut stored = Vec::from_iter(keys.iter().map(encode));
+        stored.sort();
+        keys.sort_by(|a, b| a.partial_cmp(b).unwrap());
+        let shape = encoding::decode(&encoding::encode(&shape).unwrap()).unwrap();
+        let read = Vec::from_iter(stored.iter().map(|raw| decode::<Key>(&shape, raw).unwrap()));
+        prop_assert_eq!(read, keys);
+    }
+}
+
+#[test]
+fn key_without_one_encoding_is_refused() {
+    #[derive(crate::Versioned)]
+    #[ordu(version = 2, oldest = 2)]
+    struct Price {
+        cents: u8,
+    }
+    assert!(EncodedKey::new(&Price { cents: 5 }).is_err());
+    assert!(EncodedKey::new(&(1, HashSet::from([1]))).is_err());
+    assert!(EncodedKey::new(&BTreeMap::from([(1, 1)])).is_err());
+    assert!(EncodedKey::for_insert(&Some(None::<u8>)).is_err());
+}

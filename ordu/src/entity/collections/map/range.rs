@@ -1,0 +1,161 @@
+//! Reads the entries of a map in pages, and checks that they come in the order of the key type.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::{Bound, RangeBounds};
+
+use ordu_core::Blob;
+use ordu_shards::RollbackCause;
+use ordu_shards::store::RowRange;
+
+use crate::encoding::Data;
+use crate::entity::collections::key::{self, EncodedKey};
+use crate::entity::collections::map::Map;
+use crate::entity::collections::table::end_of_keys;
+use crate::entity::collections::turn_rows::{fail, or_discard};
+
+/// The entries in the first read of a range. Each further read doubles that, up to the limit.
+const PAGE_MIN: usize = 32;
+const PAGE_MAX: usize = 1_000;
+
+/// Entries of a [`Map`] in the order of their keys, from [`Map::range`]. It reads them in pages of
+/// up to 1,000 entries or 256 KiB, and holds one page.
+#[must_use = "a range reads nothing before `next` or `take`"]
+pub struct Range<'a, K, V> {
+    map: &'a Map<K, V>,
+    /// The keys that no page has covered.
+    rest: Option<RowRange>,
+    is_reversed: bool,
+    page: VecDeque<(RawAndKey<K>, Blob)>,
+    page_length: usize,
+    /// Each key that is read must compare with these keys as its bytes do.
+    bounds: Vec<RawAndKey<K>>,
+    /// The last key of the previous page.
+    last: Option<RawAndKey<K>>,
+}
+
+type RawAndKey<K> = (Blob, K);
+
+impl<'a, K: Data + PartialOrd, V: Data> Range<'a, K, V> {
+    pub(super) fn new(map: &'a Map<K, V>, keys: &impl RangeBounds<K>) -> Self {
+        let mut range = Range {
+            map,
+            rest: None,
+            is_reversed: false,
+            page: VecDeque::new(),
+            page_length: PAGE_MIN,
+            bounds: Vec::new(),
+            last: None,
+        };
+        range.set_bounds(keys).unwrap_or_else(fail);
+        range
+    }
+
+    /// Begins at the other end.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the range has returned an entry.
+    pub fn rev(self) -> Self {
+        assert_eq!(self.page_length, PAGE_MIN, "call `rev` before the first entry of a range");
+        Self { is_reversed: !self.is_reversed, ..self }
+    }
+
+    /// Returns the next entry; `None` at the end.
+    pub async fn next(&mut self) -> Option<(K, V)> {
+        let length = self.page_length;
+        if self.page.is_empty() {
+            self.page_length = PAGE_MAX.min(2 * length);
+        }
+        or_discard(self.next_of(length)).await
+    }
+
+    /// Returns the next `limit` entries, or all that remain.
+    pub async fn take(mut self, limit: usize) -> Vec<(K, V)> {
+        let mut entries = Vec::new();
+        while entries.len() < limit
+            && let Some(entry) = or_discard(self.next_of(PAGE_MAX.min(limit - entries.len()))).await
+        {
+            entries.push(entry);
+        }
+        entries
+    }
+
+    async fn next_of(&mut self, page_length: usize) -> Result<Option<(K, V)>, RollbackCause> {
+        while self.page.is_empty()
+            && let Some(keys) = self.rest.clone()
+        {
+            // It takes two keys to see a wrong order.
+            let page = self.map.table.page(keys, self.is_reversed, page_length.max(2)).await?;
+            self.rest = page.rest;
+            self.add_page(page.found)?;
+        }
+        let Some(((raw, key), bytes)) = self.page.pop_front() else { return Ok(None) };
+        Ok(Some((key, self.map.decode_value(&raw, &bytes)?)))
+    }
+
+    fn add_page(&mut self, rows: Vec<(Blob, Blob)>) -> Result<(), RollbackCause> {
+        for (raw, bytes) in rows {
+            let key = (raw.clone(), self.map.decode_key(&raw)?);
+            self.check_order(&key)?;
+            self.page.push_back((key, bytes));
+        }
+        if let Some(((raw, _), _)) = self.page.back() {
+            self.last = Some((raw.clone(), self.map.decode_key(raw)?));
+        }
+        Ok(())
+    }
+
+    fn set_bounds(&mut self, keys: &impl RangeBounds<K>) -> Result<(), RollbackCause> {
+        let above = |raw: Blob| Blob::from([&raw, &[0][..]].concat());
+        let start = match keys.start_bound() {
+            Bound::Included(key) => self.add_bound(key)?,
+            Bound::Excluded(key) => above(self.add_bound(key)?),
+            Bound::Unbounded => Blob::default(),
+        };
+        let end = match keys.end_bound() {
+            Bound::Included(key) => above(self.add_bound(key)?),
+            Bound::Excluded(key) => self.add_bound(key)?,
+            Bound::Unbounded => end_of_keys(),
+        };
+        self.rest = Some(RowRange { start, end });
+        Ok(())
+    }
+
+    fn add_bound(&mut self, key: &K) -> Result<Blob, RollbackCause> {
+        let mut shape = self.map.keys.clone();
+        let raw = EncodedKey::new(key)?
+            .fit::<K>(&mut shape)
+            .map_err(|reason| self.map.misfit(&reason))?;
+        // A bound need not be a valid key, such as an empty name.
+        if let Ok(copy) = key::decode(&shape, &raw) {
+            let bound = (raw.clone(), copy);
+            self.check_order(&bound)?;
+            self.bounds.push(bound);
+        }
+        Ok(raw)
+    }
+
+    fn check_order(&self, (raw, key): &RawAndKey<K>) -> Result<(), RollbackCause> {
+        let previous = self.page.back().map(|(key, _)| key).or(self.last.as_ref());
+        let agrees = |(other_raw, other): &RawAndKey<K>| {
+            key.partial_cmp(other).is_none_or(|order| order == raw.cmp(other_raw))
+        };
+        if self.bounds.iter().chain(previous).all(agrees) {
+            return Ok(());
+        }
+        Err(RollbackCause::Failed {
+            reason: format!(
+                "a range has found {} out of order, because the key type does not compare as it \
+                 serializes; migrate to keys of plain numbers or texts with `move_from`",
+                self.map.describe(raw)
+            ),
+        })
+    }
+}
+
+impl<K, V> fmt::Debug for Range<'_, K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Range").field("is_reversed", &self.is_reversed).finish_non_exhaustive()
+    }
+}
