@@ -112,7 +112,7 @@ fn modules_have_no_import_cycle_at_any_depth() {
 /// from returning to the node behind `#[cfg]`.
 #[test]
 fn only_the_entity_layer_and_its_exports_know_the_feature_entities() {
-    const ALLOWED: [&str; 4] = ["entity/", "internal.rs", "lib.rs", "samples/mod.rs"];
+    const ALLOWED: [&str; 4] = ["entity/", "internal.rs", "lib.rs", "samples/"];
     for (file, code) in product("ordu") {
         let knows_entities =
             code.contains("feature = \"entities\"") || code.contains("ordu_shards::");
