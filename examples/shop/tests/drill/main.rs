@@ -101,11 +101,18 @@ fn resources_level_off_with_a_fault_each_minute() {
         ];
         let faults = &faults[usize::from(third <= minute)..];
         let (name, fault) = faults[drawn / 6 % faults.len()];
+        let peaks = Mutex::new([0; 3]);
         shop.act(&format!("minute {}, {name}", minute + 1), 1, |_| {
             fault();
-            sleep(MINUTE.saturating_sub(began.elapsed()));
+            // The log is cut every 20 s, so a single reading of the disk would depend on luck.
+            while began.elapsed() < MINUTE {
+                sleep(Duration::from_secs(1));
+                for (peak, used) in peaks.lock().unwrap().iter_mut().zip(shop.usage()) {
+                    *peak = used.max(*peak);
+                }
+            }
         });
-        let usage @ [memory, files, disk] = shop.usage();
+        let usage @ [memory, files, disk] = peaks.into_inner().unwrap();
         eprintln!(
             "   at most {} kB resident, {files} open files, {} kB on disk",
             memory / 1_000,
