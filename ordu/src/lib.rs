@@ -218,7 +218,7 @@ pub mod inspect {
     };
     pub use crate::call::monitor::ProcessEnd;
     #[cfg(feature = "entities")]
-    pub use crate::entity::call::shard::EntityPlace;
+    pub use crate::entity::protocol::EntityPlace;
     pub use crate::instance::inspection::NoState;
     pub use crate::telemetry::counters::{Histogram, MachineStats, Totals, Traffic};
     pub use crate::telemetry::entity_reports::EntityStats;

@@ -23,14 +23,12 @@ use crate::call::recipient::To;
 use crate::encoding::message::{Message, open_pair};
 use crate::encoding::{Data, encode};
 use crate::entity::api::job_call::JobOutcome;
-use crate::entity::call::shard::{
-    EntityPlace, KeysPage, KeysQuery, SHARD_METHOD, ShardReply, ShardRequest,
-};
 use crate::entity::collections::key::EncodedKey;
 use crate::entity::collections::{Cursor, Log, Map, entry_number};
 use crate::entity::execution::edit::{Edit, ImportStep, ImportedEntry, Splice, Verdict};
 use crate::entity::execution::sweep::{Sweep, Tally};
 use crate::entity::node_state::awaited_reads::Target;
+use crate::entity::protocol::{EntityPlace, KeysPage, KeysQuery, ShardReply, ShardRequest};
 use crate::entity::store::{CommitId, Key, Shard};
 use crate::instance::current::entity_entry;
 use crate::instance::delivery::Delivery;
@@ -116,8 +114,8 @@ fn keys_and_shards_keep_their_golden_hashes_and_names() {
     assert_eq!((key.hash(), [1, 7, 64].map(|count| key.shard(count))), (0x51f4_5fbd, [0, 2, 20]));
     let shard = Shard::new("jar", 2, 7);
     assert_eq!(shard.own_key(), Key::from_parts(0x4924_924a, Blob::default()));
-    let names = [SHARDS, &shard.to_string(), &ShardKind::of("jar").to_string(), SHARD_METHOD];
-    assert_eq!(names, ["shards", "jar/shard/2", "jar/shard", "entity"]);
+    let names = [SHARDS, &shard.to_string(), &ShardKind::of("jar").to_string()];
+    assert_eq!(names, ["shards", "jar/shard/2", "jar/shard"]);
 }
 
 #[test]
@@ -174,7 +172,7 @@ fn requests_to_shards_match_their_golden_file() {
         ShardRequest::Locate(key.clone()),
     ];
     let requests = actions.into_iter().chain(reports).map(request).chain(others);
-    let samples = requests.map(|request| encode(&request).unwrap());
+    let samples = requests.map(|request| frame(&request));
     assert_golden("protocol-1/shard-requests.txt", &Vec::from_iter(samples));
 }
 
@@ -246,7 +244,8 @@ fn responses_of_shards_match_their_golden_file() {
         Response::WritesLost("jar/shard/2".into()),
     ];
     let responses = others.into_iter().chain(causes.map(Response::RolledBack));
-    let samples = responses.map(|response| encode(&ShardReply { response, seen: SEEN }).unwrap());
+    let samples =
+        responses.map(|response| frame(&ShardReply { response, seen: SEEN, entity_time: SECOND }));
     assert_golden("protocol-1/shard-responses.txt", &Vec::from_iter(samples));
 }
 
@@ -288,6 +287,13 @@ fn collections_match_their_golden_file() {
     assert_golden("collections-1.txt", &samples);
 }
 
+/// Encodes a value as it travels between nodes. Bincode cannot decode all that serde can encode.
+fn frame<T: Data>(value: &T) -> Vec<u8> {
+    let bytes = ordu_core::wire::encode(value);
+    assert_eq!(ordu_core::wire::encode(&ordu_core::wire::decode::<T>(&bytes).unwrap()), bytes);
+    bytes
+}
+
 fn bytes<T: Data>(value: &T) -> Vec<u8> {
     encode(value).unwrap()
 }
@@ -295,8 +301,8 @@ fn bytes<T: Data>(value: &T) -> Vec<u8> {
 #[test]
 fn each_variant_has_a_golden_message() {
     let mut samples = Samples::default();
-    samples.add_variants("request", bytes::<ShardRequest>);
-    samples.add_variants("reply", bytes::<ShardReply>);
+    samples.add_variants("request", frame::<ShardRequest>);
+    samples.add_variants("reply", frame::<ShardReply>);
     samples.add_variants("place", bytes::<EntityPlace>);
     samples.add_variants("edit", bytes::<Edit>);
     samples.add_variants("verdict", bytes::<Verdict>);

@@ -75,12 +75,12 @@ pub(crate) async fn against_etcd(backend: &Backend, scale: Scale) {
         }
     }
     let row = format!("{backend}: lone write, against etcd");
-    print_row(&row, Unit::Seconds, times.each_ref(), Aim::RatioAtMost(0.75));
+    print_row(&row, Unit::Seconds, times.each_ref(), Aim::RatioAtMost(0.5));
     let row = format!("{backend}: its bytes to the three disks, against etcd");
     print_row(&row, Unit::Bytes, written.each_ref(), Aim::AtMost(25e3));
 
     let row = format!("{backend}: rate with {CONNECTIONS} connections, against etcd");
-    print_row(&row, Unit::PerSecond, write_rates(&sides).await.each_ref(), Aim::RatioAtLeast(2.0));
+    print_row(&row, Unit::PerSecond, write_rates(&sides).await.each_ref(), Aim::RatioAtLeast(2.5));
 }
 
 pub(crate) async fn many_keys(backend: &Backend, scale: Scale) {
@@ -115,7 +115,7 @@ pub(crate) async fn against_sql(backend: &Backend, scale: Scale) {
         Counters::fill(Service::ordu(backend), KEYS, scale).await,
         Counters::fill(Service::sql(backend), KEYS, scale).await,
     ];
-    for (name, method, aim) in [("write", "POST", 1.6), ("read", "GET", 2.2)] {
+    for (name, method, aim) in [("write", "POST", 2.0), ("read", "GET", 2.5)] {
         let mut times = <[Samples; 2]>::default();
         for _ in 0..TURNS {
             for (side, times) in sides.iter().zip(&mut times) {
@@ -127,7 +127,7 @@ pub(crate) async fn against_sql(backend: &Backend, scale: Scale) {
     }
 
     let row = format!("{backend}: rate with {CONNECTIONS} connections, against the same");
-    print_row(&row, Unit::PerSecond, write_rates(&sides).await.each_ref(), Aim::None);
+    print_row(&row, Unit::PerSecond, write_rates(&sides).await.each_ref(), Aim::RatioAtLeast(1.7));
     let sides = sides.map(|side| Counters { keys: 1, ..side });
     let row = format!("{backend}: that rate on one key, against the same");
     print_row(&row, Unit::PerSecond, write_rates(&sides).await.each_ref(), Aim::None);

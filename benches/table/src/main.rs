@@ -6,6 +6,7 @@
 mod bank;
 mod client;
 mod counters;
+mod overload;
 mod rooms;
 mod servers;
 mod service;
@@ -18,10 +19,10 @@ use clap::{Command, arg, value_parser};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 
-use crate::service::Backend;
+use crate::service::{Backend, Workload};
 use crate::table::Scale;
 
-const PARTS: [&str; 12] = [
+const PARTS: [&str; 16] = [
     "append",
     "idempotency",
     "followers",
@@ -34,6 +35,10 @@ const PARTS: [&str; 12] = [
     "kills",
     "backlog",
     "transaction",
+    "burst",
+    "flood",
+    "large-flood",
+    "child-flood",
 ];
 
 const STORES: [&str; 2] = ["raft", "postgres"];
@@ -103,6 +108,12 @@ async fn run(part: &str, store: &str, scale: Scale) {
         "kills" => bank::kills(&backend, scale).await,
         "backlog" => bank::backlog(&backend, scale).await,
         "transaction" => bank::backlog_beside_transaction(&backend, scale).await,
+        "burst" => overload::burst(&backend),
+        "flood" => overload::flood(&backend, Workload::Payments { bytes: 100 }, scale).await,
+        "large-flood" => {
+            overload::flood(&backend, Workload::Payments { bytes: 50_000 }, scale).await
+        }
+        "child-flood" => overload::flood(&backend, Workload::Children, scale).await,
         _ => unreachable!("clap has checked the name"),
     }
 }

@@ -42,6 +42,42 @@ pub(crate) enum Request {
     /// Returns the number of entities in memory.
     Awake,
     Bank(BankRequest),
+    /// Makes calls from within the node, and returns a [`LoadReport`].
+    Load(Workload, Pace, Duration),
+}
+
+/// What each call of a flood does.
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(crate) enum Workload {
+    /// One of 60 payers sends a message of this size to one of 60 payees.
+    Payments { bytes: usize },
+    /// One of 60 children computes for a moment.
+    Children,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(crate) enum Pace {
+    /// Each caller waits for its answer, and makes at least one call.
+    ClosedLoop { callers: usize },
+    /// Calls begin at this rate, whether or not earlier ones have been answered.
+    OpenLoop { per_second: f64 },
+}
+
+/// Into how many periods a [`LoadReport`] divides its time.
+pub(crate) const PERIODS: usize = 6;
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(crate) struct LoadReport {
+    pub(crate) started: usize,
+    /// The answers in each period.
+    pub(crate) answered: [usize; PERIODS],
+    pub(crate) not_run: usize,
+    pub(crate) unknown: usize,
+    /// The calls to other entities, beside the load.
+    pub(crate) light_calls: usize,
+    pub(crate) light_failures: usize,
+    pub(crate) was_unready: bool,
+    pub(crate) handled_messages: usize,
 }
 
 /// What the benchmark asks of the accounts of a node.

@@ -1,8 +1,9 @@
 //! Entities as a state machine: values with methods that never lose what they have answered.
 //!
 //! [`Shards`] runs the shards that one node owns, and [`Retries`] repeats the call of one caller.
-//! [`StoreWatch`] tells whether the node should own any. None needs a [`Node`](ordu_core::Node). A
-//! shell runs the code of users and the operations of the store, and decides nothing.
+//! [`Admission`] limits the open calls of a node, and [`StoreWatch`] tells whether it should own
+//! shards. None needs a [`Node`](ordu_core::Node). A shell runs the code of users and the
+//! operations of the store, and decides nothing.
 //! `entities/shards/examples/entity.rs` is such a shell, without a runtime.
 //!
 //! ```text
@@ -27,8 +28,9 @@
 //!    commit unchanged until it knows the outcome. So the store always has a prefix of the turns.
 //! 3. **Outputs pass the gate.** A reply, a send or an awaited call leaves only after the store has
 //!    accepted a commit that began after it was made. That commit follows all turns that the output
-//!    can reveal, and proves that no other owner has written since the request arrived. A read of
-//!    the record is the same proof, if it began after the request, and no write has followed.
+//!    can reveal, and proves that no other owner has written since the request arrived. If the
+//!    entity has no unconfirmed write, a reply needs only the second part. Any read or check of the
+//!    shard proves that, if it began after the request had arrived.
 //! 4. **A call commits with its id.** A repetition finds the id in the dedup table, and gets the
 //!    same reply. To forget an id raises the low watermark, below which the entity refuses calls.
 //!    An idempotency key commits in the same way, as a row. Nothing else writes the record while a
@@ -109,8 +111,10 @@ mod turns;
 
 pub use ordu_core::driver::Now;
 
+pub use crate::calls::admission::Admission;
 pub use crate::calls::caller::{CallIds, Correction, Next, Retries};
 pub use crate::calls::error::{EntityError, NotRunCause, UnknownCause};
+pub use crate::calls::fair_queue::QueuePosition;
 pub use crate::calls::protocol::{Action, CallId, REPLY_BYTES_MAX, Repair, Request, Response};
 pub use crate::cluster_clock::{ClockReading, ClusterClock};
 pub use crate::interface::event::{

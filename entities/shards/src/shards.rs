@@ -96,7 +96,7 @@ impl<S: Shell> Shards<S> {
             budget: MailboxBudget::new(&config),
             inbox_bytes: config.max_inbox_bytes,
             totals: Totals::default(),
-            store: StoreClient::new(hash64(&encode(&(seed, now.wall()))), &config.bounds),
+            store: StoreClient::new(hash64(&encode(&(seed, now.wall()))), &config),
             tickets: Tickets::default(),
             outputs: Outputs::new(),
             config,
@@ -195,6 +195,12 @@ impl<S: Shell> Shards<S> {
     /// Returns why an operation of the store has failed, or takes more than a second.
     pub fn store_trouble(&self, now: Time) -> Option<String> {
         self.store.trouble(now)
+    }
+
+    /// Returns how long the oldest commit or read has been waiting for the store. This delay is the
+    /// same for all entities, so it counts for [admission control](crate::Admission).
+    pub fn store_delay(&self, now: Time) -> Duration {
+        self.store.delay(now)
     }
 
     /// Returns the mailboxes that are not empty.
@@ -311,7 +317,10 @@ impl<S: Shell> Shards<S> {
                 let Some((shard, outputs)) = self.unsettled.remove(&id) else { return };
                 self.abandon(&shard, outputs, Loss::Fenced, is_in_doubt);
             }
-            Completion::Opened { .. } | Completion::Read { .. } | Completion::Due(..) => (),
+            Completion::Opened { .. }
+            | Completion::Checked { .. }
+            | Completion::Read { .. }
+            | Completion::Due(..) => (),
         }
     }
 

@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
+use core::num::NonZeroUsize;
 use core::ops::RangeInclusive;
 
 use ordu_core::internal::hash64;
@@ -21,6 +22,10 @@ pub const ROW_KEY_BYTES_MAX: usize = 1_024;
 
 /// A [`Page`] ends with the row by which its keys and its bytes reach this size.
 pub const PAGE_BYTES: usize = 256 << 10;
+
+/// How many operations of one type are in flight by default. With two, a store can receive one
+/// batch while it flushes the other.
+pub const DEFAULT_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(2).unwrap();
 
 /// One attempt at an [`Operation`].
 #[derive(Clone, Debug)]

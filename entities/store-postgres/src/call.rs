@@ -4,17 +4,18 @@
 //! keeps the locks of an ordinary statement until the last one, which a frozen client never sends.
 //! But `CALL` locks nothing before `Execute`, and each procedure commits before it returns.
 //!
-//! The statement has no name, so any session behind a pooler can run it. The plans inside the
-//! procedure stay in the session.
+//! On a direct connection, each call is prepared once. Behind a pooler, the statement has no name,
+//! so that any session can run it. The plans inside the procedure stay in the session either way.
 
 use std::fmt::Write;
 
 use ordu::store::StoreError;
 use tokio_postgres::types::{FromSql, ToSql, Type};
-use tokio_postgres::{Client, Row};
+use tokio_postgres::{Client, Error, Row};
 
 use crate::pool::Pool;
 use crate::schema::Schema;
+use crate::session::Session;
 
 /// A Rust type that stands for one type of parameter in PostgreSQL.
 pub(crate) trait Parameter: ToSql + Send + Sync {
@@ -91,26 +92,54 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Makes one round trip. `outputs` is the number of `OUT` parameters, which come last.
+    /// Makes one round trip, once the connection is set up. `outputs` is the number of `OUT`
+    /// parameters, which come last.
     pub(crate) async fn run(self, outputs: usize) -> Result<Outputs, StoreError> {
-        let mut statement = format!("CALL {}.{}(", self.schema, self.procedure);
-        for number in 1..=self.arguments.len() {
-            write!(statement, "${number},").expect("a string has room");
-        }
-        statement += &vec!["NULL"; outputs].join(",");
-        statement.push(')');
-
-        let mut parameters = Vec::<(&(dyn ToSql + Sync), Type)>::new();
-        for (value, sql_type) in &self.arguments {
-            parameters.push((&**value, sql_type.clone()));
-        }
-        let call = async |client: &Client| client.query_typed_one(&statement, &parameters).await;
+        let call = async |client: &Client, session: &mut Session| {
+            self.execute(client, session, outputs).await
+        };
         let row = if self.is_urgent {
             self.pool.run_at_once(call).await
         } else {
             self.pool.run(call).await
         };
         row.map(Outputs)
+    }
+
+    async fn execute(
+        &self,
+        client: &Client,
+        session: &mut Session,
+        outputs: usize,
+    ) -> Result<Row, Error> {
+        if let Session::Unknown = session {
+            *session = Session::set_up(client, &self.schema.to_string()).await?;
+        }
+        let mut values = Vec::<&(dyn ToSql + Sync)>::with_capacity(self.arguments.len());
+        let mut types = Vec::with_capacity(self.arguments.len());
+        for (value, sql_type) in &self.arguments {
+            values.push(&**value);
+            types.push(sql_type.clone());
+        }
+        let Session::Own(prepared) = session else {
+            let parameters = Vec::from_iter(values.into_iter().zip(types));
+            return client.query_typed_one(&self.statement(outputs), &parameters).await;
+        };
+        if !prepared.contains_key(self.procedure) {
+            prepared.insert(
+                self.procedure,
+                client.prepare_typed(&self.statement(outputs), &types).await?,
+            );
+        }
+        client.query_one(&prepared[self.procedure], &values).await
+    }
+
+    fn statement(&self, outputs: usize) -> String {
+        let mut statement = format!("CALL {}.{}(", self.schema, self.procedure);
+        for number in 1..=self.arguments.len() {
+            write!(statement, "${number},").expect("a string has room");
+        }
+        statement + &vec!["NULL"; outputs].join(",") + ")"
     }
 }
 

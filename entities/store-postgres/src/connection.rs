@@ -13,8 +13,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::error::DbError;
 use tokio_postgres::{AsyncMessage, Client, Error, Socket};
 
+use crate::session::Session;
+
 pub(crate) struct Connection {
     client: Client,
+    session: Session,
     /// Does the I/O of the client, and ends when no further answer may count.
     socket: BoxFuture<'static, StoreError>,
 }
@@ -37,7 +40,7 @@ impl Connection {
                 }
             })
         });
-        Self { client, socket: socket.boxed() }
+        Self { client, session: Session::default(), socket: socket.boxed() }
     }
 
     pub(crate) fn is_open(&mut self) -> bool {
@@ -50,10 +53,10 @@ impl Connection {
     /// After an error, the caller must drop the connection.
     pub(crate) async fn run<T>(
         &mut self,
-        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+        operation: impl AsyncFnOnce(&Client, &mut Session) -> Result<T, Error>,
     ) -> Result<T, StoreError> {
         let socket = &mut self.socket;
-        let mut operation = pin!(operation(&self.client));
+        let mut operation = pin!(operation(&self.client, &mut self.session));
         // The first poll queues the request.
         if let Some(result) = operation.as_mut().now_or_never() {
             return result.map_err(explain);

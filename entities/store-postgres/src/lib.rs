@@ -15,6 +15,7 @@ mod pool;
 mod procedures;
 mod race;
 mod schema;
+mod session;
 #[cfg(feature = "test-server")]
 mod test_server;
 #[cfg(all(test, unix))]
@@ -24,6 +25,7 @@ mod url;
 mod verifier;
 
 use std::fmt;
+use std::num::NonZeroUsize;
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
@@ -86,8 +88,8 @@ impl Postgres {
     }
 
     /// Sets how many connections this node keeps at most, at least 1. Its heartbeats can take two
-    /// more. Each operation needs one, and
-    /// waits until one is free. Default: 6.
+    /// more. Commits, reads and epoch checks each use up to a third, so raise this on a machine
+    /// with many cores. Default: 6.
     #[must_use]
     pub fn max_connections(self, count: usize) -> Self {
         self.configure(|pool| pool.resize(count))
@@ -141,7 +143,8 @@ impl Postgres {
 impl Store for Postgres {
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
         let schema = self.find_schema().await?;
-        let version = self.pool()?.run(async |client| schema.migrate(client, schema::STEPS).await);
+        let version =
+            self.pool()?.run(async |client, _| schema.migrate(client, schema::STEPS).await);
         let version = version.await?;
         let known = schema::STEPS.len();
         if version != known {
@@ -189,6 +192,12 @@ impl Store for Postgres {
         self.procedures().await?.heartbeat(heartbeat).await
     }
 
+    fn concurrency(&self) -> NonZeroUsize {
+        // Commits, reads and epoch checks share the pool.
+        let size = self.pool().map_or(0, Pool::size);
+        NonZeroUsize::new(size.div_ceil(3)).unwrap_or(NonZeroUsize::MIN)
+    }
+
     async fn kinds(&self) -> Result<Vec<String>, StoreError> {
         self.procedures().await?.kinds().await
     }
@@ -199,7 +208,7 @@ impl Store for Postgres {
         limit: usize,
     ) -> Result<Vec<(RowId, Row)>, StoreError> {
         let schema = self.find_schema().await?;
-        let version = async |client: &Client| schema.version(client).await;
+        let version = async |client: &Client, _: &mut _| schema.version(client).await;
         if self.id.get().is_none() && self.pool()?.run(version).await? == 0 {
             return Ok(Vec::new());
         }

@@ -12,6 +12,7 @@ use tokio_postgres::{Client, Error};
 
 use crate::connection::Connection;
 use crate::connector::Connector;
+use crate::session::Session;
 
 const DEFAULT_SIZE: usize = 6;
 
@@ -20,6 +21,7 @@ const SHARING_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {
     connector: Connector,
+    size: usize,
     /// Each running operation holds one.
     permits: Semaphore,
     idle: Mutex<Vec<Connection>>,
@@ -36,11 +38,16 @@ impl Pool {
     pub(crate) fn new(connector: Connector) -> Self {
         Self {
             connector,
+            size: DEFAULT_SIZE,
             permits: Semaphore::new(DEFAULT_SIZE),
             idle: Mutex::default(),
             busy: Arc::default(),
             returned: Notify::new(),
         }
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.size
     }
 
     pub(crate) fn connector_mut(&mut self) -> &mut Connector {
@@ -51,6 +58,7 @@ impl Pool {
         if size == 0 {
             return Err(StoreError::new("its `max_connections` is 0; allow at least one"));
         }
+        self.size = size;
         self.permits = Semaphore::new(size.min(Semaphore::MAX_PERMITS));
         Ok(())
     }
@@ -58,7 +66,7 @@ impl Pool {
     /// `operation` must wait for nothing but the client.
     pub(crate) async fn run<T>(
         &self,
-        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+        operation: impl AsyncFnOnce(&Client, &mut Session) -> Result<T, Error>,
     ) -> Result<T, StoreError> {
         let _permit = self.permits.acquire().await;
         self.run_at_once(operation).await
@@ -67,7 +75,7 @@ impl Pool {
     /// Like [`run`](Self::run), beyond the size of the pool.
     pub(crate) async fn run_at_once<T>(
         &self,
-        operation: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+        operation: impl AsyncFnOnce(&Client, &mut Session) -> Result<T, Error>,
     ) -> Result<T, StoreError> {
         let mut connection = match self.reuse() {
             Some(connection) => connection,

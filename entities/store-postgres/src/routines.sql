@@ -25,15 +25,31 @@ BEGIN
     RETURN set_config('client_min_messages', 'warning', true);
 END $$;
 
+-- Applies the settings that all procedures need, to the transaction or to the whole session.
+CREATE OR REPLACE FUNCTION @schema@.ordu_configure(is_local boolean) RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN set_config('ordu.is_configured', 'on', is_local)
+        -- A backend that waits for a lock does not notice that its client has left.
+        || set_config('lock_timeout', '2000', is_local)
+        || set_config('synchronous_commit', 'on', is_local)
+        || set_config('plan_cache_mode', 'force_generic_plan', is_local)
+        -- A plan can date from an empty table, so these rule out all but index scans.
+        || set_config('enable_seqscan', 'off', is_local)
+        || set_config('enable_bitmapscan', 'off', is_local)
+        || set_config('enable_sort', 'off', is_local)
+        || set_config('jit', 'off', is_local);
+END $$;
+
 -- Begins the transaction of a procedure. Fails on a standby, and in another store than `store`,
 -- unless that is null. Its result has no meaning, but an assignment costs less than PERFORM.
 CREATE OR REPLACE FUNCTION @schema@.ordu_begin(store bigint) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-    -- A backend that waits for a lock does not notice that its client has left.
-    ignored text := set_config('lock_timeout', '2000', true)
-        || set_config('synchronous_commit', 'on', true)
-        || set_config('plan_cache_mode', 'force_generic_plan', true);
+    ignored text;
 BEGIN
+    IF current_setting('ordu.is_configured', true) IS DISTINCT FROM 'on' THEN
+        ignored := @schema@.ordu_configure(true);
+    END IF;
     IF pg_is_in_recovery() THEN
         RAISE 'the server is a standby' USING ERRCODE = 'OR001';
     END IF;
@@ -42,11 +58,6 @@ BEGIN
     IF NOT FOUND THEN
         RAISE 'its URL now leads to another store' USING ERRCODE = 'OR002';
     END IF;
-    -- A plan can date from an empty table, so these rule out all but index scans.
-    ignored := set_config('enable_seqscan', 'off', true)
-        || set_config('enable_bitmapscan', 'off', true)
-        || set_config('enable_sort', 'off', true)
-        || set_config('jit', 'off', true);
     IF current_setting('synchronous_standby_names') <> '' THEN
         ignored := @schema@.ordu_take_slot();
     END IF;

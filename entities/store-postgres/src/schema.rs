@@ -39,7 +39,8 @@ impl Schema {
 
     /// Returns the first schema in `search_path` that exists, and that the user may use.
     pub(crate) async fn current(pool: &Pool) -> Result<Self, StoreError> {
-        let name = pool.run(async |client| select(client, "SELECT current_schema()").await).await?;
+        let name =
+            pool.run(async |client, _| select(client, "SELECT current_schema()").await).await?;
         let advice = "its search_path has no usable schema; create one, or set `Postgres::schema`";
         Self::new(&name.ok_or_else(|| StoreError::new(advice))?)
     }
@@ -132,7 +133,7 @@ mod tests {
             let new = Postgres::new(server.url());
             let steps = [STEPS, later].concat();
             let schema = Schema::new("public")?;
-            new.pool()?.run(async |client| schema.migrate(client, &steps).await).await
+            new.pool()?.run(async |client, _| schema.migrate(client, &steps).await).await
         };
         let later = [
             "ALTER TABLE ordu_shards ADD IF NOT EXISTS runs integer DEFAULT 0;

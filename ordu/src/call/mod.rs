@@ -38,7 +38,7 @@ pub(crate) mod error;
 pub(crate) mod monitor;
 pub(crate) mod options;
 pub(crate) mod recipient;
-mod remote;
+pub(crate) mod remote;
 pub(crate) mod route;
 
 use std::fmt;

@@ -23,14 +23,14 @@ const BATCH_PERIOD: Duration = Duration::from_secs(1);
 /// The pause before a failed question for room is repeated.
 const ROOM_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) struct Remote {
+pub(crate) struct Remote {
     process: ProcessId,
     link: Arc<Link>,
     credit: OnceLock<Arc<Credit>>,
 }
 
 impl Remote {
-    pub(super) fn new(node: &Node, process: ProcessId) -> Result<Arc<Self>, CallError> {
+    pub(crate) fn new(node: &Node, process: ProcessId) -> Result<Arc<Self>, CallError> {
         Ok(Arc::new(Self { link: node.links().to(&process)?, process, credit: OnceLock::new() }))
     }
 
@@ -50,7 +50,7 @@ impl Remote {
         })
     }
 
-    async fn call(
+    pub(crate) async fn call(
         &self,
         node: &Node,
         message: &[u8],

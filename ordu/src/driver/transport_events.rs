@@ -13,6 +13,7 @@ use ordu_core::{Blob, Input, MemberId, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::engine::mail::Mail;
+use crate::node::layer::Thread;
 use crate::node::{Node, dispatch};
 use crate::telemetry::repeats::counted;
 
@@ -100,7 +101,7 @@ impl Inbox {
 /// Handles a frame of a connection that carries only messages. Returns whether a mailbox that got a
 /// message is more than half full.
 pub(crate) fn receive_message(node: &Node, peer: &NodeId, frame: &Blob) -> bool {
-    dispatch::handle_frame(node, peer, frame).unwrap_or_else(|error| {
+    dispatch::handle_frame(node, peer, frame, Thread::OfProcesses).unwrap_or_else(|error| {
         let repeats = node.reporter().repeats();
         counted!(repeats, warn, "received an invalid frame; closing the session", %peer, %error);
         node.links().sessions().disconnect(peer);
@@ -162,7 +163,7 @@ fn input_of(node: &Node, distrusted: &mut Set<NodeId>, event: TransportEvent) ->
 
 fn handle_frame(node: &Node, peer: &NodeId, frame: &Blob) -> Result<Option<Input>, WireError> {
     if plane_of(frame) == Plane::Data {
-        return dispatch::handle_frame(node, peer, frame).map(|_| None);
+        return dispatch::handle_frame(node, peer, frame, Thread::OfNode).map(|_| None);
     }
     node.links().count_received(peer, frame.len());
     let envelope = decode_frame(frame)?;

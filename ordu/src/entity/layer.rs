@@ -15,8 +15,9 @@ use crate::entity::cluster::lost_writes::start_witness;
 use crate::entity::cluster::placement::{has_heir, wait_for_first_round};
 use crate::entity::node_state::EntityStore;
 use crate::entity::ownership::heartbeats;
+use crate::entity::protocol::ShardCaller;
 use crate::node::Node;
-use crate::node::layer::{Layer, StoreRequest};
+use crate::node::layer::{Layer, ShardCall, StoreRequest, Thread};
 use crate::node::shard_kind::ShardKind;
 use crate::telemetry::entity_reports::{EntityStats, KindStats};
 use crate::telemetry::problem::Problem;
@@ -101,6 +102,26 @@ impl Layer for EntityStore {
 
     fn answer_clock(&self, runtime: &dyn Runtime) -> Vec<u8> {
         wire::encode(&self.clock().answer(runtime))
+    }
+
+    fn answer_shard(
+        &self,
+        node: &Node,
+        process: u64,
+        now: Time,
+        call: ShardCall,
+    ) -> Result<(), CallFailure> {
+        let ShardCall { link, call, payload, waiting, thread } = call;
+        let shard = self.shard_table().local(process).ok_or(CallFailure::NoProcess)?;
+        let request = wire::decode(&payload)
+            .map_err(|error| CallFailure::Malformed { reason: error.to_string() })?;
+        let receive = move || shard.receive(now, request, waiting, ShardCaller::remote(link, call));
+        match thread {
+            Thread::OfProcesses => receive(),
+            // The arguments of a call with an idempotency key pass through the user's decoder.
+            Thread::OfNode => node.runtime().spawn(Box::pin(async { receive() })),
+        }
+        Ok(())
     }
 
     fn answer_store(&self, node: &Node, request: StoreRequest) {

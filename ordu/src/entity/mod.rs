@@ -8,6 +8,7 @@
 //! | `store`, `store_calls` | The trait `Store`, a store in memory, and calls with deadlines. |
 //! | `collections` | `Map` and `Log`. |
 //! | `telemetry` | Gauges, rates, and the events for flight dumps. |
+//! | `protocol` | The requests to shards, and their replies. |
 //! | `node_state` | What one node knows about its store, its clock and its open calls. |
 //! | `call` | The way from a handle to an entity. Followers of logs. |
 //! | `api` | What users write against: `Entity`, `Turn`, `Job` and handles. |
@@ -25,13 +26,15 @@
 //! `entities/shards/src`.
 //!
 //! ```text
-//! shell  handle ──▶ shard (a child)    user's method           Store::commit        reply
+//! shell  handle ──▶ admission          user's method           Store::commit        reply
 //!                       │ Request    Run ▲   │ TurnEnded    Store ▲   │ Stored       ▲ Respond
 //! shards Retries        └──▶ mailbox ────┘   └─▶ commit queue ────┘   └──▶ gate ─────┘
 //! ```
 //!
-//! 1. `call/route.rs` gives the call an id, and calls the shard of its key like any child.
-//! 2. `ownership/shard.rs` passes the request to the machine, through `driver/mod.rs`.
+//! 1. `call/route.rs` waits for admission and gives the call an id. `call/shard.rs` finds the
+//!    owner, and sends the request there if that is another node.
+//! 2. `ownership/requests.rs` passes the request to the machine, still in the task of the caller or
+//!    of the connection.
 //! 3. Machine: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps.
 //!    It answers a repeated call from the dedup table, refuses a late one, and otherwise returns
 //!    `Run`.
@@ -40,7 +43,8 @@
 //!    turn. It holds the reply in the same batch.
 //! 6. Machine: `commits/store_client.rs` joins the batches of all shards in one operation, and
 //!    repeats it until it has an answer.
-//! 7. `store_calls.rs` calls `Store::commit`. The store checks the epoch, and writes to its disks.
+//! 7. A task of `driver/store_workers.rs` calls `Store::commit`. The store checks the epoch, and
+//!    writes to its disks.
 //! 8. Machine: `epoch/mod.rs` lets the reply and the effects pass the gate. If the store has
 //!    refused, the epoch ends instead.
 //! 9. Machine: `calls/caller.rs` returns the reply on the caller's node, or repeats from step 1
@@ -78,6 +82,7 @@ pub(crate) mod execution;
 mod layer;
 pub(crate) mod node_state;
 mod ownership;
+pub(crate) mod protocol;
 pub(crate) mod setup;
 pub mod store;
 mod store_calls;
@@ -92,8 +97,8 @@ use ordu_shards::EntityError;
 use crate::entity::api::Entity;
 use crate::entity::api::handle::EntityHandle;
 use crate::entity::call::route::{self, Query};
-use crate::entity::call::shard::KeysQuery;
 use crate::entity::node_state::EntityStore;
+use crate::entity::protocol::KeysQuery;
 use crate::node::Node;
 use crate::node::operation::Operation;
 

@@ -16,7 +16,6 @@ use crate::encoding::EncodingError;
 use crate::entity::admin::copy::is_unfinished_copy;
 use crate::entity::api::Entity;
 use crate::entity::api::config::EntityConfig;
-use crate::entity::call::shard::SHARD_METHOD;
 use crate::entity::cluster::peers::NodePeers;
 use crate::entity::cluster::{placement, stranded};
 use crate::entity::driver::ShardDriver;
@@ -152,7 +151,7 @@ impl EntitySetup {
         let kind = Arc::new(EntityKind::new::<P>(env, config)?);
         self.kinds.push(Arc::clone(&kind));
         let code = shard::code(kind, Arc::clone(&self.started));
-        Ok((Kind::new(&ShardKind::of(P::KIND).to_string(), vec![SHARD_METHOD], ()), code))
+        Ok((Kind::of_layer(&ShardKind::of(P::KIND).to_string()), code))
     }
 
     fn has_kinds(&self) -> bool {
@@ -197,6 +196,7 @@ impl EntitySetup {
         let mut config =
             Config::new(self.kinds.iter().map(|kind| kind.machine_config(node)).collect());
         config.mailbox_capacity = node.mailbox_capacity();
+        config.store_concurrency = store.concurrency();
         config.max_awake_bytes = self.settings.max_awake_bytes;
         set_bounds(&mut config, self.settings.bounds);
         config.paused_since = self.settings.starts_paused.then(|| node.cluster_time());

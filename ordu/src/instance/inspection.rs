@@ -42,9 +42,14 @@ pub enum NoState {
     Panicked,
 }
 
+/// Returns whether a message asks the node about a process, instead of calling that process.
+pub(crate) fn is_question(message: &[u8]) -> bool {
+    message.first() == Some(&255)
+}
+
 impl Delivery {
     pub(crate) fn is_question(&self) -> bool {
-        self.message.bytes().first() == Some(&255)
+        is_question(self.message.bytes())
     }
 
     pub(crate) fn answer(self, answer: impl Data) {

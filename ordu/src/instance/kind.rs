@@ -17,6 +17,9 @@ pub(crate) struct Kind {
 /// The environment of the process behind a subscription.
 struct Subscriber;
 
+/// The environment of a child whose calls bypass its mailbox, and go to the node's layer.
+struct OfLayer;
+
 impl Kind {
     pub(crate) fn new(
         name: &str,
@@ -32,6 +35,14 @@ impl Kind {
 
     pub(crate) fn subscriber() -> Arc<Self> {
         Self::new("subscriber", vec![""], Subscriber)
+    }
+
+    pub(crate) fn of_layer(name: &str) -> Arc<Self> {
+        Self::new(name, Vec::new(), OfLayer)
+    }
+
+    pub(crate) fn is_of_layer(&self) -> bool {
+        self.env.is::<OfLayer>()
     }
 
     pub(crate) fn is_subscriber(&self) -> bool {

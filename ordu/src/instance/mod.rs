@@ -173,7 +173,7 @@ enum ProcessPhase {
 /// The code of the application that a process runs at the moment.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum UserCode {
-    /// The process has not been polled yet, or only forwards its messages, as a shard does.
+    /// The process has not been polled yet, or only holds a place, as a shard does.
     #[default]
     Absent,
     /// The process is an `async fn`.
@@ -260,6 +260,15 @@ impl Instance {
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Returns `false` once the process has ended, or another one may have taken over its child.
+    pub(crate) fn may_serve(&self) -> bool {
+        if !self.is_stopping() {
+            return true;
+        }
+        let state = lock(&self.state);
+        state.phase != ProcessPhase::Ended && !state.rejects_messages
     }
 
     pub(crate) fn describe_child(kind: &str, id: ChildId, name: Option<&Name>) -> String {

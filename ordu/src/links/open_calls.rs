@@ -31,18 +31,9 @@ impl OpenCalls {
     }
 
     /// Counts work that follows from an open call, also after [`OpenCalls::close`].
-    pub(crate) fn open_anyway(self: &Arc<Self>) -> impl Send + use<> {
-        struct Owned(Arc<OpenCalls>);
-
-        impl Drop for Owned {
-            fn drop(&mut self) {
-                self.0.follow_ups.fetch_sub(1, Ordering::AcqRel);
-                self.0.last_ended.notify_one();
-            }
-        }
-
+    pub(crate) fn open_anyway(self: &Arc<Self>) -> FollowUp {
         self.follow_ups.fetch_add(1, Ordering::AcqRel);
-        Owned(Arc::clone(self))
+        FollowUp(Arc::clone(self))
     }
 
     /// Refuses new calls.
@@ -79,5 +70,15 @@ impl Drop for OpenCall<'_> {
         if self.state.fetch_sub(1, Ordering::AcqRel) == CLOSED + 1 {
             self.last_ended.notify_one();
         }
+    }
+}
+
+/// Delays a leave until it is dropped.
+pub(crate) struct FollowUp(Arc<OpenCalls>);
+
+impl Drop for FollowUp {
+    fn drop(&mut self) {
+        self.0.follow_ups.fetch_sub(1, Ordering::AcqRel);
+        self.0.last_ended.notify_one();
     }
 }

@@ -4,6 +4,7 @@ use ordu_core::internal::relay::Relay;
 use ordu_core::{Address, Config, ProcessEvent};
 
 use super::*;
+use crate::node::layer::Thread;
 use crate::node::local::LocalProcess;
 use crate::node::testing::TransportCall::{self, Disconnect};
 use crate::node::testing::{SECOND, TestTransport, kind, process, test_node, test_runtime};
@@ -61,7 +62,7 @@ impl Side {
     fn flush(&self, to: &Self) {
         for sent in self.transport.calls() {
             let TransportCall::Send(_, Lane::Bulk, frame) = sent else { panic!("{sent:?}") };
-            dispatch::handle_frame(&to.node, &peer(), &frame).unwrap();
+            dispatch::handle_frame(&to.node, &peer(), &frame, Thread::OfNode).unwrap();
         }
     }
 }

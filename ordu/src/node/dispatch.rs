@@ -13,10 +13,11 @@ use crate::encoding::message::Message;
 use crate::instance::Instance;
 use crate::instance::current::Waiting;
 use crate::instance::delivery::{Delivery, ReplyCell};
+use crate::instance::inspection::is_question;
 use crate::instance::watchers::Watcher;
 use crate::links::{Link, Waiter};
 use crate::node::Node;
-use crate::node::layer::StoreRequest;
+use crate::node::layer::{ShardCall, StoreRequest, Thread};
 
 /// Handles a frame of the data plane. Returns whether a mailbox that got a message is more than
 /// half full.
@@ -24,7 +25,12 @@ use crate::node::layer::StoreRequest;
 /// # Errors
 ///
 /// Fails if the frame is invalid. The caller must then end the session.
-pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<bool, WireError> {
+pub(crate) fn handle_frame(
+    node: &Node,
+    from: &NodeId,
+    frame: &Blob,
+    thread: Thread,
+) -> Result<bool, WireError> {
     let Some(link) = node.links().get(from) else { return Ok(false) };
     let arrival = link.handle_frame(node.identity().key(), frame)?;
     if let Arrival::Message { number: STORE_NUMBER, payload, call: Some((call, info, _)) } = arrival
@@ -46,7 +52,7 @@ pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<b
         node.links().interrupt();
         return Ok(false);
     }
-    let mut inbound = Inbound { node, link, now: None, last: None, is_filling: false };
+    let mut inbound = Inbound { node, link, thread, now: None, last: None, is_filling: false };
     match routing::dispatch(arrival, &mut inbound) {
         // The sends fail if the task no longer waits.
         Some(Arrival::Reply { tag: Waiter::Call(to) | Waiter::GoAway(to), result }) => {
@@ -64,6 +70,7 @@ pub(crate) fn handle_frame(node: &Node, from: &NodeId, frame: &Blob) -> Result<b
 struct Inbound<'a> {
     node: &'a Node,
     link: Arc<Link>,
+    thread: Thread,
     /// The messages of a bundle share one reading of the clock, and often one process.
     now: Option<Time>,
     last: Option<Arc<Instance>>,
@@ -77,6 +84,19 @@ impl Mailboxes for Inbound<'_> {
         self.last = last.or_else(|| node.processes().get(number));
         let instance = self.last.as_ref().ok_or(CallFailure::NoProcess)?;
         let now = *self.now.get_or_insert_with(|| node.runtime().now());
+        if instance.kind().is_of_layer()
+            && !is_question(&payload)
+            && let Carriage::Call(call, CallInfo { remaining, path, trace }) = by
+        {
+            let waiting = Waiting::new(path, now + remaining, trace);
+            let link = Arc::clone(&self.link);
+            return node.layer().answer_shard(
+                node,
+                number,
+                now,
+                ShardCall { link, call, payload, waiting, thread: self.thread },
+            );
+        }
         let delivery = |reply| Delivery::new(Message::Encoded(payload), reply).since(now);
         // These senders do not wait for room, so the reader of the session must slow down.
         let is_unpaced = matches!(by, Carriage::Call(..) | Carriage::Published);

@@ -16,6 +16,7 @@ use ordu_core::messages::Payload;
 use ordu_core::transport::Runtime;
 use ordu_core::{CallFailure, LeaveError, NodeId, Time, WallTime, wire};
 
+use crate::instance::current::Waiting;
 use crate::links::Link;
 use crate::node::Node;
 use crate::node::store_error::StoreError;
@@ -118,6 +119,36 @@ pub(crate) trait Layer: Any + Send + Sync {
     fn answer_store(&self, _node: &Node, request: StoreRequest) {
         request.refuse();
     }
+
+    /// Takes a call to the process with this number, whose kind belongs to the layer. On an error,
+    /// the node answers the call with it.
+    fn answer_shard(
+        &self,
+        _node: &Node,
+        _process: u64,
+        _now: Time,
+        _call: ShardCall,
+    ) -> Result<(), CallFailure> {
+        Err(CallFailure::NoProcess)
+    }
+}
+
+/// Where a frame is being handled.
+#[derive(Clone, Copy)]
+pub(crate) enum Thread {
+    /// The runtime of the processes, which reads the connections for messages.
+    OfProcesses,
+    /// The node's own runtime, which also sends the heartbeats. No code of users may run there.
+    OfNode,
+}
+
+/// A call from a peer to a shard of this node.
+pub(crate) struct ShardCall {
+    pub(crate) link: Arc<Link>,
+    pub(crate) call: RemoteCall,
+    pub(crate) payload: Payload,
+    pub(crate) waiting: Waiting,
+    pub(crate) thread: Thread,
 }
 
 /// A call from the embedded store of a peer to that of this node.

@@ -1,5 +1,7 @@
 //! Durable entities and their store.
 
+mod admission;
+mod call_cost;
 mod handles;
 mod rows;
 mod shards;

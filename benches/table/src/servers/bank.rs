@@ -42,13 +42,22 @@ pub(super) struct Account {
 
 #[ordu::entity(kind = "account", env = Branch)]
 impl Account {
-    fn deposit(&mut self) {
+    pub(super) fn deposit(&mut self) {
         self.balance += 1;
     }
 
     fn transfer(&mut self, to: usize, cx: &mut Turn<Self>) {
         self.balance -= 1;
         cx.send(cx.entity::<Self>(to.to_string()).deposit());
+    }
+
+    pub(super) fn pay(&mut self, to: usize, memo: String, cx: &mut Turn<Self>) {
+        self.balance -= 1;
+        cx.send(cx.entity::<Self>(to.to_string()).receive(memo));
+    }
+
+    fn receive(&mut self, _memo: String) {
+        self.balance += 1;
     }
 
     fn transfer_with_receipt(&mut self, to: usize, group: String, cx: &mut Turn<Self>) {

@@ -5,6 +5,7 @@
 
 mod bank;
 mod etcd;
+mod load;
 mod node;
 mod plain;
 

@@ -17,6 +17,7 @@ use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
 
 use super::bank::{Account, Bank, Branch};
+use super::load::{self, Worker};
 use super::{Answer, STATE_BYTES, TIMEOUT, failure, serve, text};
 use crate::service::{Location, NODES, Request, SHARDS};
 
@@ -69,6 +70,7 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
     let builder = Node::builder(name)
         .shards(SHARDS)
         .entity::<Counter>(())
+        .kind::<Worker>(())
         .entity_with::<Room>((), EntityConfig::new().sleep_after(ROOM_SLEEPS_AFTER))
         .entity_with::<Account>(branch.clone(), EntityConfig::new().turn_timeout(TIMEOUT))
         .rebalance(Rebalance::Active { stable_for: Duration::ZERO })
@@ -94,6 +96,9 @@ pub(super) async fn run(name: &str, location: Location, seed: Option<String>) {
             }
             Request::IsBalanced => caller.answer(is_balanced(&node)),
             Request::Awake => caller.answer(node.stats().entities.awake),
+            Request::Load(workload, pace, time) => {
+                caller.answer(load::run(&node, workload, pace, time).await)
+            }
             Request::Bank(request) => bank.answer(request, caller).await,
         }
     }

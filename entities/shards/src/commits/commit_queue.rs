@@ -154,7 +154,7 @@ impl<T> CommitQueue<T> {
         let id = |(key, row): &(Key, Blob)| shard.row_id(key.clone(), row.clone());
         let writes = writes.iter().map(|(row, content)| (id(row), content.clone()));
         let writes = writes.chain(messages.drain(..).map(|(id, row)| (id, Some(row)))).collect();
-        (self.confirmed.saturating_add(1), writes)
+        (self.next_sequence(), writes)
     }
 
     /// Records that the store has accepted the commit `sequence`, and returns its outputs.
@@ -162,7 +162,7 @@ impl<T> CommitQueue<T> {
         let Progress::Sent(since) = self.first else {
             panic!("rule 3: only a commit that was sent lets outputs pass");
         };
-        assert_eq!(sequence, self.confirmed.saturating_add(1), "rule 2: commits keep their order");
+        assert_eq!(sequence, self.next_sequence(), "rule 2: commits keep their order");
         if 0 < self.batches[0].bytes {
             self.confirmed = sequence;
         }
@@ -183,6 +183,11 @@ impl<T> CommitQueue<T> {
     pub(crate) fn withdraw(&mut self, select: impl Fn(&T) -> bool) -> Vec<T> {
         let batches = self.batches.iter_mut();
         batches.flat_map(|batch| batch.held.extract_if(.., |held| select(held))).collect()
+    }
+
+    /// Returns the sequence that follows the last confirmed one.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.confirmed.saturating_add(1)
     }
 
     pub(crate) fn is_confirmed(&self, sequence: u64) -> bool {

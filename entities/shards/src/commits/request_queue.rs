@@ -12,10 +12,8 @@ use core::time::Duration;
 use ordu_core::internal::{Map, Random};
 use ordu_core::{Backoff, Time};
 
+use crate::interface::Config;
 use crate::store::Failure;
-
-/// How many first attempts are on their way, and how many repetitions.
-const ATTEMPTS_MAX: usize = 2;
 
 /// Into how many parts a failed batch is split.
 const PARTS: usize = 8;
@@ -80,22 +78,23 @@ pub(crate) struct Outgoing<'a, T> {
 
 /// Limits attempts in number, and slows them down after failures.
 struct Pace {
-    on_their_way: usize,
+    in_flight_max: usize,
+    in_flight: usize,
     failures_in_a_row: u32,
     paused_until: Time,
     random: Random,
 }
 
 impl<T: Batched> RequestQueue<T> {
-    pub(crate) fn new(requests_max: usize, random: &mut Random) -> Self {
+    pub(crate) fn new(config: &Config, random: &mut Random) -> Self {
         Self {
             new: VecDeque::new(),
             failed: VecDeque::new(),
             sent: Map::new(),
-            first_attempts: Pace::new(random.draw()),
-            repetitions: Pace::new(random.draw()),
+            first_attempts: Pace::new(config.store_concurrency.get(), random.draw()),
+            repetitions: Pace::new(config.store_concurrency.get(), random.draw()),
             timeout: TIMEOUT_MIN,
-            requests_max,
+            requests_max: config.bounds.store_requests,
         }
     }
 
@@ -128,7 +127,7 @@ impl<T: Batched> RequestQueue<T> {
         more: impl FnMut() -> Option<T>,
     ) -> Option<Outgoing<'_, T>> {
         let batch = self.take_failed(now).or_else(|| self.take_new(now, more))?;
-        self.pace_of(&batch).on_their_way += 1;
+        self.pace_of(&batch).in_flight += 1;
         let batch = &mut self.sent.get_or_insert_with(id, || Sent { batch, at: now }).batch;
         let deadline = now + batch.timeout;
         Some(Outgoing { requests: &mut batch.requests, since: batch.since, deadline })
@@ -204,6 +203,17 @@ impl<T: Batched> RequestQueue<T> {
         }
     }
 
+    /// Returns the first request of the queue, of the retries, and of each batch in flight.
+    pub(crate) fn heads(&self) -> impl Iterator<Item = &T> {
+        // A lone bad request is retried for long, and says nothing about the others.
+        let is_failing = 0 < self.first_attempts.failures_in_a_row;
+        let sent = self.sent.values().map(|sent| &sent.batch);
+        let batches = sent
+            .chain(self.failed.front())
+            .filter(move |batch| is_failing || batch.failure.is_none());
+        batches.filter_map(|batch| batch.requests.first()).chain(self.new.front())
+    }
+
     /// Returns why a request does not finish.
     pub(crate) fn trouble(&self, now: Time) -> Option<String> {
         let mut batches =
@@ -221,23 +231,23 @@ impl<T: Batched> RequestQueue<T> {
 }
 
 impl Pace {
-    fn new(seed: u64) -> Self {
+    fn new(in_flight_max: usize, seed: u64) -> Self {
         let random = Random::new(seed);
-        Self { on_their_way: 0, failures_in_a_row: 0, paused_until: Time::ZERO, random }
+        Self { in_flight_max, in_flight: 0, failures_in_a_row: 0, paused_until: Time::ZERO, random }
     }
 
     fn ready_at(&self) -> Option<Time> {
-        (self.on_their_way < ATTEMPTS_MAX).then_some(self.paused_until)
+        (self.in_flight < self.in_flight_max).then_some(self.paused_until)
     }
 
     fn handle_success(&mut self, now: Time) {
-        self.on_their_way -= 1;
+        self.in_flight -= 1;
         self.failures_in_a_row = 0;
         self.paused_until = now;
     }
 
     fn handle_failure(&mut self, now: Time) {
-        self.on_their_way -= 1;
+        self.in_flight -= 1;
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
         self.paused_until = now + BACKOFF.pause(self.failures_in_a_row, &mut self.random);
     }

@@ -1,16 +1,20 @@
-//! The way from all shards of a node to the store.
+//! The queues from the shards of a node to one store.
+//!
+//! A [`StoreClient`] owns all that depends on the speed and the health of its server: batches, the
+//! limit on operations in flight, timeouts, backoff and the measured delay.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use ordu_core::internal::Random;
 use ordu_core::{Blob, Time};
 
-use crate::bounds::{BATCH_BYTES, Bounds, SHARDS_MAX};
+use crate::bounds::{BATCH_BYTES, SHARDS_MAX};
 use crate::commits::commit_queue::bytes_of;
 use crate::commits::request_queue::{Batched, Outgoing, RequestQueue};
-use crate::interface::{ShardId, TurnId};
+use crate::interface::{Config, ShardId, TurnId};
 use crate::ownership::history;
 use crate::store::{
     Answer, Attempt, Commit, CommitId, DueQuery, DueRow, Failure, Key, Operation, Page, Read, Shard,
@@ -37,6 +41,11 @@ pub(crate) enum Completion {
         /// The ticket of the attempt. The store has read after all that has a lower ticket.
         ticket: u64,
         page: Page,
+    },
+    /// The answer to [`StoreClient::check`], with the ticket of its attempt.
+    Checked {
+        ticket: u64,
+        is_accepted: bool,
     },
     Accepted(Commit),
     /// With `is_in_doubt`, an earlier attempt may have taken effect before the next owner came.
@@ -86,13 +95,13 @@ pub(crate) enum Reader {
 pub(crate) struct StoreClient {
     opens: RequestQueue<Pending<Open>>,
     reads: RequestQueue<Pending<Query>>,
-    commits: RequestQueue<Pending<Commit>>,
+    commits: RequestQueue<Pending<Outbound>>,
     /// The commits without writes. Reads wait for these, and must not wait for the disk.
-    checks: RequestQueue<Pending<Commit>>,
+    checks: RequestQueue<Pending<Outbound>>,
     due: RequestQueue<Pending<(Scan, DueQuery)>>,
-    /// The epochs with a batch to commit. That batch grows until there is room for it.
-    announced: VecDeque<EpochId>,
-    announced_checks: VecDeque<EpochId>,
+    /// The epochs with a batch to commit, and since when. A batch grows until there is room for it.
+    announced: VecDeque<(EpochId, Time)>,
+    announced_checks: VecDeque<(EpochId, Time)>,
     /// Draws the steps of the opens.
     random: Random,
 }
@@ -106,48 +115,69 @@ struct Open {
 struct Pending<R> {
     epoch: EpochId,
     request: R,
+    since: Time,
     attempts: usize,
 }
 
+/// A commit, and what waits for its result.
+enum Outbound {
+    /// A batch of the epoch's commit queue.
+    Batch(Commit),
+    /// A check for responses that need no commit.
+    Check(Commit),
+}
+
+impl Outbound {
+    fn commit(&self) -> &Commit {
+        let (Self::Batch(commit) | Self::Check(commit)) = self;
+        commit
+    }
+}
+
 impl StoreClient {
-    pub(crate) fn new(seed: u64, bounds: &Bounds) -> Self {
+    pub(crate) fn new(seed: u64, config: &Config) -> Self {
         let mut jitter = Random::new(!seed);
         Self {
-            opens: RequestQueue::new(bounds.store_requests, &mut jitter),
-            reads: RequestQueue::new(bounds.store_requests, &mut jitter),
-            commits: RequestQueue::new(bounds.store_requests, &mut jitter),
-            due: RequestQueue::new(bounds.store_requests, &mut jitter),
+            opens: RequestQueue::new(config, &mut jitter),
+            reads: RequestQueue::new(config, &mut jitter),
+            commits: RequestQueue::new(config, &mut jitter),
+            due: RequestQueue::new(config, &mut jitter),
             announced: VecDeque::new(),
             announced_checks: VecDeque::new(),
-            checks: RequestQueue::new(bounds.store_requests, &mut jitter),
+            checks: RequestQueue::new(config, &mut jitter),
             random: Random::new(seed),
         }
     }
 
-    pub(crate) fn open(&mut self, epoch: EpochId, shard: Shard, leaps: bool) {
-        self.opens.push(Pending::new(epoch, Open { shard, leaps }));
+    pub(crate) fn open(&mut self, now: Time, epoch: EpochId, shard: Shard, leaps: bool) {
+        self.opens.push(Pending::new(now, epoch, Open { shard, leaps }));
     }
 
-    pub(crate) fn read(&mut self, epoch: EpochId, query: Query) {
-        self.reads.push(Pending::new(epoch, query));
+    pub(crate) fn read(&mut self, now: Time, epoch: EpochId, query: Query) {
+        self.reads.push(Pending::new(now, epoch, query));
     }
 
-    pub(crate) fn find_due(&mut self, epoch: EpochId, scan: Scan, query: DueQuery) {
-        self.due.push(Pending::new(epoch, (scan, query)));
+    pub(crate) fn find_due(&mut self, now: Time, epoch: EpochId, scan: Scan, query: DueQuery) {
+        self.due.push(Pending::new(now, epoch, (scan, query)));
     }
 
-    pub(crate) fn announce_commit(&mut self, epoch: EpochId, is_check: bool) {
+    /// Queues a commit without writes, which can overtake the batches of its epoch.
+    pub(crate) fn check(&mut self, now: Time, epoch: EpochId, check: Commit) {
+        self.checks.push(Pending::new(now, epoch, Outbound::Check(check)));
+    }
+
+    pub(crate) fn announce_commit(&mut self, now: Time, epoch: EpochId, is_check: bool) {
         if is_check {
-            self.announced_checks.push_back(epoch);
+            self.announced_checks.push_back((epoch, now));
         } else {
-            self.announced.push_back(epoch);
+            self.announced.push_back((epoch, now));
         }
     }
 
     /// Moves the announced checks that have got writes meanwhile to the commits.
     pub(crate) fn promote_checks(&mut self, is_check: impl Fn(EpochId) -> bool) {
-        self.announced.extend(self.announced_checks.iter().filter(|epoch| !is_check(**epoch)));
-        self.announced_checks.retain(|epoch| is_check(*epoch));
+        self.announced.extend(self.announced_checks.iter().filter(|(epoch, _)| !is_check(*epoch)));
+        self.announced_checks.retain(|(epoch, _)| is_check(*epoch));
     }
 
     /// Drops the opens and the queries for due rows of ended epochs. Such an open would fence the
@@ -181,9 +211,11 @@ impl StoreClient {
         id: u64,
         mut seal: impl FnMut(EpochId) -> Option<Commit>,
     ) -> Option<Attempt> {
-        let mut seal_next = |announced: &mut VecDeque<EpochId>| {
+        let mut seal_next = |announced: &mut VecDeque<(EpochId, Time)>| {
             let mut announced = core::iter::from_fn(|| announced.pop_front());
-            announced.find_map(|epoch| Some(Pending::new(epoch, seal(epoch)?)))
+            announced.find_map(|(epoch, since)| {
+                Some(Pending::new(since, epoch, Outbound::Batch(seal(epoch)?)))
+            })
         };
         let open = |opens: Vec<Open>| {
             let step = history::step(self.random.draw(), opens.iter().any(|open| open.leaps));
@@ -194,7 +226,7 @@ impl StoreClient {
         let commits = self.commits.send(now, id, || seal_next(&mut self.announced));
         let commits =
             commits.or_else(|| self.checks.send(now, id, || seal_next(&mut self.announced_checks)));
-        attempt(id, commits, Clone::clone, Operation::Commit)
+        attempt(id, commits, |outbound| outbound.commit().clone(), Operation::Commit)
             .or_else(|| attempt(id, self.opens.send(now, id, || None), Clone::clone, open))
             .or_else(|| attempt(id, self.reads.send(now, id, || None), read, Operation::Read))
             .or_else(|| attempt(id, self.due.send(now, id, || None), due, Operation::Due))
@@ -222,13 +254,16 @@ impl StoreClient {
             Answer::Commit(results) => {
                 let queue =
                     if self.checks.has_sent(id) { &mut self.checks } else { &mut self.commits };
-                complete(queue.handle_answer(now, id, results), |commit, is_accepted| {
-                    if is_accepted {
-                        Completion::Accepted(commit.request)
-                    } else {
-                        Completion::Refused { is_in_doubt: 1 < commit.attempts }
-                    }
-                })
+                complete(
+                    queue.handle_answer(now, id, results),
+                    |pending, is_accepted| match pending.request {
+                        Outbound::Check(_) => Completion::Checked { ticket: id, is_accepted },
+                        Outbound::Batch(commit) if is_accepted => Completion::Accepted(commit),
+                        Outbound::Batch(_) => {
+                            Completion::Refused { is_in_doubt: 1 < pending.attempts }
+                        }
+                    },
+                )
             }
             Answer::Due(pages) => {
                 complete(self.due.handle_answer(now, id, pages), |query, page| {
@@ -244,6 +279,14 @@ impl StoreClient {
         self.commits.handle_failure(now, id, failure);
         self.checks.handle_failure(now, id, failure);
         self.due.handle_failure(now, id, failure);
+    }
+
+    /// Returns how long the oldest commit, check or read has been waiting for its answer.
+    pub(crate) fn delay(&self, now: Time) -> Duration {
+        let commits = self.commits.heads().chain(self.checks.heads()).map(|head| head.since);
+        let reads = self.reads.heads().map(|head| head.since);
+        let announced = self.announced.front().map(|(_, since)| *since);
+        now.since(commits.chain(reads).chain(announced).fold(now, Time::min))
     }
 
     /// Returns why a request does not finish.
@@ -281,8 +324,8 @@ fn complete<R, A>(
 }
 
 impl<R> Pending<R> {
-    fn new(epoch: EpochId, request: R) -> Self {
-        Self { epoch, request, attempts: 0 }
+    fn new(since: Time, epoch: EpochId, request: R) -> Self {
+        Self { epoch, request, since, attempts: 0 }
     }
 }
 
@@ -302,11 +345,11 @@ impl Batched for Pending<Query> {
     }
 }
 
-impl Batched for Pending<Commit> {
+impl Batched for Pending<Outbound> {
     const BATCH_WEIGHT: usize = BATCH_BYTES;
 
     fn weight(&self) -> usize {
-        let writes = self.request.writes.iter();
+        let writes = self.request.commit().writes.iter();
         let bytes = writes.map(|(id, row)| bytes_of(id.row.len(), row.as_ref()));
         bytes.sum::<usize>().max(BATCH_BYTES / SHARDS_MAX)
     }

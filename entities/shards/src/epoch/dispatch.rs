@@ -658,7 +658,7 @@ impl<S: Shell> ShardEpoch<S> {
         let Arrival { request, method, deadline, caller, context, .. } = arrival;
         let waiter = Waiter { caller, deadline, ticket };
         if let Some(response) = known {
-            // A fresh record proves nothing about rows that were written without a turn (rule 3).
+            // The record does not tell whether rows were written without a turn (rule 3).
             if !rows.is_empty() && self.commits.has_work() {
                 return self.commits.hold(Held::Response(waiter, response));
             }

@@ -53,6 +53,7 @@ use crate::turns::context::Context;
 use crate::turns::followers::Followers;
 use crate::turns::gate::{Abandoned, Held, Waiter};
 use crate::turns::kind::KindState;
+use crate::turns::read_gate::ReadGate;
 use crate::turns::waiting_requests::{Content, Mailboxes};
 
 /// How often [`ShardEpoch::keep_house`] runs.
@@ -90,6 +91,7 @@ pub(crate) struct ShardEpoch<S: Shell> {
     /// The entities with mail that wait for the commit queue, or because of the release.
     blocked: Set<Key>,
     commits: CommitQueue<Held<S>>,
+    reads: ReadGate<S>,
     timers: Scanner,
     jobs: Scanner,
     maintenance: Scanner,
@@ -238,6 +240,7 @@ impl<S: Shell> ShardEpoch<S> {
             followers: Followers::new(),
             blocked: Set::new(),
             commits: CommitQueue::new(bounds),
+            reads: ReadGate::new(),
             timers: Scanner::new(Queue::Timers, bounds.due_page),
             jobs: Scanner::new(Queue::Jobs, bounds.due_page),
             maintenance: Scanner::new(Queue::Maintenance, bounds.due_page),
@@ -267,7 +270,7 @@ impl<S: Shell> ShardEpoch<S> {
     pub(crate) fn poll_store(&mut self, cx: &mut Context<'_, S>) {
         if matches!(self.phase, Phase::Waiting { until } if until <= cx.now) {
             self.phase = Phase::Opening { since: cx.now };
-            cx.store.open(self.id, self.shard.clone(), self.evidence.leaps());
+            cx.store.open(cx.now, self.id, self.shard.clone(), self.evidence.leaps());
         }
         if !self.is_open() {
             return;
@@ -282,7 +285,16 @@ impl<S: Shell> ShardEpoch<S> {
             self.find_work(cx);
         }
         if self.commits.announce(cx.now) {
-            cx.store.announce_commit(self.id, self.commits.is_check());
+            cx.store.announce_commit(cx.now, self.id, self.commits.is_check());
+        }
+        if self.reads.begin_check(cx.now) {
+            let check = Commit::new(
+                self.shard.clone(),
+                self.epoch(),
+                self.commits.next_sequence(),
+                Vec::new(),
+            );
+            cx.store.check(cx.now, self.id, check);
         }
     }
 
@@ -290,7 +302,7 @@ impl<S: Shell> ShardEpoch<S> {
         self.begin_maintenance(cx);
         let mut scan = |scan, query| {
             if let Some(query) = query {
-                cx.store.find_due(self.id, scan, query);
+                cx.store.find_due(cx.now, self.id, scan, query);
             }
         };
         let shard = &self.shard;
@@ -419,7 +431,7 @@ impl<S: Shell> ShardEpoch<S> {
             let ticket = cx.tickets.next();
             self.handle_rows(cx, query, ticket, Vec::new());
         } else {
-            cx.store.read(self.id, query);
+            cx.store.read(cx.now, self.id, query);
         }
     }
 
@@ -494,8 +506,14 @@ impl<S: Shell> ShardEpoch<S> {
                     self.last = last;
                     cx.outputs.push(Output::Confirmed(self.shard.clone(), last));
                 }
+                self.reads.prove(ticket, cx.outputs);
                 self.handle_rows(cx, query, ticket, rows);
             }
+            Completion::Checked { ticket, is_accepted: true } => {
+                self.reads.end_check();
+                self.reads.prove(ticket, cx.outputs);
+            }
+            Completion::Checked { is_accepted: false, .. } => self.phase = Phase::Fenced,
             Completion::Accepted(commit) => self.handle_accepted(cx, commit),
             Completion::Refused { is_in_doubt } => {
                 self.phase = Phase::Fenced;
@@ -834,16 +852,23 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// Tells callers what is wrong with the store, shortly before they would give up.
     fn tell_store_trouble(&mut self, cx: &mut Context<'_, S>) {
-        if !self.commits.is_congested(cx.now) {
+        let are_reads_stuck = self.reads.waited(cx.now) >= Some(HOUSEKEEPING_PERIOD);
+        let are_commits_stuck = self.commits.is_congested(cx.now);
+        if !are_reads_stuck && !are_commits_stuck {
             return;
         }
-        let Some(reason) = cx.store.trouble(cx.now) else { return };
+        let Some(failure) = cx.store.trouble(cx.now).map(Response::StoreUnavailable) else {
+            return;
+        };
         let soon = cx.now + HOUSEKEEPING_PERIOD + HOUSEKEEPING_PERIOD / 4;
+        if are_reads_stuck {
+            self.reads.fail(|waiter| waiter.deadline <= soon, &failure, cx.outputs);
+        }
         let ends_soon =
             |held: &Held<S>| matches!(held, Held::Response(waiter, _) if waiter.deadline <= soon);
-        for held in self.commits.withdraw(ends_soon) {
+        for held in self.commits.withdraw(|held| are_commits_stuck && ends_soon(held)) {
             if let Held::Response(waiter, _) = held {
-                cx.outputs.respond(waiter.caller, Response::StoreUnavailable(reason.clone()));
+                cx.outputs.respond(waiter.caller, failure.clone());
             }
         }
     }
@@ -891,7 +916,8 @@ impl<S: Shell> ShardEpoch<S> {
         if let Phase::Opening { since } = self.phase {
             return now.since(since) < STORE_WAIT_MAX;
         }
-        self.commits.has_work() && self.commits.waited(now) < STORE_WAIT_MAX
+        let commits = self.commits.has_work().then(|| self.commits.waited(now));
+        commits.into_iter().chain(self.reads.waited(now)).any(|waited| waited < STORE_WAIT_MAX)
     }
 
     /// Drops all entities, and sends their callers to the next owner. Returns what still waits for
@@ -926,6 +952,7 @@ impl<S: Shell> ShardEpoch<S> {
         for caller in self.followers.take_callers() {
             cx.outputs.respond(caller, Response::Interrupted);
         }
+        self.reads.fail(|_| true, &Response::Interrupted, cx.outputs);
         for entity in self.activations.values_mut() {
             entity.end_idle(cx.kind.idle_mut());
             cx.outputs.drop_value(entity.take_value());

@@ -471,8 +471,8 @@ impl<S: Shell> ShardEpoch<S> {
         waiter: Waiter<S>,
         response: Response,
     ) {
-        if self.activation(key).is_current_for(waiter.ticket) {
-            cx.outputs.respond(waiter.caller, response);
+        if self.commits.is_confirmed(self.activations[key].last_write()) {
+            self.reads.respond(waiter, response, cx.outputs);
         } else {
             self.commits.hold(Held::Response(waiter, response));
         }

@@ -6,6 +6,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::num::NonZeroUsize;
 use core::time::Duration;
 
 use ordu_core::{Blob, CallFailure, Time, WallTime};
@@ -16,7 +17,9 @@ use crate::calls::protocol::{CallId, Request, Response};
 use crate::interface::event::Event;
 use crate::rollback::RollbackCause;
 use crate::rows::{Generation, RowChanges, Rows};
-use crate::store::{Answer, Attempt, CommitId, Failure, Key, RowRange, Selection, Shard};
+use crate::store::{
+    Answer, Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, RowRange, Selection, Shard,
+};
 use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
 use crate::stored_calls::timer::Timer;
@@ -66,6 +69,9 @@ pub struct Config {
     /// The memory for the messages that entities have read from the store: at least 8 MiB. Default:
     /// 64 MiB.
     pub max_inbox_bytes: usize,
+    /// How many operations of each type, such as commits, can be in flight at once. Retries have
+    /// the same number again. Default: 2.
+    pub store_concurrency: NonZeroUsize,
     /// Whether each open, turn and commit is an [`Event`]. Default: only what goes wrong is.
     pub reports_steps: bool,
     /// Pauses the stored calls of each shard that this node opens, unless an operator has
@@ -83,6 +89,7 @@ impl Config {
             max_queued_bytes: 256 << 20,
             max_awake_bytes: 256 << 20,
             max_inbox_bytes: 64 << 20,
+            store_concurrency: DEFAULT_CONCURRENCY,
             reports_steps: false,
             paused_since: None,
             bounds: Bounds::default(),

@@ -1,5 +1,6 @@
 //! Tests of the machine alone, on virtual time.
 
+mod admission;
 mod backlogs;
 mod call_numbers;
 mod caller_retries;

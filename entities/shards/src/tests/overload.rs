@@ -4,7 +4,8 @@ use ordu_core::Time;
 
 use crate::rollback::RollbackCause;
 use crate::tests::model::{Do, code, push, read};
-use crate::tests::world::{Fate, World, ms, reply};
+use crate::tests::turns::commits;
+use crate::tests::world::{Fate, World, config, ms, reply};
 use crate::{Action, Response};
 
 #[test]
@@ -150,4 +151,25 @@ fn entity_with_many_unsent_messages_sends_no_more() {
     world.pass(9_000);
     world.call(0, &send);
     assert_eq!(world.sent.len(), 4);
+}
+
+#[test]
+fn store_sets_how_many_commits_are_in_flight() {
+    for concurrency in [1, 2, 5] {
+        let mut config = config(8);
+        config.store_concurrency = concurrency.try_into().unwrap();
+        let mut world = World::new(&config, 1, 1);
+        for kind in 0..8 {
+            world.kind = kind;
+            world.call(0, &read());
+        }
+        world.set_fate(Fate::Answer(100, 0));
+        for kind in 0..8 {
+            world.kind = kind;
+            world.begin(0, &push(1));
+            world.pass(1);
+        }
+        assert_eq!(commits(&world), concurrency);
+        assert_eq!(world.machine().store_delay(world.now), ms(8));
+    }
 }

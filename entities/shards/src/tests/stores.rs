@@ -235,7 +235,7 @@ impl Batched for char {
 
 #[test]
 fn answer_with_a_wrong_number_of_results_is_a_failure() {
-    let mut queue = RequestQueue::new(usize::MAX, &mut Random::new(0));
+    let mut queue = RequestQueue::new(&config(1), &mut Random::new(0));
     queue.push('a');
     assert!(queue.send(Time::ZERO, 1, || None).is_some());
     assert_eq!(queue.handle_answer(Time::ZERO, 1, vec![true, true]), []);
@@ -262,7 +262,7 @@ fn shards_divide_the_hashes_without_a_gap() {
 
 #[test]
 fn quick_batches_do_not_shorten_the_timeout_of_a_slow_one() {
-    let mut queue = RequestQueue::new(usize::MAX, &mut Random::new(0));
+    let mut queue = RequestQueue::new(&config(1), &mut Random::new(0));
     for (id, request) in [(1, 's'), (2, 'q')] {
         queue.push(request);
         assert!(queue.send(Time::ZERO, id, || None).is_some());

@@ -51,6 +51,32 @@ fn read_that_wakes_its_entity_needs_no_commit_but_a_later_one_does() {
 }
 
 #[test]
+fn read_waits_only_for_the_commits_of_its_own_entity() {
+    let mut world = World::simple();
+    world.call(0, &push(1));
+    world.call(1, &push(2));
+    world.set_fate(Fate::Answer(100, 0));
+    world.begin(0, &push(3));
+    world.pass(10);
+    world.set_fate(Fate::Answer(1, 0));
+    let reads = [0, 1].map(|key| world.begin(key, &read()));
+    world.pass(500);
+    assert_eq!(reads.map(|call| world.calls[call].answered_at), [101, 11]);
+}
+
+#[test]
+fn check_proves_nothing_for_a_read_that_arrived_after_it_began() {
+    let mut world = World::simple();
+    world.call(0, &push(1));
+    world.set_fate(Fate::Answer(0, 100));
+    let early = world.begin(0, &read());
+    world.pass(10);
+    world.store.open(&world.shard());
+    let late = world.begin(0, &read());
+    assert_eq!([world.wait(early), world.wait(late)], [reply(&[1]), Response::Interrupted]);
+}
+
+#[test]
 fn turns_do_not_wait_for_a_commit_and_share_the_next_one() {
     let mut world = World::simple();
     world.call(0, &read());

@@ -26,7 +26,7 @@ pub(crate) struct Activation<V> {
     /// the store has answered.
     record: Option<Result<EntityRecord, String>>,
     record_bytes: usize,
-    /// The read of the record follows all that has a lower ticket. The answer raises it.
+    /// The read of the record follows all that has a lower ticket.
     read_after: u64,
     /// The sequence of the commit with its last write; 0 while the record is as it was read.
     last_write: u64,
@@ -87,13 +87,6 @@ impl<V> Activation<V> {
             record.as_ref().map(|record| record.calls().reply_rows()).unwrap_or_default();
         self.record = Some(record);
         self.record_bytes = bytes;
-        self.read_after = ticket;
-    }
-
-    /// Returns whether the store has shown this very record after the request with `ticket` had
-    /// arrived. The answer then needs no commit (rule 3).
-    pub(crate) fn is_current_for(&self, ticket: u64) -> bool {
-        self.last_write == 0 && ticket < self.read_after
     }
 
     /// Returns why the record cannot be decoded.

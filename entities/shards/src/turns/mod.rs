@@ -11,4 +11,5 @@ pub(crate) mod gate;
 pub(crate) mod idle;
 pub(crate) mod job_attempts;
 pub(crate) mod kind;
+pub(crate) mod read_gate;
 pub(crate) mod waiting_requests;

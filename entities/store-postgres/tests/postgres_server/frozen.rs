@@ -14,6 +14,9 @@ use crate::{NO_FSYNC, TIMEOUT, commit, eventually, manifest, opened, shard};
 /// The last message of a call.
 const SYNC: &[u8] = b"S\0\0\0\x04";
 
+/// The last message of an answer.
+const READY: &[u8] = b"Z\0\0\0\x05I";
+
 /// Finds the backend of the store if it has the wait event `$1`, and holds no lock and no snapshot.
 /// Each transaction locks its own virtual id, which blocks nothing without a snapshot.
 const HOLDS_NOTHING: &str = "
@@ -90,7 +93,19 @@ impl Proxy {
 }
 
 impl Link {
+    /// Lets the client prepare its statement, and returns the messages that run it.
     async fn receive_call(&mut self) -> Vec<u8> {
+        let preparation = self.receive_request().await;
+        self.backend.write_all(&preparation).await.unwrap();
+        let mut answer = Vec::new();
+        while !answer.ends_with(READY) {
+            assert_ne!(self.backend.read_buf(&mut answer).await.unwrap(), 0);
+        }
+        self.client.write_all(&answer).await.unwrap();
+        self.receive_request().await
+    }
+
+    async fn receive_request(&mut self) -> Vec<u8> {
         let mut call = Vec::new();
         while !call.ends_with(SYNC) {
             assert_ne!(self.client.read_buf(&mut call).await.unwrap(), 0);

@@ -59,13 +59,28 @@ async fn run_all_operations(store: &Postgres, sequence: u64) {
     store.export(Some(&id(30_000)), 10).await.unwrap();
 }
 
+fn server_with_statistics() -> Option<TestServer> {
+    let statistics = "shared_preload_libraries = pg_stat_statements";
+    TestServer::start(&[statistics, "pg_stat_statements.track = all", "autovacuum = off", NO_FSYNC])
+}
+
+/// Behind a pooler, each transaction applies the settings.
 #[tokio::test]
 async fn operations_read_few_blocks_among_100_000_rows() {
-    let statistics = "shared_preload_libraries = pg_stat_statements";
-    let Some(server) = TestServer::start(&[statistics, "autovacuum = off", NO_FSYNC]) else {
-        return;
-    };
-    let store = opened(server.url()).await;
+    let Some(server) = server_with_statistics() else { return };
+    let Some(url) = server.start_pgbouncer() else { return };
+    check_blocks(&server, url, "query LIKE 'CALL%'").await;
+}
+
+/// The statistics count a prepared `CALL` only once, so this looks at the statements inside.
+#[tokio::test]
+async fn prepared_operations_read_few_blocks_too() {
+    let Some(server) = server_with_statistics() else { return };
+    check_blocks(&server, server.url(), "NOT toplevel AND query ~ 'ordu_(rows|shards)'").await;
+}
+
+async fn check_blocks(server: &TestServer, url: String, statements: &str) {
+    let store = opened(url).await;
     server.sql("CREATE EXTENSION pg_stat_statements; ANALYZE");
     // By default, the server settles on a plan after five runs.
     for sequence in 1..8 {
@@ -79,11 +94,11 @@ async fn operations_read_few_blocks_among_100_000_rows() {
         run_all_operations(&store, sequence).await;
         server.sql("SELECT pg_stat_statements_reset()");
         run_all_operations(&store, sequence + 1).await;
-        let costs = server.sql(
-            "SELECT (shared_blks_hit + shared_blks_read) / calls, query FROM pg_stat_statements
-             WHERE query LIKE 'CALL%'",
-        );
-        assert_eq!(costs.lines().count(), 7, "{costs}");
+        let costs = server.sql(&format!(
+            "SELECT (shared_blks_hit + shared_blks_read) / calls, replace(query, chr(10), ' ')
+             FROM pg_stat_statements WHERE {statements}",
+        ));
+        assert!(7 <= costs.lines().count(), "each procedure is measured: {costs}");
         let blocks = |line: &str| line.split('|').next().unwrap().parse::<u32>().unwrap();
         assert!(costs.lines().all(|line| blocks(line) < 30), "{costs}");
         server.sql("ANALYZE");

@@ -10,8 +10,8 @@ use ordu_shards::{Action, EntityError, NotRunCause, UnknownCause};
 
 use crate::encoding::Data;
 use crate::entity::call::route::{self, Query};
-use crate::entity::call::shard::KeysQuery;
 use crate::entity::execution::sweep::{Sweep, Tally};
+use crate::entity::protocol::KeysQuery;
 use crate::node::Node;
 
 /// How many entities have a call at once.

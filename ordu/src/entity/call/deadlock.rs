@@ -14,8 +14,9 @@ use ordu_shards::Response;
 
 use crate::call::options::CallOptions;
 use crate::encoding::decode_own;
-use crate::entity::call::shard::{self, ShardRequest};
+use crate::entity::call::shard;
 use crate::entity::node_state::awaited_reads::Target;
+use crate::entity::protocol::ShardRequest;
 use crate::entity::store::Key;
 use crate::instance::current::{PathEntry, entity_entry};
 use crate::node::Node;
@@ -63,7 +64,7 @@ async fn leads_back(node: &Node, reader: PathEntry, first: Target) -> bool {
 async fn awaited_by(node: &Node, kind: &str, key: Name) -> Vec<Target> {
     let shard = shard::of(node, kind, &Key::new(key.as_bytes()));
     let options = CallOptions::new(node.runtime().now(), BACKOFF.max);
-    match shard::attempt(node, &shard, ShardRequest::AwaitedReads(key), &options).await {
+    match shard::attempt(node, shard.shard(), ShardRequest::AwaitedReads(key), &options).await {
         Ok(Response::Reply(reply)) => decode_own(&reply).unwrap_or_default(),
         Ok(_) | Err(_) => Vec::new(),
     }

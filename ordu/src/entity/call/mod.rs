@@ -1,5 +1,6 @@
 //! The caller's side: how a handle reaches an entity, retries a call, and follows a log.
 
+mod admission;
 pub(crate) mod deadlock;
 pub(crate) mod entity_call;
 mod error;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, Name, NameError, RequestError, wire};
+use ordu_core::{Blob, CallFailure, Name, NameError, RequestError, wire};
 use ordu_shards::{
     Action, CallId, Correction, EntityError, JobAttempt, JobReport, JobVerdict, Next, NotRunCause,
     Request, Retries, UnknownCause,
@@ -15,11 +15,14 @@ use tokio::select;
 
 use crate::call::options::CallOptions;
 use crate::encoding::{Data, decode_own, encode};
+use crate::entity::call::admission::Permit;
 use crate::entity::call::deadlock;
 use crate::entity::call::fence::{JobFence, Origin, check_write};
-use crate::entity::call::shard::{self, KeysQuery, ShardRequest, malformed};
+use crate::entity::call::shard::{self, malformed};
 use crate::entity::node_state::call_ids::OpenId;
-use crate::entity::store::{Key, Shard};
+use crate::entity::node_state::shard_table::ShardEntry;
+use crate::entity::protocol::{KeysQuery, ShardRequest};
+use crate::entity::store::Key;
 use crate::instance::current::{current_gate, current_process, is_entity_waiting};
 use crate::node::Node;
 use crate::node::operation::{Operation, TIMEOUT};
@@ -46,7 +49,23 @@ impl Query {
         }
     }
 
-    fn into_request(self, node: &Node, shard: &Shard, key: &Name, id: CallId) -> ShardRequest {
+    /// Returns whether this is new load. Followers wait on purpose, reports end work that has
+    /// already run, and operators must get through especially during an overload.
+    fn needs_admission(&self) -> bool {
+        let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return false };
+        matches!(
+            action,
+            Action::Call { .. } | Action::Send { .. } | Action::Exists | Action::Delete
+        )
+    }
+
+    /// Returns whether the reply tells queueing apart from the wait for a slow entity.
+    fn shows_delay(&self) -> bool {
+        let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return false };
+        matches!(action, Action::Call { .. } | Action::Send { .. })
+    }
+
+    fn into_request(self, node: &Node, shard: &ShardEntry, key: &Name, id: CallId) -> ShardRequest {
         let store_id = node.entity_store().id();
         let (action, attempt) = match self {
             Self::Entity(action) => (action, None),
@@ -55,7 +74,7 @@ impl Query {
             Self::Keys(query) => return ShardRequest::Keys { store_id, query },
             Self::Locate => return ShardRequest::Locate(key.clone()),
         };
-        let seen = node.entity_store().seen_commits().get(shard);
+        let seen = shard.seen().get();
         ShardRequest::Entity(Request { store_id, key: key.clone(), id, action, attempt, seen })
     }
 }
@@ -170,6 +189,12 @@ pub(super) async fn request(
     let runtime = node.runtime();
     let store = node.entity_store();
     let key = Key::new(name.as_bytes());
+    let mut permit = None;
+    // The reads of a turn belong to work that was admitted before.
+    if query.needs_admission() && current_gate().is_none() {
+        let acquired = Permit::acquire(node, &kind, &key, options.deadline).await;
+        permit = Some(acquired.ok_or_else(|| refuse(node, &kind, name))?);
+    }
     let origin = node.identity().key().0;
     let open_id = |min| OpenId::new(store.call_ids(), origin, &key, node.cluster_time(), min);
     let mut call = (!matches!(query, Query::Feed(_))).then(|| open_id(0));
@@ -181,8 +206,14 @@ pub(super) async fn request(
         node.note(|| Fact::Request(Some((origin, id_of(&call).number))));
         let shard = shard::of(node, &kind, &key);
         let request = query.clone().into_request(node, &shard, name, id_of(&call));
-        let response = shard::attempt(node, &shard, request, &once).await;
-        match retries.handle(runtime.now(), response) {
+        let sent_at = runtime.now();
+        let reply = shard::exchange(node, &shard, request, sent_at, &once).await;
+        let now = runtime.now();
+        if let Some(permit) = permit.as_mut().filter(|_| query.shows_delay()) {
+            let entity_time = reply.as_ref().ok().map(|reply| reply.entity_time);
+            permit.record(now, entity_time.map(|time| now.since(sent_at).saturating_sub(time)));
+        }
+        match retries.handle(now, reply.map(|reply| reply.response)) {
             Next::Reply(reply) => {
                 if let Query::Fenced(_, fence) = &query {
                     fence.note_progress();
@@ -214,6 +245,20 @@ pub(super) async fn request(
             }
         }
     }
+}
+
+/// Returns the error of a call that was not admitted.
+fn refuse(node: &Node, kind: &str, key: &Name) -> EntityError {
+    if !node.is_ready() {
+        return RequestError::NotReady.into();
+    }
+    node.reporter().counters().count_overloaded_call();
+    NotRunCause::Refused {
+        kind: kind.to_owned(),
+        key: key.clone(),
+        failure: CallFailure::Overloaded,
+    }
+    .into()
 }
 
 /// Names the store as the cause of a vague error, if this node has trouble with it too.

@@ -1,122 +1,99 @@
-//! One request to the child that runs a shard.
+//! One request to a shard. It goes straight to the machine of the owner, and passes no mailbox.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::{CallError, Name, NodeId, RequestError};
-use ordu_shards::{Control, EntityError, Next, Presence, Request, Response, Retries};
-use serde::{Deserialize, Serialize};
+use ordu_core::messages::AnswerWhen;
+use ordu_core::{CallError, CallFailure, Name, ProcessId, RequestError, Time, wire};
+use ordu_shards::{Control, EntityError, Next, Response, Retries};
 
 use crate::call::options::CallOptions;
 use crate::call::recipient::To;
-use crate::call::route::Route;
-use crate::encoding::message::Message;
-use crate::encoding::{EncodingError, decode_own};
-use crate::entity::node_state::seen_commits::SeenCommit;
+use crate::call::remote::Remote;
+use crate::encoding::message::check_length;
+use crate::entity::node_state::shard_table::{LocalShard, ShardEntry};
+use crate::entity::protocol::{ShardCaller, ShardReply, ShardRequest};
 use crate::entity::store::{CommitId, Key, Shard};
-use crate::entity::telemetry::kind_meter::MeteredCall;
-use crate::instance::delivery::ReplyCell;
+use crate::instance::current::{Waiting, path_to};
 use crate::node::Node;
-use crate::node::decoder::take_with;
 use crate::node::shard_kind::SHARDS;
-
-/// The only method of a shard. It takes a [`ShardRequest`], and replies with a [`ShardReply`].
-pub(crate) const SHARD_METHOD: &str = "entity";
 
 /// After this time, the shard has found the messages of a hint by itself.
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks for a page of the keys of a kind.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct KeysQuery {
-    pub(crate) after: Option<Name>,
-    pub(crate) limit: usize,
+enum Owner {
+    Local(Arc<dyn LocalShard>),
+    Remote(ProcessId),
 }
 
-/// The answer to a [`KeysQuery`].
-pub(crate) type KeysPage = Vec<Name>;
-
-#[derive(Serialize, Deserialize)]
-pub(crate) enum ShardRequest {
-    Entity(Request),
-    Keys {
-        store_id: Option<u64>,
-        query: KeysQuery,
-    },
-    /// These entities have new messages.
-    Hint(Vec<Key>),
-    /// Asks for which entities the turn of this one waits.
-    AwaitedReads(Name),
-    /// The sender has seen this commit of the shard.
-    Seen {
-        store_id: u64,
-        commit: CommitId,
-    },
-    Control(Control),
-    /// Asks for the [`EntityPlace`] of this key.
-    Locate(Name),
-}
-
-/// Where an entity is, from [`EntityAdmin::locate`](crate::admin::EntityAdmin::locate).
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct EntityPlace {
-    /// The node that owns its shard.
-    pub node: NodeId,
-    /// The number of its shard.
-    pub shard: u32,
-    /// What it does there.
-    pub presence: Presence,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ShardReply {
-    pub(crate) response: Response,
-    /// The response reveals no later commit.
-    pub(crate) seen: CommitId,
-}
-
-/// The way to answer a [`ShardRequest`].
-pub(crate) struct ShardCaller {
-    cell: ReplyCell,
-    /// `None` unless the caller uses the store of the shard.
-    seen: Option<SeenCommit>,
-    metered: Option<MeteredCall>,
-}
-
-impl ShardCaller {
-    pub(crate) fn new(cell: ReplyCell, seen: Option<SeenCommit>) -> Self {
-        Self { cell, seen, metered: None }
-    }
-
-    pub(crate) fn with_meter(self, metered: Option<MeteredCall>) -> Self {
-        Self { metered, ..self }
-    }
-
-    pub(crate) fn respond(self, response: Response) {
-        if let Some(call) = self.metered {
-            call.end(&response);
+/// Sends `request` once, at the time `now`. The caller must have counted the call as open.
+pub(super) async fn exchange(
+    node: &Node,
+    entry: &ShardEntry,
+    request: ShardRequest,
+    now: Time,
+    options: &CallOptions,
+) -> Result<ShardReply, CallError> {
+    node.lifecycle().ready_by(options.deadline).await.ok_or(RequestError::NotReady)?;
+    let reply = match find_owner(node, entry) {
+        Ok(Owner::Local(shard)) => {
+            if node.always_encodes() {
+                check_length(&wire::encode(&request))?;
+            }
+            let process = shard.instance().id();
+            let waiting = Waiting::new(path_to(process, now)?, options.deadline, options.trace);
+            let (caller, reply) = ShardCaller::local();
+            shard.receive(now, request, waiting, caller);
+            let reply = node.scheduler().limit(options.deadline, reply).await;
+            let reply = reply.ok_or(CallError::TimedOut { timeout: options.timeout })?;
+            reply.map_err(|_| CallFailure::Ended.at(process.clone()))?
         }
-        // A refusal must not replace the caller's evidence of a lost commit by a later one.
-        let is_answer = matches!(response, Response::Reply(_) | Response::Exists(_));
-        let seen = self.seen.filter(|_| is_answer).map(|seen| seen.get()).unwrap_or_default();
-        self.cell.reply(Box::new(ShardReply { response, seen }));
+        // A leaving node admits new calls only to its own shards.
+        _ if !options.is_admitted => return Err(RequestError::NotReady.into()),
+        Ok(Owner::Remote(process)) => {
+            let message = wire::encode(&request);
+            check_length(&message)?;
+            let remote = Remote::new(node, process)?;
+            let reply = remote.call(node, &message, AnswerWhen::Handled, options).await?;
+            wire::decode(&reply).map_err(malformed)?
+        }
+        Err(error) => return Err(error),
+    };
+    if reply.seen != CommitId::default() {
+        node.entity_store().shard_table().raise_seen(entry, reply.seen);
     }
+    Ok(reply)
 }
 
+fn find_owner(node: &Node, entry: &ShardEntry) -> Result<Owner, CallError> {
+    if let Some(shard) = entry.local().filter(|shard| !shard.instance().is_stopping()) {
+        return Ok(Owner::Local(shard));
+    }
+    let child = entry.child().get_or_init(|| {
+        let name = Name::new(entry.shard().to_string()).ok()?;
+        To::NamedChild(node.domains().supervisor(SHARDS), name).child()
+    });
+    let process = child.and_then(|child| node.view().process(child)).ok_or(CallError::NotFound)?;
+    if !node.identity().is_local(&process)? {
+        return Ok(Owner::Remote(process));
+    }
+    let shard = node.entity_store().shard_table().local(process.number);
+    shard.map(Owner::Local).ok_or(CallError::NotFound)
+}
+
+/// Like [`exchange`], for a request that is a call of its own.
 pub(super) async fn attempt(
     node: &Node,
     shard: &Shard,
     request: ShardRequest,
     options: &CallOptions,
 ) -> Result<Response, CallError> {
-    let mut message = Some(Message::Moved(&("", SHARD_METHOD), Box::new(request)));
-    let reply = route(node, shard).transmit(&mut message, options).await.map_err(|error| *error)?;
-    let ShardReply { response, seen } = take_with(node, reply, decode_own).map_err(malformed)?;
-    if seen != CommitId::default() {
-        node.entity_store().seen_commits().raise(shard, seen);
-    }
-    Ok(response)
+    let open = node.open_calls().open();
+    let options = CallOptions { is_admitted: open.is_some() || options.is_admitted, ..*options };
+    let _open = open.filter(|_| options.delays_leave);
+    let entry = node.entity_store().shard_table().find(shard.kind(), shard.number(), shard.count());
+    Ok(exchange(node, &entry, request, node.runtime().now(), &options).await?.response)
 }
 
 /// Tells the owner of `shard` that these entities have new messages. A failure only delays them.
@@ -127,7 +104,7 @@ pub(crate) async fn hint(node: &Node, shard: &Shard, keys: Vec<Key>) {
 /// Tells the owner of `shard` the highest commit that this node has seen. Returns whether that has
 /// arrived.
 pub(crate) async fn tell_seen(node: &Node, shard: &Shard, store_id: u64) -> bool {
-    let commit = node.entity_store().seen_commits().get(shard);
+    let commit = node.entity_store().shard_table().seen(shard);
     notify(node, shard, ShardRequest::Seen { store_id, commit }).await
 }
 
@@ -163,18 +140,11 @@ pub(crate) async fn control(
     }
 }
 
-pub(super) fn of(node: &Node, kind: &str, key: &Key) -> Shard {
+pub(super) fn of(node: &Node, kind: &str, key: &Key) -> Arc<ShardEntry> {
     let count = node.entity_store().shards();
-    Shard::new(kind, key.shard(count), count)
+    node.entity_store().shard_table().find(kind, key.shard(count), count)
 }
 
-fn route(node: &Node, shard: &Shard) -> Arc<Route> {
-    let name = Name::new(shard.to_string());
-    let scope = node.domains().supervisor(SHARDS);
-    let to = name.map_or_else(To::invalid, |name| To::NamedChild(scope, name));
-    Route::new(node.clone(), to, None)
-}
-
-pub(super) fn malformed(error: EncodingError) -> CallError {
+pub(super) fn malformed(error: impl Display) -> CallError {
     CallError::MalformedReply { reason: format!("a reply of a shard: {error}") }
 }

@@ -1,7 +1,7 @@
 //! Tells the owners of shards which commits this node has seen.
 //!
 //! Each reply and each request names the last commit of its shard, which the node keeps in
-//! `node_state/seen_commits.rs`. The shard machine tells whether the shard has that commit.
+//! `node_state/shard_table.rs`. The shard machine tells whether the shard has that commit.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ async fn tell_new_owners(node: &Node) {
             let owner = supervisor.lookup(shard.to_string())?.process?;
             (told.get(&shard) != Some(&owner)).then_some((shard, owner))
         };
-        let shards = node.entity_store().seen_commits().shards();
+        let shards = node.entity_store().shard_table().written_shards();
         let owners = Vec::from_iter(shards.into_iter().filter_map(new_owner));
         let results =
             join_all(owners.iter().map(|(shard, _)| tell_seen(node, shard, store_id))).await;

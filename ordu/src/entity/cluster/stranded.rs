@@ -84,7 +84,7 @@ pub(crate) async fn discard(
         id: CallId { origin: 0, number: 0, oldest: 0 },
         action: Action::Repair(row, Repair::Discard),
         attempt: None,
-        seen: node.entity_store().seen_commits().get(&shard),
+        seen: node.entity_store().shard_table().seen(&shard),
     };
     let id = ShardId(0);
     let attempt = || {

@@ -1,21 +1,24 @@
 //! Passes inputs to the machine of the shards, and carries out its outputs. It decides nothing.
 //!
-//! The task that has an input runs the machine itself, under the one lock of this module. It then
+//! The task that has an input runs the machine itself, unless that is [busy](deferred). It then
 //! carries out the outputs without the lock, because they run code of users.
 
+mod deferred;
 mod events;
 mod job_task;
+mod store_workers;
 mod turn_facts;
 mod turn_task;
 
 use std::any::Any;
 use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ordu_core::internal::{Map, Set};
 use ordu_core::{Name, StartReason, Time};
-use ordu_shards::store::{Attempt, Key, Shard};
+use ordu_shards::store::{Key, Shard};
 use ordu_shards::{
     AttemptId, Config, EntityId, Event, EventKind, Input, JobAttempt, JobStep, Now, Output,
     Presence, Receiver, Report, Response, ShardId, Shards, TurnId,
@@ -26,14 +29,15 @@ use tokio::sync::{Notify, Semaphore, SetOnce};
 use crate::engine::mail::Mail;
 use crate::entity::call::shard;
 use crate::entity::cluster::placement::members_up;
+use crate::entity::driver::deferred::{DeferredInputs, step_or_defer};
 use crate::entity::driver::job_task::{JobSignals, JobTask};
+use crate::entity::driver::store_workers::{StoreWorkers, Summons};
 use crate::entity::driver::turn_facts::EndingTurns;
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::NodeShell;
 use crate::entity::node_state::LocalShards;
 use crate::entity::store::Store;
-use crate::entity::store_calls;
 use crate::entity::telemetry::trace::EntityTrace;
 use crate::instance::gate::Effect;
 use crate::node::Node;
@@ -57,9 +61,15 @@ pub(super) struct ShardDriver {
     store: Arc<dyn Store>,
     kinds: Vec<Arc<EntityKind>>,
     state: Mutex<DriverState>,
+    deferred: DeferredInputs,
     /// Wakes [`ShardDriver::run`].
     has_work: Notify,
     unpolled_turns: Arc<Semaphore>,
+    /// Wakes an idle store worker.
+    has_store_work: Notify,
+    /// The store's delay at its last answer, and how long the last turn has waited for a thread.
+    store_delay: LatestDelay,
+    turn_delay: LatestDelay,
     ending_turns: EndingTurns,
     trace: Option<Arc<EntityTrace>>,
     /// When a leave drops the jobs that still run.
@@ -77,8 +87,23 @@ struct DriverState {
     jobs: Map<AttemptId, Arc<JobSignals>>,
     /// The sender and the receiver of each effect that is being carried out.
     sending: Set<(EntityId, Receiver)>,
+    workers: StoreWorkers,
     /// When [`ShardDriver::run`] wakes; `None` while it is awake.
     wakes_at: Option<Time>,
+}
+
+/// A measured time in microseconds, which tasks share without a lock.
+#[derive(Default)]
+struct LatestDelay(AtomicU64);
+
+impl LatestDelay {
+    fn get(&self) -> Duration {
+        Duration::from_micros(self.0.load(Ordering::Relaxed))
+    }
+
+    fn set(&self, delay: Duration) {
+        self.0.store(delay.as_micros() as u64, Ordering::Relaxed);
+    }
 }
 
 /// The child that stands for a shard in the cluster.
@@ -123,6 +148,7 @@ impl ShardDriver {
             turns: Map::new(),
             jobs: Map::new(),
             sending: Set::new(),
+            workers: StoreWorkers::default(),
             wakes_at: None,
         };
         Arc::new(Self {
@@ -130,7 +156,11 @@ impl ShardDriver {
             store,
             kinds: kinds.to_vec(),
             state: Mutex::new(state),
+            deferred: DeferredInputs::default(),
             has_work: Notify::new(),
+            has_store_work: Notify::new(),
+            store_delay: LatestDelay::default(),
+            turn_delay: LatestDelay::default(),
             unpolled_turns: Arc::new(Semaphore::new(UNPOLLED_TURNS_MAX)),
             trace,
             ending_turns: EndingTurns::default(),
@@ -149,6 +179,11 @@ impl ShardDriver {
 
     pub(super) fn kind(&self, name: &str) -> Option<&Arc<EntityKind>> {
         self.kinds.iter().find(|kind| kind.name() == name)
+    }
+
+    pub(super) fn presence(&self, id: ShardId, key: &Key) -> Option<Presence> {
+        let now = self.node.runtime().now();
+        self.read(|machine| machine.presence(now, id, key))
     }
 
     /// Runs `shard` for the child `local`.
@@ -172,7 +207,7 @@ impl ShardDriver {
         let is_planned_move =
             local.instance().start().is_some_and(|start| start.reason == StartReason::Moved);
         self.handle(Input::Own { id, shard, store_id, is_planned_move });
-        self.handle(Input::Seen(id, self.node.entity_store().seen_commits().get(&process.shard)));
+        self.handle(Input::Seen(id, self.node.entity_store().shard_table().seen(&process.shard)));
         Ownership { driver: Arc::clone(self), id, process }
     }
 
@@ -192,7 +227,7 @@ impl ShardDriver {
         }
     }
 
-    /// Passes on the flushes and the ticks. Never completes.
+    /// Passes on the ticks. Never completes.
     pub(super) async fn run(self: &Arc<Self>) {
         let runtime = self.node.runtime();
         let mut alarm_at = runtime.now();
@@ -211,13 +246,10 @@ impl ShardDriver {
                 }
                 self.handle(Input::Tick);
             }
-            // The tasks that are ready add their requests to the same operations.
-            tokio::task::yield_now().await;
             let orphans = mem::take(&mut lock(&self.state).orphans);
             for id in orphans {
                 self.handle(Input::Release { id, grace: Duration::ZERO });
             }
-            self.handle(Input::Flush);
             let Some(timeout) = self.go_to_sleep() else { return std::future::pending().await };
             if has_rung || timeout < alarm_at {
                 alarm_at = timeout;
@@ -229,26 +261,47 @@ impl ShardDriver {
     /// Returns when [`run`](Self::run) must wake. From now on, an input wakes it if it must.
     fn go_to_sleep(&self) -> Option<Time> {
         let mut state = lock(&self.state);
-        let timeout = state.machine.as_ref()?.poll_timeout();
-        state.wakes_at = Some(timeout);
-        if state.take_wake() {
-            self.has_work.notify_one();
-        }
-        Some(timeout)
+        state.wakes_at = Some(state.machine.as_ref()?.poll_timeout());
+        state.wakes_at
     }
 
     pub(super) fn handle(self: &Arc<Self>, input: Input<NodeShell>) {
-        for duty in self.step(input) {
+        for duty in self.step(lock(&self.state), input) {
             self.carry_out(duty);
         }
     }
 
-    fn step(self: &Arc<Self>, input: Input<NodeShell>) -> Vec<Duty> {
-        let mut state = lock(&self.state);
+    /// Like [`handle`](Self::handle), for the task of a caller or a connection. Never waits for the
+    /// machine.
+    pub(super) fn handle_request(self: &Arc<Self>, input: Input<NodeShell>) {
+        self.carry_out_safely(step_or_defer(self, input));
+    }
+
+    /// Keeps the destructors of users out of the current task, which serves other calls too.
+    fn carry_out_safely(self: &Arc<Self>, duties: Vec<Duty>) {
+        let drops =
+            |duty: &Duty| matches!(duty, Duty::Plain(Output::DropValue(_) | Output::DropEffect(_)));
+        if !duties.iter().any(drops) {
+            return duties.into_iter().for_each(|duty| self.carry_out(duty));
+        }
+        let driver = Arc::clone(self);
+        self.node.runtime().spawn(Box::pin(async move {
+            duties.into_iter().for_each(|duty| driver.carry_out(duty));
+        }));
+    }
+
+    fn step(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, DriverState>,
+        input: Input<NodeShell>,
+    ) -> Vec<Duty> {
         state.note_input(&input);
         let Some(machine) = &mut state.machine else { return Vec::new() };
         // Under the lock, the clock never goes back between two inputs.
         let now = read_clocks(&self.node);
+        if let Input::Stored { .. } = input {
+            self.store_delay.set(machine.store_delay(now.time()));
+        }
         if let Err(text) = catch(|| machine.handle(now, input)) {
             let broken = state.machine.take();
             drop(state);
@@ -265,7 +318,9 @@ impl ShardDriver {
             duties.extend(state.prepare(self, output));
         }
         let must_wake = state.take_wake();
+        let summons = state.summon_worker();
         drop(state);
+        store_workers::summon(self, summons);
         if must_wake {
             self.has_work.notify_one();
         }
@@ -284,11 +339,10 @@ impl ShardDriver {
                 if matches!(response, Response::MailboxFull | Response::TooLate) {
                     self.node.reporter().counters().count_overloaded_call();
                 }
-                caller.respond(response);
+                caller.respond_after(self.store_delay.get() + self.turn_delay.get(), response);
             }
             Output::Send(entity, effect) => self.send(entity, effect),
             Output::Hint(shard, keys) => self.hint(shard, keys),
-            Output::Store(attempt) => self.call_store(attempt),
             Output::DropValue(value) => discard(value),
             Output::DropEffect(effect) => discard(effect),
             Output::Event(event) => {
@@ -305,6 +359,7 @@ impl ShardDriver {
             | Output::AwaitReply(_)
             | Output::Cancel(_)
             | Output::Job(..)
+            | Output::Store(_)
             | Output::Confirmed(..)
             | Output::Released(_) => unreachable!("`prepare` has handled this output"),
         }
@@ -336,18 +391,6 @@ impl ShardDriver {
         let kind = entity.shard.kind();
         self.node.reporter().record_drop(Dropped::Message, kind, entity.key.bytes(), &cause, 1);
         self.node.entity_store().gauges().count_lost_messages(1);
-    }
-
-    fn call_store(self: &Arc<Self>, attempt: Attempt) {
-        let driver = Arc::clone(self);
-        // A leave waits for the effects of these turns.
-        let writes = 0 < store_calls::written_records(&attempt);
-        let open = writes.then(|| self.node.open_calls().open_anyway());
-        self.node.runtime().spawn(Box::pin(async move {
-            let result = store_calls::run(&driver.node, &*driver.store, &attempt).await;
-            driver.handle(Input::Stored { attempt: attempt.id, result });
-            drop(open);
-        }));
     }
 
     fn count_rollback(&self, event: &Event) {
@@ -427,8 +470,9 @@ impl DriverState {
             Output::Job(id, JobStep::Stop) => self.jobs.get(&id)?.stop(),
             Output::Job(id, JobStep::Check) => self.jobs.get(&id)?.check(),
             Output::Confirmed(shard, commit) => {
-                driver.node.entity_store().seen_commits().raise(&shard, commit);
+                driver.node.entity_store().shard_table().entry(&shard).seen().raise(commit);
             }
+            Output::Store(attempt) => self.workers.push(&driver.node, attempt),
             Output::Released(id) => {
                 self.releasing.remove(&id);
                 return self.shards.remove(&id).map(Duty::Released);
@@ -439,7 +483,6 @@ impl DriverState {
             }
             Output::Respond(..)
             | Output::Hint(..)
-            | Output::Store(_)
             | Output::DropValue(_)
             | Output::DropEffect(_)
             | Output::Event(_) => return Some(Duty::Plain(output)),
@@ -452,10 +495,14 @@ impl DriverState {
         Duty::Job(task)
     }
 
+    fn summon_worker(&mut self) -> Summons {
+        self.workers.summon(self.machine.as_ref().is_some_and(Shards::needs_flush))
+    }
+
     /// Returns `true` once, when the sleeping task of the driver is needed.
     fn take_wake(&mut self) -> bool {
         let Some(machine) = &self.machine else { return false };
-        self.wakes_at.take_if(|at| machine.needs_flush() || machine.poll_timeout() < *at).is_some()
+        self.wakes_at.take_if(|at| machine.poll_timeout() < *at).is_some()
     }
 }
 
@@ -495,6 +542,10 @@ impl LocalShards for ShardDriver {
         self.read(|machine| machine.store_trouble(now))
     }
 
+    fn store_delay(&self, now: Time) -> Duration {
+        self.read(|machine| machine.store_delay(now))
+    }
+
     fn stop_jobs(self: Arc<Self>, end: Time) {
         self.handle(Input::Leave);
         self.jobs_end.set(end).ok();
@@ -524,11 +575,6 @@ impl LocalShards for ShardDriver {
 impl Ownership {
     pub(super) fn id(&self) -> ShardId {
         self.id
-    }
-
-    pub(super) fn presence(&self, key: &Key) -> Option<Presence> {
-        let now = self.driver.node.runtime().now();
-        self.driver.read(|machine| machine.presence(now, self.id, key))
     }
 
     pub(super) async fn released(&self) {

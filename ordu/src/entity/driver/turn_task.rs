@@ -15,6 +15,7 @@ use tokio::select;
 use tokio::sync::SetOnce;
 
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
+use crate::entity::driver::deferred::step_or_defer;
 use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
@@ -61,6 +62,7 @@ impl TurnTask {
     pub(super) fn spawn(self, driver: &Arc<ShardDriver>) {
         let place = Arc::clone(&driver.unpolled_turns).try_acquire_owned();
         let runtime = driver.node.runtime();
+        let spawned_at = place.is_err().then(|| runtime.now());
         let driver = Arc::clone(driver);
         runtime.spawn(Box::pin(async move {
             // This poll frees the place, or waits for one. See `UNPOLLED_TURNS_MAX`.
@@ -70,6 +72,7 @@ impl TurnTask {
             }
             let runtime = driver.node.runtime();
             let mut now = runtime.now();
+            driver.turn_delay.set(now.since(spawned_at.unwrap_or(now)));
             let mut slice_end = now + TIME_SLICE;
             let mut task = self;
             while let Some(next) = task.run(&driver, now).await {
@@ -123,7 +126,7 @@ impl TurnTask {
         let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
         let mut next = None;
         let value = self.turn.value.take();
-        for duty in driver.step(Input::TurnEnded { turn: id, value, outcome }) {
+        for duty in step_or_defer(driver, Input::TurnEnded { turn: id, value, outcome }) {
             match duty {
                 Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),
                 Duty::Run(_) | Duty::Job(_) | Duty::Released(_) | Duty::Plain(_) => {

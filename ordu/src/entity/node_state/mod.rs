@@ -4,7 +4,7 @@
 pub(crate) mod awaited_reads;
 pub(crate) mod call_ids;
 pub(crate) mod clock;
-pub(crate) mod seen_commits;
+pub(crate) mod shard_table;
 pub(crate) mod standing;
 pub(crate) mod tails;
 
@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use ordu_core::internal::Sort as _;
 use ordu_core::{NodeId, Time, WallTime};
-use ordu_shards::{CallIds, CallState, CallView, ENTITY_BYTES_MAX, Report};
+use ordu_shards::{Admission, CallIds, CallState, CallView, ENTITY_BYTES_MAX, Report};
 use tokio::sync::SetOnce;
 
 use crate::entity::node_state::awaited_reads::AwaitedReads;
 use crate::entity::node_state::clock::NodeClock;
-use crate::entity::node_state::seen_commits::SeenCommits;
+use crate::entity::node_state::shard_table::ShardTable;
 use crate::entity::node_state::standing::Standing;
 use crate::entity::node_state::tails::Tails;
 use crate::entity::store::{Embedded, Store};
@@ -42,6 +42,8 @@ pub(crate) trait LocalShards: Any + Send + Sync {
 
     fn store_trouble(&self, now: Time) -> Option<String>;
 
+    fn store_delay(&self, now: Time) -> Duration;
+
     /// Begins no further job, and lets the running ones stop by `end`.
     fn stop_jobs(self: Arc<Self>, end: Time);
 
@@ -55,6 +57,13 @@ pub(crate) trait LocalShards: Any + Send + Sync {
     fn stop(self: Arc<Self>);
 }
 
+#[derive(Default)]
+pub(crate) struct AdmissionState {
+    pub(crate) machine: Admission<oneshot::Sender<()>>,
+    /// Whether a task passes the ticks to the machine.
+    pub(crate) is_ticking: bool,
+}
+
 /// The store to which the entities of this node belong, and the entities that the node calls.
 pub(crate) struct EntityStore {
     /// The number of shards of each kind.
@@ -66,11 +75,12 @@ pub(crate) struct EntityStore {
     gauges: EntityGauges,
     standing: Standing,
     awaited_reads: AwaitedReads,
-    seen_commits: SeenCommits,
+    shard_table: ShardTable,
     clock: NodeClock,
     /// Set when the node has tried once to create each missing shard of its entities.
     shards_created: SetOnce<()>,
     call_ids: Mutex<CallIds>,
+    admission: Mutex<AdmissionState>,
     tails: Tails,
     /// Guards the start of the tasks that both owners and callers need.
     tasks: Once,
@@ -93,10 +103,11 @@ impl EntityStore {
             gauges: EntityGauges::default(),
             standing: Standing::new(node),
             awaited_reads: AwaitedReads::default(),
-            seen_commits: SeenCommits::default(),
+            shard_table: ShardTable::default(),
             clock: NodeClock::default(),
             shards_created: SetOnce::new(),
             call_ids: Mutex::default(),
+            admission: Mutex::default(),
             tails: Tails::default(),
             tasks: Once::new(),
             local_shards: OnceLock::new(),
@@ -147,8 +158,8 @@ impl EntityStore {
         &self.clock
     }
 
-    pub(crate) fn seen_commits(&self) -> &SeenCommits {
-        &self.seen_commits
+    pub(crate) fn shard_table(&self) -> &ShardTable {
+        &self.shard_table
     }
 
     pub(crate) fn awaited_reads(&self) -> &AwaitedReads {
@@ -169,6 +180,10 @@ impl EntityStore {
 
     pub(crate) fn call_ids(&self) -> &Mutex<CallIds> {
         &self.call_ids
+    }
+
+    pub(crate) fn admission(&self) -> &Mutex<AdmissionState> {
+        &self.admission
     }
 
     pub(crate) fn tails(&self) -> &Tails {

@@ -120,7 +120,10 @@ impl KindMeter {
 }
 
 impl MeteredCall {
-    pub(crate) fn end(self, response: &Response) {
+    /// Returns how long the call has been on this node.
+    pub(crate) fn end(self, response: &Response) -> Duration {
+        let now = self.runtime.now();
+        let latency = now.since(self.arrived);
         let is_redirected = matches!(
             response,
             Response::NotOwner
@@ -129,14 +132,13 @@ impl MeteredCall {
                 | Response::WrongStore(_)
         );
         if is_redirected {
-            return;
+            return latency;
         }
-        let now = self.runtime.now();
-        let latency = now.since(self.arrived);
         let window = &mut self.meter.windows(now).current;
         window.calls += 1;
         window.failures += u32::from(!matches!(response, Response::Reply(_)));
         window.total_latency += latency;
         window.max_latency = window.max_latency.max(latency);
+        latency
     }
 }

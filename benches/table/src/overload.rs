@@ -1,0 +1,92 @@
+//! The rows about more calls than the cluster can handle.
+
+use std::time::Duration;
+
+use crate::service::{Backend, LoadReport, NODES, PERIODS, Pace, Request, Service, Workload};
+use crate::table::{Aim, Samples, Scale, Unit, print_count, print_row};
+
+const BURST: usize = 10_000;
+
+pub(crate) fn burst(backend: &Backend) {
+    let service = Service::ordu(backend);
+    let request = Request::Load(
+        Workload::Payments { bytes: 100 },
+        Pace::ClosedLoop { callers: BURST },
+        Duration::ZERO,
+    );
+    let report: LoadReport = service.nodes()[0].call(&request);
+    print_count(
+        &format!("{backend}: failures among {} calls that start at once", report.started),
+        report.not_run + report.unknown,
+    );
+}
+
+/// Measures the capacity, and then offers two and five times that rate for a minute each.
+pub(crate) async fn flood(backend: &Backend, workload: Workload, scale: Scale) {
+    let (name, callers) = match workload {
+        Workload::Payments { bytes: bytes @ ..1_000 } => {
+            (format!("messages of {bytes} bytes"), 600)
+        }
+        Workload::Payments { bytes } => (format!("messages of {} kB", bytes / 1_000), 30),
+        Workload::Children => ("children".to_owned(), 600),
+    };
+    let service = Service::ordu(backend);
+    let period = 10 * scale.turn();
+    for factor in [2.0, 5.0] {
+        let reports = load(&service, workload, Pace::ClosedLoop { callers }, period).await;
+        let capacity = sum(&reports, |report| report.answered.iter().sum()) / period.as_secs_f64();
+        let pace = Pace::OpenLoop { per_second: factor * capacity / NODES.len() as f64 };
+        let reports = load(&service, workload, pace, PERIODS as u32 * period).await;
+
+        let rate =
+            |index: usize| sum(&reports, |report| report.answered[index]) / period.as_secs_f64();
+        let rates = Vec::from_iter((0..PERIODS).map(rate));
+        let lowest = rates.iter().copied().fold(f64::INFINITY, f64::min);
+        let row =
+            format!("{backend}, {name}, {factor} × capacity: the lowest of the rates {rates:.0?}");
+        print_row(
+            &row,
+            Unit::PerSecond,
+            [&Samples::one(lowest), &Samples::one(capacity)],
+            Aim::RatioAtLeast(0.8),
+        );
+        print_details(&reports);
+    }
+}
+
+fn print_details(reports: &[LoadReport]) {
+    println!(
+        "| calls: started, not run, unknown; handled messages | {}, {}, {}; {} | | | |",
+        sum(reports, |report| report.started),
+        sum(reports, |report| report.not_run),
+        sum(reports, |report| report.unknown),
+        sum(reports, |report| report.handled_messages)
+    );
+    let row = format!(
+        "failures among the {} calls of a light user",
+        sum(reports, |report| report.light_calls)
+    );
+    print_count(&row, reports.iter().map(|report| report.light_failures).sum());
+    print_count(
+        "nodes that turned unready",
+        reports.iter().filter(|report| report.was_unready).count(),
+    );
+}
+
+async fn load(
+    service: &Service,
+    workload: Workload,
+    pace: Pace,
+    time: Duration,
+) -> Vec<LoadReport> {
+    let request = Request::Load(workload, pace, time);
+    let mut reports = Vec::new();
+    for answer in Vec::from_iter(service.nodes().iter().map(|node| node.ask(&request))) {
+        reports.push(answer.receive().await.expect("the node runs"));
+    }
+    reports
+}
+
+fn sum(reports: &[LoadReport], count: impl Fn(&LoadReport) -> usize) -> f64 {
+    reports.iter().map(count).sum::<usize>() as f64
+}

@@ -1,0 +1,103 @@
+//! A queue of calls in which kinds take turns, and so do the entities of each kind.
+//!
+//! So a call waits for one call of each flooded entity, instead of for the whole flood. Within a
+//! kind, this is start-time fair queueing (Goyal, Vin and Cheng, 1996) with calls of equal cost.
+
+use alloc::collections::BTreeMap;
+use core::ops::Bound::{Excluded, Unbounded};
+
+use ordu_core::internal::hash64;
+
+use crate::store::Key;
+
+#[derive(Debug)]
+pub(crate) struct FairQueue<T> {
+    /// By the hash of the kind. None is empty.
+    kinds: BTreeMap<u64, KindQueue<T>>,
+    last_served_kind: u64,
+    last_ticket: u64,
+}
+
+#[derive(Debug)]
+struct KindQueue<T> {
+    /// The round of the last call that was served. Each entity has at most one call in a round.
+    round: u64,
+    calls: BTreeMap<QueuePosition, T>,
+    /// By the hash of the key.
+    entities: BTreeMap<u32, Backlog>,
+}
+
+/// The waiting calls of one entity.
+#[derive(Debug, Default)]
+struct Backlog {
+    length: usize,
+    last_round: u64,
+}
+
+/// Identifies a call that waits for its [admission](crate::Admission).
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct QueuePosition {
+    round: u64,
+    ticket: u64,
+    kind: u64,
+    entity: u32,
+}
+
+impl<T> FairQueue<T> {
+    pub(crate) fn new() -> Self {
+        Self { kinds: BTreeMap::new(), last_served_kind: 0, last_ticket: 0 }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.kinds.is_empty()
+    }
+
+    /// Estimates how many calls would be served before a new one to this entity.
+    pub(crate) fn calls_ahead(&self, kind: &str, key: &Key) -> usize {
+        let Some(own) = self.kinds.get(&hash64(kind.as_bytes())) else { return self.kinds.len() };
+        let rounds = own.entities.get(&key.hash()).map_or(0, |backlog| backlog.length) + 1;
+        let in_kind = rounds.saturating_mul(own.entities.len()).min(own.calls.len());
+        self.kinds.values().map(|other| other.calls.len().min(in_kind)).sum()
+    }
+
+    pub(crate) fn push(&mut self, kind: &str, key: &Key, call: T) -> QueuePosition {
+        let kind = hash64(kind.as_bytes());
+        let empty = || KindQueue { round: 0, calls: BTreeMap::new(), entities: BTreeMap::new() };
+        let queue = self.kinds.entry(kind).or_insert_with(empty);
+        let backlog = queue.entities.entry(key.hash()).or_default();
+        backlog.length += 1;
+        backlog.last_round = backlog.last_round.max(queue.round).saturating_add(1);
+        self.last_ticket = self.last_ticket.saturating_add(1);
+        let position = QueuePosition {
+            round: backlog.last_round,
+            ticket: self.last_ticket,
+            kind,
+            entity: key.hash(),
+        };
+        queue.calls.insert(position, call);
+        position
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<T> {
+        let later_kinds = self.kinds.range((Excluded(self.last_served_kind), Unbounded));
+        self.last_served_kind = *later_kinds.chain(&self.kinds).next()?.0;
+        let queue = self.kinds.get_mut(&self.last_served_kind)?;
+        let first = *queue.calls.keys().next()?;
+        queue.round = first.round;
+        self.remove(first)
+    }
+
+    pub(crate) fn remove(&mut self, position: QueuePosition) -> Option<T> {
+        let queue = self.kinds.get_mut(&position.kind)?;
+        let call = queue.calls.remove(&position)?;
+        let backlog = queue.entities.get_mut(&position.entity).expect("its entity had a call");
+        backlog.length -= 1;
+        if backlog.length == 0 {
+            queue.entities.remove(&position.entity);
+        }
+        if queue.calls.is_empty() {
+            self.kinds.remove(&position.kind);
+        }
+        Some(call)
+    }
+}

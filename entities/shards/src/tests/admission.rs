@@ -1,0 +1,234 @@
+//! Admission control, in front of a model cluster that slows down as its queue grows.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use ordu_core::Time;
+use proptest::prelude::*;
+
+use crate::store::Key;
+use crate::tests::world::ms;
+use crate::{Admission, QueuePosition};
+
+const TIMEOUT: Duration = ms(5_000);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Fate {
+    Pending,
+    Answered,
+    RefusedAtOnce,
+    GaveUp,
+    TimedOut,
+}
+
+struct Call {
+    began: Time,
+    /// How long its method takes. That uses none of the cluster's capacity.
+    method: Duration,
+    fate: Fate,
+}
+
+enum Due {
+    Response { delay: Duration },
+    GiveUp(QueuePosition),
+}
+
+struct Cluster {
+    now: Time,
+    admission: Admission<usize>,
+    /// The work for one call, and the latency of an idle cluster.
+    cost: Duration,
+    latency: Duration,
+    busy_until: Time,
+    calls: Vec<Call>,
+    agenda: BTreeMap<Time, Vec<(usize, Due)>>,
+}
+
+impl Cluster {
+    fn new(calls_per_second: u32, latency: Duration) -> Self {
+        Self {
+            now: Time::ZERO,
+            admission: Admission::default(),
+            cost: ms(1_000) / calls_per_second,
+            latency,
+            busy_until: Time::ZERO,
+            calls: Vec::new(),
+            agenda: BTreeMap::new(),
+        }
+    }
+
+    fn call(&mut self, kind: &str, key: usize, method: Duration) -> usize {
+        let call = self.calls.len();
+        self.calls.push(Call { began: self.now, method, fate: Fate::Pending });
+        let key = Key::new(key.to_le_bytes());
+        if self.admission.try_admit() {
+            self.send(call);
+        } else if let Some((position, until)) =
+            self.admission.enqueue(self.now, kind, &key, self.now + TIMEOUT, call)
+        {
+            self.agenda.entry(until).or_default().push((call, Due::GiveUp(position)));
+        } else {
+            self.calls[call].fate = Fate::RefusedAtOnce;
+        }
+        call
+    }
+
+    /// Beyond a second of backlog, each call costs three times as much, as if consensus suffered.
+    fn send(&mut self, call: usize) {
+        let factor = if ms(1_000) < self.backlog() { 3 } else { 1 };
+        self.busy_until = self.busy_until.max(self.now) + factor * self.cost;
+        let delay = self.backlog() + self.latency;
+        let at = self.now + delay + self.calls[call].method;
+        self.agenda.entry(at).or_default().push((call, Due::Response { delay }));
+    }
+
+    fn backlog(&self) -> Duration {
+        self.busy_until.since(self.now)
+    }
+
+    fn pass(&mut self, millis: u64) {
+        for _ in 0..millis {
+            self.now = self.now + ms(1);
+            while let Some(entry) =
+                self.agenda.first_entry().filter(|first| *first.key() <= self.now)
+            {
+                for (call, due) in entry.remove() {
+                    self.handle(call, &due);
+                }
+            }
+            self.admission.tick(self.now, self.backlog());
+            while let Some(call) = self.admission.poll_admitted() {
+                self.send(call);
+            }
+        }
+    }
+
+    fn handle(&mut self, call: usize, due: &Due) {
+        let call = &mut self.calls[call];
+        match *due {
+            Due::Response { delay } => {
+                self.admission.finish(self.now, Some(delay));
+                let is_late = TIMEOUT < self.now.since(call.began);
+                call.fate = if is_late { Fate::TimedOut } else { Fate::Answered };
+            }
+            Due::GiveUp(position) => {
+                if self.admission.cancel(position).is_some() {
+                    call.fate = Fate::GaveUp;
+                }
+            }
+        }
+    }
+
+    fn count(&self, fate: Fate) -> usize {
+        self.calls.iter().filter(|call| call.fate == fate).count()
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn flood_is_answered_at_capacity_and_spares_a_light_user(
+        // In a slower cluster, the initial limit alone causes a second of backlog.
+        capacity in 7..30_usize,
+        factor in 2..=5_usize,
+        latency in prop::sample::select(&[1, 10, 100][..]),
+        is_spread: bool,
+    ) {
+        check_flood(100 * capacity, factor, ms(latency), is_spread);
+    }
+}
+
+/// A flood that is spread over all keys of a kind spares only other kinds.
+fn check_flood(capacity: usize, factor: usize, latency: Duration, is_spread: bool) {
+    let mut cluster = Cluster::new(capacity as u32, latency);
+    let (keys, light_kind) = if is_spread { (usize::MAX, "other") } else { (60, "flooded") };
+    let mut light = Vec::new();
+    let mut gave_up_early = 0;
+    for period in 0..3 {
+        let before = cluster.count(Fate::Answered);
+        for _ in 0..500 {
+            for _ in 0..factor * capacity / 100 {
+                cluster.call("flooded", cluster.calls.len() % keys, Duration::ZERO);
+            }
+            light.push(cluster.call(light_kind, 60 + light.len(), Duration::ZERO));
+            cluster.pass(10);
+        }
+        let answered = cluster.count(Fate::Answered) - before;
+        assert!(capacity * 5 * 8 / 10 <= answered, "{answered} in period {period}");
+        if period == 1 {
+            gave_up_early = cluster.count(Fate::GaveUp);
+        }
+    }
+    // The wait is an estimate from a limit that moves, so a few calls are refused only later.
+    let excess = (factor - 1) * capacity * 5;
+    let late = cluster.count(Fate::GaveUp) - gave_up_early;
+    assert!(late <= excess / 10, "{late} of {excess} excess calls were not refused at once");
+    cluster.pass(5_000);
+    assert!(light.iter().all(|call| cluster.calls[*call].fate == Fate::Answered));
+    assert_eq!(cluster.count(Fate::TimedOut) + cluster.count(Fate::Pending), 0);
+    assert!(cluster.admission.try_admit());
+}
+
+#[test]
+fn burst_of_10_000_calls_waits_and_succeeds() {
+    for (latency, method) in [(1, 0), (200, 0), (1, 2_000)] {
+        let mut cluster = Cluster::new(5_000, ms(latency));
+        for key in 0..10_000 {
+            cluster.call("cart", key, ms(method));
+        }
+        cluster.pass(5_000);
+        assert_eq!(cluster.count(Fate::Answered), 10_000, "{latency} ms, {method} ms");
+    }
+}
+
+#[test]
+fn calls_to_stuck_entities_lock_out_no_other() {
+    let mut cluster = Cluster::new(5_000, ms(1));
+    for key in 0..3_000 {
+        cluster.call("cart", key % 3, ms(60_000));
+    }
+    for key in 3..20 {
+        let call = cluster.call("cart", key, Duration::ZERO);
+        cluster.pass(400);
+        assert_eq!(cluster.calls[call].fate, Fate::Answered, "{key}");
+    }
+}
+
+#[test]
+fn only_probes_pass_while_the_store_is_silent() {
+    let mut admission = Admission::default();
+    while admission.try_admit() {}
+    for _ in 0..100 {
+        admission.enqueue(Time::ZERO, "cart", &Key::new("7"), Time::ZERO + TIMEOUT, ()).unwrap();
+    }
+    for (now, store_delay, admitted) in [(1_000, 1_000, 2), (2_000, 1, 98)] {
+        admission.tick(Time::from_millis(now), ms(store_delay));
+        assert_eq!(core::iter::from_fn(|| admission.poll_admitted()).count(), admitted);
+    }
+}
+
+#[test]
+fn limit_recovers_under_load_after_the_store_has_become_slower_for_good() {
+    let mut cluster = Cluster::new(5_000, ms(1));
+    let mut answered = 0;
+    for (latency, seconds) in [(1, 1), (120, 15), (120, 5)] {
+        cluster.latency = ms(latency);
+        answered = cluster.count(Fate::Answered);
+        for _ in 0..1_000 * seconds {
+            for key in 0..6 {
+                cluster.call("cart", key, Duration::ZERO);
+            }
+            cluster.pass(1);
+        }
+    }
+    assert!(20_000 < cluster.count(Fate::Answered) - answered);
+}
+
+#[test]
+fn call_with_a_short_timeout_can_wait_too() {
+    let queued =
+        Admission::default().enqueue(Time::ZERO, "cart", &Key::new("7"), Time::from_millis(80), ());
+    assert_eq!(queued.unwrap().1, Time::from_millis(30));
+}
