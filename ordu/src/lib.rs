@@ -431,6 +431,25 @@ pub use ordu_macros::entity;
 /// Makes a type an entity. This needs the feature `entities`, which is off in this build.
 #[cfg(not(feature = "entities"))]
 pub use ordu_macros::entity_without_feature as entity;
+/// Implements [`OrderedKey`](collections::OrderedKey) for a struct or an enum, so that a [`Map`]
+/// with such keys has ranges.
+///
+/// The type must derive `PartialOrd` and both traits of serde below this attribute, and its fields
+/// must be ordered keys themselves. Explicit discriminants and serde options that could change the
+/// stored order do not compile.
+///
+/// ```
+/// use std::cmp::Reverse;
+///
+/// #[ordu::ordered_key]
+/// #[derive(PartialEq, PartialOrd, serde::Serialize, serde::Deserialize)]
+/// struct Rank {
+///     points: Reverse<u64>,
+///     player: String,
+/// }
+/// ```
+#[cfg(feature = "entities")]
+pub use ordu_macros::ordered_key;
 /// Makes a type a [`Process`]. Each method in the `impl` block becomes a message.
 ///
 /// For a type `Cart`, the attribute adds the type `CartHandle`. It has the same methods with the

@@ -1,7 +1,8 @@
-//! The attributes `#[ordu::process]` and `#[ordu::entity]`, and the derive `Versioned`. The crate
-//! `ordu` exports and documents them.
+//! The attributes `#[ordu::process]`, `#[ordu::entity]` and `#[ordu::ordered_key]`, and the derive
+//! `Versioned`. The crate `ordu` exports and documents them.
 
 mod expand;
+mod ordered_key;
 mod parse;
 mod versioned;
 mod versions;
@@ -37,6 +38,15 @@ pub fn entity_without_feature(_options: TokenStream, _item: TokenStream) -> Toke
 pub fn versioned(item: TokenStream) -> TokenStream {
     let input = parse_macro_input!(item as DeriveInput);
     versioned::derive(&input).unwrap_or_else(Error::into_compile_error).into()
+}
+
+#[allow(missing_docs, reason = "the export in `ordu` has the text, with links and tested examples")]
+#[proc_macro_attribute]
+pub fn ordered_key(options: TokenStream, item: TokenStream) -> TokenStream {
+    let input = parse_macro_input!(item as DeriveInput);
+    let added =
+        ordered_key::expand(&options.into(), &input).unwrap_or_else(Error::into_compile_error);
+    quote!(#input #added).into()
 }
 
 fn attribute(flavor: Flavor, options: TokenStream, item: TokenStream) -> TokenStream {

@@ -31,3 +31,8 @@ fn versions_that_could_strand_a_value_do_not_compile() {
 fn wrong_jobs_and_replies_say_what_to_do() {
     trybuild::TestCases::new().compile_fail("tests/ui/wrong_jobs.rs");
 }
+
+#[test]
+fn ranges_of_keys_with_another_stored_order_do_not_compile() {
+    trybuild::TestCases::new().compile_fail("tests/ui/unordered_keys.rs");
+}

@@ -22,9 +22,11 @@ pub(super) const ORDERED: &[u8] = &[0xd4, b'M', 1];
 /// values can then count as different, and that leads to a refusal.
 pub(crate) fn is_unordered(type_name: &str) -> bool {
     let path = type_name.split('<').next().unwrap_or_default();
-    ["::HashSet", "::HashMap", "::BinaryHeap"].iter().any(|name| path.ends_with(name))
-// Helpers such as those of `serde_with` pass an iterator instead.
-|| path.contains("::iter::") && ["hash::set::Iter<", "hash::map::Iter<"].iter().any(|name| type_name.contains(name))
+    let collections = ["::HashSet", "::HashMap", "::BinaryHeap"];
+    // Helpers such as those of `serde_with` pass an iterator instead.
+    let iterators = ["hash::set::Iter<", "hash::map::Iter<"];
+    collections.iter().any(|name| path.ends_with(name))
+        || path.contains("::iter::") && iterators.iter().any(|name| type_name.contains(name))
 }
 
 /// Returns a hash that is equal for equal values. It ignores the widths of numbers, and the order

@@ -34,6 +34,7 @@ mod table;
 pub(crate) mod turn_rows;
 pub(crate) mod value;
 
+pub use crate::entity::collections::key::ordered::OrderedKey;
 pub use crate::entity::collections::log::Log;
 pub(crate) use crate::entity::collections::log::{Cursor, LogHeader, entry_number};
 pub use crate::entity::collections::map::{Map, Range};

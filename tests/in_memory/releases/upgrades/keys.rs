@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::mem;
 
+use ordu::collections::OrderedKey;
 use ordu::{Map, RollbackCause, Turn};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,7 @@ enum OldCurrency {
     Dem,
 }
 
+#[ordu::ordered_key]
 #[derive(Clone, Debug, PartialEq, PartialOrd, Serialize, Deserialize)]
 enum Currency {
     Chf,
@@ -124,11 +126,19 @@ enum Priority {
     Low = 1,
 }
 
+/// A false promise, which `#[ordu::ordered_key]` would refuse.
+impl OrderedKey for Priority {}
+
 #[derive(Default, Serialize, Deserialize)]
 struct Tasks(Map<Priority, ()>);
 
 #[ordu::entity(kind = "tasks")]
 impl Tasks {
+    async fn after(&mut self, last: Option<Priority>) -> Option<Priority> {
+        self.0.extend([(Priority::High, ()), (Priority::Low, ())]).await;
+        Some(self.0.scan(last.as_ref()).next().await?.0)
+    }
+
     async fn list(&mut self, has_bounds: bool) -> Vec<(Priority, ())> {
         self.0.extend([(Priority::High, ()), (Priority::Low, ())]).await;
         let range =
@@ -145,4 +155,44 @@ async fn range_refuses_keys_with_an_order_of_their_own() {
         let cause = cause(tasks.list(has_bounds).await);
         assert!(matches!(cause, RollbackCause::Failed { reason } if reason.contains("order")));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scan_lists_each_key_once_whatever_its_order() {
+    let mut deploys = Deploys::new();
+    let tasks = deploys.next::<Tasks>().await.entity::<Tasks>("1");
+    assert_eq!(tasks.after(None).await, Ok(Some(Priority::High)));
+    assert_eq!(tasks.after(Some(Priority::High)).await, Ok(Some(Priority::Low)));
+    assert_eq!(tasks.after(Some(Priority::Low)).await, Ok(None));
+}
+
+/// The stored yen lie before `Dem`, which no key has used.
+#[ordu::ordered_key]
+#[derive(PartialEq, PartialOrd, Serialize, Deserialize)]
+enum ReorderedCurrency {
+    Eur,
+    Chf,
+    Dem,
+    Jpy,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct ReorderedWallet {
+    money: Map<ReorderedCurrency, u64>,
+}
+
+#[ordu::entity(kind = "wallet")]
+impl ReorderedWallet {
+    async fn count_last(&self) -> usize {
+        self.money.range(ReorderedCurrency::Dem..).take(9).await.len()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn range_notices_a_variant_that_has_moved_into_its_bounds() {
+    let mut deploys = Deploys::new();
+    deploys.next::<OldWallet>().await.entity::<OldWallet>("1").fill().await.unwrap();
+    let wallet = deploys.next::<ReorderedWallet>().await.entity::<ReorderedWallet>("1");
+    let text = cause(wallet.count_last().await).to_string();
+    assert!(text.contains("`Jpy` has moved"), "{text}");
 }

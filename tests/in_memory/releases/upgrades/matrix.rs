@@ -2,7 +2,6 @@
 //! Each place keeps its data, or refuses. `type_changes` has the types.
 
 use std::cell::RefCell;
-use std::cmp::Ordering;
 use std::time::Duration;
 
 use ordu::{EntityError, JobOutcome, JobResult, Log, Map, Node, RollbackCause, Turn, UnknownCause};
@@ -52,13 +51,6 @@ thread_local! {
     static RECEIVED: RefCell<Vec<Value>> = const { RefCell::new(Vec::new()) };
 }
 
-/// No map here has two keys.
-impl PartialOrd for Value {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        (self == other).then_some(Ordering::Equal)
-    }
-}
-
 #[derive(Default, Serialize, Deserialize)]
 struct Whole(Option<Value>);
 
@@ -103,7 +95,7 @@ impl Holder {
             Place::List => self.list.first()?.clone(),
             Place::Entry => self.map.get(&0).await?,
             Place::Log => self.log.read(None, 1).await.unwrap().pop()?.1,
-            Place::Key => self.keys.iter().next().await?.0,
+            Place::Key => self.keys.scan(None).next().await?.0,
         };
         self.put(place, value.clone()).await;
         assert!(self.keys.len() <= 1, "one key has two entries");

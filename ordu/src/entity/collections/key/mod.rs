@@ -5,6 +5,7 @@
 //! keys that it has written. A stored key is read by the names in that shape, like any other stored
 //! value, and a key that does not fit the shape is refused.
 
+pub(super) mod ordered;
 mod shape;
 mod writer;
 
@@ -71,6 +72,20 @@ impl EncodedKey {
         };
         stored.into_iter().find(|name| unseen.iter().any(|at| is_alias(name, *at))).cloned()
     }
+}
+
+/// Fails if `K` has moved a variant or a field of the stored keys. A range must find that out in
+/// advance, because it never reads the keys that lie outside its bounds by mistake.
+pub(super) fn check_layout<K: Data>(stored: &Shape) -> Result<(), String> {
+    for example in stored.examples(&mut 0) {
+        // A key that `K` cannot read has no place in its order, and is refused when it is met.
+        if let Ok(key) = rmp_serde::from_slice::<K>(&example)
+            && let Ok(encoded) = EncodedKey::new(&key)
+        {
+            encoded.fit::<K>(&mut stored.clone())?;
+        }
+    }
+    Ok(())
 }
 
 /// Reads a stored key. Fails unless a lookup of the result would find its entry.

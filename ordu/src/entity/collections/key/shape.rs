@@ -101,6 +101,32 @@ impl Shape {
         }
     }
 
+    /// Returns keys in MessagePack that together use each stored variant. `counter` gives each part
+    /// another value, so that swapped fields show.
+    pub(super) fn examples(&self, counter: &mut u8) -> Vec<Vec<u8>> {
+        *counter = *counter % 127 + 1;
+        match self {
+            Self::Unused | Self::Unit => vec![NIL.to_vec()],
+            Self::Bool => [false, true].iter().flat_map(pack).collect(),
+            Self::Integer | Self::Float => Vec::from_iter(pack(counter)),
+            Self::Text | Self::Bytes => Vec::from_iter(pack(&char::from(*counter))),
+            Self::Option(inner) | Self::Reverse(inner) => inner.examples(counter),
+            Self::List(element) if element.is_unused() => Vec::from_iter(pack(&[(); 0])),
+            Self::List(element) => element.examples(counter).chunks(1).map(join_list).collect(),
+            Self::Tuple(all) => {
+                combine(all.iter(), counter).map(|parts| join_list(&parts)).collect()
+            }
+            Self::Struct(all) => {
+                let names = all.iter().flat_map(|(name, _)| pack(name));
+                let examples = combine(all.iter().map(|(_, field)| field), counter);
+                examples
+                    .map(|fields| join_map(&Vec::from_iter(names.clone().zip(fields))))
+                    .collect()
+            }
+            Self::Enum(all) => all.iter().flat_map(|variant| variant.examples(counter)).collect(),
+        }
+    }
+
     /// Converts the next sortable bytes into MessagePack with the stored names.
     pub(super) fn read(
         &self,
@@ -159,6 +185,16 @@ impl Shape {
 }
 
 impl Variant {
+    fn examples(&self, counter: &mut u8) -> Vec<Vec<u8>> {
+        let name = pack(&self.name).unwrap_or_default();
+        let Some(content) = &self.content else { return vec![name] };
+        content
+            .examples(counter)
+            .into_iter()
+            .map(|content| join_map(&[(name.clone(), content)]))
+            .collect()
+    }
+
     fn merge_into(self, all: &mut Vec<Self>, renamed: &mut Option<String>) -> Result<(), String> {
         let name = &self.name;
         if all.iter().any(|old| old.name == *name && old.index != self.index) {
@@ -178,6 +214,25 @@ impl Variant {
             _ => Err(format!("the variant `{name}` has other content than `{}`", old.name)),
         }
     }
+}
+
+/// Varies one of the `parts` at a time, and keeps the first example of the others.
+fn combine<'a>(
+    parts: impl Iterator<Item = &'a Shape>,
+    counter: &mut u8,
+) -> impl Iterator<Item = Vec<Vec<u8>>> {
+    let parts = Vec::from_iter(parts.map(|part| part.examples(counter)));
+    let mut all = vec![Vec::from_iter(
+        parts.iter().map(|examples| examples.first().cloned().unwrap_or_default()),
+    )];
+    for (index, examples) in parts.into_iter().enumerate() {
+        for example in examples.into_iter().skip(1) {
+            let mut varied = all[0].clone();
+            varied[index] = example;
+            all.push(varied);
+        }
+    }
+    all.into_iter()
 }
 
 fn compare_names(old: &str, new: &str, renamed: &mut Option<String>) {

@@ -14,6 +14,7 @@ enum Key {
     Empty,
     Typed(PhantomData<u8>),
     Signed(i128),
+    Twice(Reverse<Reverse<u8>>),
     Pair(Reverse<(bool, Reverse<u8>, String)>, u128),
     Named { list: Vec<Option<i8>>, address: IpAddr },
     Float(f32, char),
@@ -30,6 +31,7 @@ fn key() -> impl Strategy<Value = Key> {
         (-9.0..9.0_f32, any::<char>()).prop_map(|(number, letter)| Key::Float(number, letter));
     prop_oneof![
         Just(Key::Empty),
+        any::<u8>().prop_map(|byte| Key::Twice(Reverse(Reverse(byte)))),
         Just(Key::Typed(PhantomData)),
         Just(Key::Signed(i128::MIN)),
         signed,
@@ -48,6 +50,7 @@ proptest! {
         stored.sort();
         keys.sort_by(|a, b| a.partial_cmp(b).unwrap());
         let shape = encoding::decode(&encoding::encode(&shape).unwrap()).unwrap();
+        prop_assert_eq!(check_layout::<Key>(&shape), Ok(()));
         let read = Vec::from_iter(stored.iter().map(|raw| decode::<Key>(&shape, raw).unwrap()));
         prop_assert_eq!(read, keys);
     }
@@ -64,4 +67,23 @@ fn key_without_one_encoding_is_refused() {
     assert!(EncodedKey::new(&(1, HashSet::from([1]))).is_err());
     assert!(EncodedKey::new(&BTreeMap::from([(1, 1)])).is_err());
     assert!(EncodedKey::for_insert(&Some(None::<u8>)).is_err());
+}
+
+#[test]
+fn swapped_fields_are_found_without_reading_a_key() {
+    #[derive(Serialize, Deserialize)]
+    struct Old {
+        row: bool,
+        gap: u8,
+        column: bool,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct New {
+        column: bool,
+        gap: u8,
+        row: bool,
+    }
+    let shape = EncodedKey::new(&Old { row: false, gap: 0, column: false }).unwrap().shape;
+    assert_eq!(check_layout::<Old>(&shape), Ok(()));
+    assert!(check_layout::<New>(&shape).unwrap_err().contains("`column`"));
 }

@@ -27,7 +27,8 @@ pub(super) fn write<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> Re
     let start = bytes.len();
     let shape = value.serialize(Writer(bytes))?;
     // Serde hides this wrapper, which leaderboards and "newest first" lists rely on.
-    if name.starts_with("core::cmp::Reverse<") {
+    let reversals = name.split('<').take_while(|outer| *outer == "core::cmp::Reverse").count();
+    if reversals % 2 == 1 {
         bytes[start..].iter_mut().for_each(|byte| *byte = !*byte);
         return Ok(Shape::Reverse(Box::new(shape)));
     }

@@ -6,7 +6,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 
 use futures_util::future::try_join_all;
 use ordu_core::Blob;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use crate::encoding::Data;
 use crate::encoding::codec::Codec;
 use crate::entity::collections::id::CollectionId;
+use crate::entity::collections::key::ordered::OrderedKey;
 use crate::entity::collections::key::{self, EncodedKey, KeyCodec, Shape};
 use crate::entity::collections::listing::EntryCodec;
 pub use crate::entity::collections::map::range::Range;
@@ -33,8 +34,8 @@ const READS_MAX: usize = 128;
 /// An access to one key takes one round trip to the store, unless the turn has used that key
 /// before. The entity runs no other turn meanwhile.
 ///
-/// A key can be a number, a text, bytes, or a tuple, struct, enum, `Option` or `Vec` of these. Keys
-/// have the order that `#[derive(Ord)]` would give them, and [`Reverse`](std::cmp::Reverse) works.
+/// A key can be a number, a text, bytes, or a tuple, struct, enum, `Option` or `Vec` of these.
+/// Ranges need an [`OrderedKey`].
 /// A text takes an eighth more than its bytes.
 ///
 /// A release can widen a number in the key, add a variant at the end of an enum, or rename a part
@@ -281,22 +282,27 @@ impl<K: Data, V: Data> Map<K, V> {
 
     /// Returns the entries with a key in `keys`, from the lowest one. Reads nothing yet. A range
     /// that ends before it starts is empty.
-    ///
-    /// Keys are stored in the order of their serialized parts. If the range finds that `K` compares
-    /// them differently, as a decimal that serializes as a text does, the turn is rolled back.
     pub fn range(&self, keys: impl RangeBounds<K>) -> Range<'_, K, V>
     where
-        K: PartialOrd,
+        K: OrderedKey,
     {
-        Range::new(self, &keys)
+        key::check_layout::<K>(&self.keys).unwrap_or_else(|reason| fail(self.misfit(&reason)));
+        Range::new(self, &keys, K::partial_cmp)
     }
 
     /// Returns all entries, like `range(..)`.
     pub fn iter(&self) -> Range<'_, K, V>
     where
-        K: PartialOrd,
+        K: OrderedKey,
     {
         self.range(..)
+    }
+
+    /// Returns the entries in a fixed but unspecified order, for keys of any type. To continue in a
+    /// later turn, pass the last key as `after`. Reads nothing yet.
+    pub fn scan(&self, after: Option<&K>) -> Range<'_, K, V> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        Range::new(self, &(start, Bound::Unbounded), |_, _| None)
     }
 
     /// Returns the value that `old` encodes.

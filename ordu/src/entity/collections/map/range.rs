@@ -1,5 +1,6 @@
 //! Reads the entries of a map in pages, and checks that they come in the order of the key type.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::{Bound, RangeBounds};
@@ -18,11 +19,12 @@ use crate::entity::collections::turn_rows::{fail, or_discard};
 const PAGE_MIN: usize = 32;
 const PAGE_MAX: usize = 1_000;
 
-/// Entries of a [`Map`] in the order of their keys, from [`Map::range`]. It reads them in pages of
+/// Entries of a [`Map`], from [`Map::range`] or [`Map::scan`]. It reads them in pages of
 /// up to 1,000 entries or 256 KiB, and holds one page.
 #[must_use = "a range reads nothing before `next` or `take`"]
 pub struct Range<'a, K, V> {
     map: &'a Map<K, V>,
+    compare: Compare<K>,
     /// The keys that no page has covered.
     rest: Option<RowRange>,
     is_reversed: bool,
@@ -36,10 +38,14 @@ pub struct Range<'a, K, V> {
 
 type RawAndKey<K> = (Blob, K);
 
-impl<'a, K: Data + PartialOrd, V: Data> Range<'a, K, V> {
-    pub(super) fn new(map: &'a Map<K, V>, keys: &impl RangeBounds<K>) -> Self {
+/// Returns `None` for keys that may come in any order.
+type Compare<K> = fn(&K, &K) -> Option<Ordering>;
+
+impl<'a, K: Data, V: Data> Range<'a, K, V> {
+    pub(super) fn new(map: &'a Map<K, V>, keys: &impl RangeBounds<K>, compare: Compare<K>) -> Self {
         let mut range = Range {
             map,
+            compare,
             rest: None,
             is_reversed: false,
             page: VecDeque::new(),
@@ -139,7 +145,7 @@ impl<'a, K: Data + PartialOrd, V: Data> Range<'a, K, V> {
     fn check_order(&self, (raw, key): &RawAndKey<K>) -> Result<(), RollbackCause> {
         let previous = self.page.back().map(|(key, _)| key).or(self.last.as_ref());
         let agrees = |(other_raw, other): &RawAndKey<K>| {
-            key.partial_cmp(other).is_none_or(|order| order == raw.cmp(other_raw))
+            (self.compare)(key, other).is_none_or(|order| order == raw.cmp(other_raw))
         };
         if self.bounds.iter().chain(previous).all(agrees) {
             return Ok(());
