@@ -6,11 +6,12 @@ use std::task::Poll;
 use std::time::Duration;
 use std::{io, mem};
 
-use ordu_core::Blob;
 use ordu_core::internal::connection::{FRAME_COST_BYTES, Handshake, Notice, Reader, Writer};
 use ordu_core::transport::{BoxFuture, Lane};
+use ordu_core::{Blob, Time};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
+use tokio::task::coop;
 
 use crate::net::{Net, within};
 use crate::outbox::Outbox;
@@ -23,6 +24,9 @@ const BUSY_PERIOD: Duration = Duration::from_micros(20);
 /// How long the reader of a peer waits for a process that is falling behind, in which a fast
 /// process handles dozens of messages. The messages to other processes wait too, so this is short.
 const CATCH_UP_PERIOD: Duration = Duration::from_micros(20);
+/// How many frames count as one of the 128 operations after which tokio makes a task yield. One
+/// reader serves all processes, so on a busy runtime it needs a longer turn than each of them.
+const FRAMES_PER_BUDGET: usize = 16;
 /// Maximum size of the frames from each peer that [`next`](ordu_core::transport::Transport::next)
 /// has not returned yet, in bytes. At this limit, the transport stops reading from the peer.
 const INBOUND_BYTES_MAX: usize = 4 << 20;
@@ -153,13 +157,17 @@ impl<N: Net> Connection<N> {
     async fn read(&self, mut stream: impl AsyncRead + Unpin, mut reader: Reader) -> io::Result<()> {
         let budget = Arc::new(Semaphore::new(INBOUND_BYTES_MAX));
         let mut is_confirmed = self.is_second;
+        let mut catch_up = CatchUp::default();
         loop {
             while let Some(record) = reader.next_record().map_err(io::Error::other)? {
                 if !mem::replace(&mut is_confirmed, true) {
                     self.shared.state().endpoint.confirm(&self.session.identity_of_peer());
                 }
-                for frame in record.frames {
-                    if !self.deliver(&budget, frame).await {
+                for (index, frame) in record.frames.into_iter().enumerate() {
+                    if self.is_second && index % FRAMES_PER_BUDGET == 0 {
+                        coop::consume_budget().await;
+                    }
+                    if !self.deliver(&budget, &mut catch_up, frame).await {
                         return Ok(());
                     }
                 }
@@ -192,20 +200,20 @@ impl<N: Net> Connection<N> {
     ///
     /// If the frame goes to the event queue, waits until the connection's budget of undelivered
     /// bytes has room. During this wait, the transport reads nothing from the connection.
-    async fn deliver(&self, budget: &Arc<Semaphore>, frame: Blob) -> bool {
+    async fn deliver(&self, budget: &Arc<Semaphore>, catch_up: &mut CatchUp, frame: Blob) -> bool {
         let Self { shared, session, .. } = self;
-        // The lock also lets other tasks run between many small frames.
-        let turn = if self.is_second { Some(session.second.turn().await) } else { None };
+        let turn = if self.is_second {
+            Some(coop::unconstrained(session.second.turn()).await)
+        } else {
+            None
+        };
         if session.end.is_raised() {
             return false;
         }
         if let Some(messages) = shared.messages.get().filter(|_| self.is_second) {
             if (messages.receive)(&session.peer, &frame) {
                 drop(turn);
-                let began = self.net().now();
-                while self.net().now().since(began) < CATCH_UP_PERIOD {
-                    give_way().await;
-                }
+                catch_up.pause(|| self.net().now()).await;
             }
             return true;
         }
@@ -214,6 +222,30 @@ impl<N: Net> Connection<N> {
         let room = Arc::clone(budget).acquire_many_owned(cost).await;
         let room = room.expect("the semaphore is never closed");
         shared.report(Delivery::Frame { peer: session.peer.clone(), frame, room }).await
+    }
+}
+
+/// Pauses a reader for [`CATCH_UP_PERIOD`] per frame on average.
+///
+/// On a busy runtime, the shortest pause takes milliseconds. With such a pause after each frame,
+/// one flooded process would block the whole connection, including consensus.
+#[derive(Default)]
+struct CatchUp {
+    /// How much longer than intended the earlier pauses have taken.
+    excess: Duration,
+}
+
+impl CatchUp {
+    /// One long stall must not switch the pauses off for all later bursts.
+    const EXCESS_MAX: Duration = Duration::from_millis(40);
+
+    async fn pause(&mut self, now: impl Fn() -> Time) {
+        while self.excess < CATCH_UP_PERIOD {
+            let began = now();
+            give_way().await;
+            self.excess += now().since(began).min(Self::EXCESS_MAX);
+        }
+        self.excess -= CATCH_UP_PERIOD;
     }
 }
 
@@ -236,4 +268,28 @@ async fn give_way() {
         Poll::Pending
     })
     .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn pauses_keep_their_average_however_busy_the_runtime_is() {
+        for round in [Duration::from_micros(1), Duration::from_millis(5)] {
+            let now = Cell::new(Time::ZERO);
+            let mut catch_up = CatchUp::default();
+            for _ in 0..1_000 {
+                let mut pause = pin!(catch_up.pause(|| now.get()));
+                while pause.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+                    now.set(now.get() + round);
+                }
+            }
+            assert_eq!(now.get().since(Time::ZERO), 1_000 * CATCH_UP_PERIOD);
+        }
+    }
 }

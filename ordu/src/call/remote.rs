@@ -13,6 +13,7 @@ use tokio::sync::SemaphorePermit;
 use crate::call::options::CallOptions;
 use crate::encoding::message::Value;
 use crate::instance::current::path_to;
+use crate::instance::inspection::is_question;
 use crate::links::Link;
 use crate::links::credit::Credit;
 use crate::node::Node;
@@ -42,12 +43,38 @@ impl Remote {
     ) -> BoxFuture<'a, Result<Value, CallError>> {
         Box::pin(async move {
             match options.until {
+                Some(AnswerWhen::Handled) => {
+                    Ok(Value::Encoded(self.call_within_limit(node, &message, options).await?, 0))
+                }
                 Some(when) => {
                     Ok(Value::Encoded(self.call(node, &message, when, options).await?, 0))
                 }
                 None => self.send(node, &message, options).await.map(|()| Value::nothing()),
             }
         })
+    }
+
+    async fn call_within_limit(
+        &self,
+        node: &Node,
+        message: &[u8],
+        options: &CallOptions,
+    ) -> Result<Payload, CallError> {
+        // Operators must be able to inspect an overloaded process.
+        let permit = self.credit().calls().try_open(options.began);
+        if permit.is_none() && !is_question(message) {
+            node.reporter().counters().count_overloaded_call();
+            // A caller that retries at once must not keep the replies from the thread.
+            tokio::task::coop::consume_budget().await;
+            return Err(CallFailure::Overloaded.at(self.process.clone()));
+        }
+        let result = self.call(node, message, AnswerWhen::Handled, options).await;
+        if let (Some(permit), Err(CallError::Failed { failure: CallFailure::Overloaded, .. })) =
+            (permit, &result)
+        {
+            permit.record_refusal(node.runtime().now());
+        }
+        result
     }
 
     pub(crate) async fn call(

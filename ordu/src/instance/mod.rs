@@ -45,6 +45,7 @@ use crate::telemetry::drops::{Dropped, ProcessLabel};
 use crate::telemetry::repeats::{Repeats, counted};
 use crate::util::locks::{lock, wait_for};
 use crate::util::panics::catch;
+use crate::util::scheduler::{TIME_SLICE, has_backlog};
 
 pub(crate) enum Incoming {
     Message(Delivery),
@@ -104,6 +105,9 @@ struct InstanceState {
     reader: Option<Waker>,
     /// How many items the process has taken since it last waited.
     streak: u32,
+    /// When the process must yield, if it still has messages by then.
+    slice_end: Time,
+    extra_yields: u8,
     phase: ProcessPhase,
     code: UserCode,
     load: Load,
@@ -191,6 +195,10 @@ pub(crate) enum UserCode {
 impl Instance {
     /// Maximum number of items that a process takes before it yields to the runtime.
     const STREAK_MAX: u32 = 64;
+
+    /// How often a process yields again after its time slice, while the runtime has a backlog. One
+    /// yield lets only about 60 other tasks run, which is too few to refuse a flood of calls.
+    const EXTRA_YIELDS_MAX: u8 = 16;
 
     /// Maximum capacity of an empty message queue.
     const SPARE_MAX: usize = 64;
@@ -773,7 +781,8 @@ impl Instance {
     fn poll_next(&self, context: &mut Context<'_>) -> Poll<Result<Incoming, ProcessEvent>> {
         let mut state = lock(&self.state);
         let now = self.end_method(&mut state);
-        while state.streak < Self::STREAK_MAX {
+        let has_time = self.has_time_left(&mut state, now);
+        while has_time && state.streak < Self::STREAK_MAX {
             match self.take_next(&mut state) {
                 Some(Ok(Incoming::Message(call))) if !self.begin_method(&mut state, &call, now) => {
                     drop(state);
@@ -797,6 +806,28 @@ impl Instance {
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    /// Returns whether the process may handle another message without yielding. Its time slice
+    /// begins after its first message, so that a lone message needs no reading of the clock.
+    #[inline]
+    fn has_time_left(&self, state: &mut InstanceState, now: Option<Time>) -> bool {
+        if 0 < state.extra_yields && has_backlog() {
+            state.extra_yields -= 1;
+            return false;
+        }
+        state.extra_yields = 0;
+        if state.messages.is_empty() || !state.streak.is_power_of_two() {
+            return true;
+        }
+        let now = now.unwrap_or_else(|| self.runtime().now());
+        if state.streak == 1 {
+            state.slice_end = now + TIME_SLICE;
+        }
+        if state.slice_end <= now {
+            state.extra_yields = Self::EXTRA_YIELDS_MAX;
+        }
+        now < state.slice_end
     }
 
     /// Takes what [`Instance::next`] returns. Returns `None` if the process has to wait.

@@ -11,6 +11,7 @@ use ordu_core::internal::Map;
 use ordu_core::internal::services::{CREDIT_BATCH, CREDITS};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+use crate::links::call_limit::CallLimit;
 use crate::util::locks::lock;
 
 /// The credits that are in use.
@@ -31,6 +32,7 @@ impl Credits {
                 left,
                 batch: AtomicUsize::default(),
                 is_full: Notify::default(),
+                calls: CallLimit::default(),
             });
             *known = Arc::downgrade(&credit);
             credit
@@ -45,9 +47,15 @@ pub(crate) struct Credit {
     /// The number of messages since the last question.
     batch: AtomicUsize,
     is_full: Notify,
+    calls: CallLimit,
 }
 
 impl Credit {
+    /// Returns the limit on calls to the same process. They need no credits.
+    pub(crate) fn calls(&self) -> &CallLimit {
+        &self.calls
+    }
+
     /// Waits for a credit, in the order of the senders. Returns `None` after [`Credit::close`].
     pub(crate) async fn take(&self) -> Option<SemaphorePermit<'_>> {
         self.left.acquire().await.ok()

@@ -7,6 +7,7 @@
 //! `Sessions` puts the core's `Relay` between the transport and the rest of the node. So both
 //! planes use a tunnel like any session.
 
+mod call_limit;
 pub(crate) mod credit;
 mod go_away;
 pub(crate) mod open_calls;

@@ -4,11 +4,13 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use futures_util::future::{Either, OptionFuture};
 use ordu_core::internal::Deadlines;
 use ordu_core::transport::Runtime;
 use ordu_core::{RequestError, Time};
+use tokio::runtime::Handle;
 use tokio::select;
 use tokio::sync::{Notify, oneshot};
 
@@ -18,6 +20,16 @@ use crate::util::striped::Striped;
 /// Timeouts are rounded up to a multiple of this time, so that few of them expire at different
 /// times. The value is in microseconds.
 const STEP: u64 = 8_000;
+
+/// How long a busy child or entity keeps its thread. Commits, consensus and replies share those
+/// threads, and wait for one slice of each busy task at each of their steps.
+pub(crate) const TIME_SLICE: Duration = Duration::from_micros(200);
+
+/// Returns whether tasks wait in tokio's global queue. It holds the overflow of the threads' own
+/// queues, and the tasks that other threads have woken, such as those of a store.
+pub(crate) fn has_backlog() -> bool {
+    Handle::try_current().is_ok_and(|runtime| 0 < runtime.metrics().global_queue_depth())
+}
 
 /// Runs the tasks of a node, and ends their waits at a deadline. One task wakes all callers, so
 /// that a call needs no timer.

@@ -77,7 +77,9 @@ async fn overload(caller: &str, factor: u64, millis: fn(u64) -> u64) {
     let case = format!("{factor} times the capacity from {caller}");
     assert!(elapsed * 9 / 10 <= useful, "{case}: answers took {useful:?} of {elapsed:?}");
     assert!(timed_out * 100 <= refused, "{case}: {timed_out} failed calls have run");
-    assert_eq!(node.stats().totals.overloaded_calls, refused);
+    let refusals = |node: &Node| node.stats().totals.overloaded_calls;
+    let by_peer = if caller == "a" { 0 } else { refusals(desk.as_handle().node()) };
+    assert_eq!(refusals(&node) + by_peer, refused);
 }
 
 async fn overload_in_all_ways(millis: fn(u64) -> u64) {
@@ -156,4 +158,22 @@ async fn wait_for_the_start_of_a_child_is_no_overload() {
     let desk = supervisor.get::<Desk>("desk");
     let calls = [0, 1].map(|ticket| desk.serve(ticket, 10).into_future());
     assert_eq!(join_all(calls).await, [Ok(()), Ok(())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn flood_is_refused_where_it_begins_and_only_while_it_lasts() {
+    let (owner, desk) = desk_for("b").await;
+    let mut calls = Vec::new();
+    for _ in 0..2_000 {
+        calls.extend((0..5).map(|_| tokio::spawn(desk.serve(0, 2).into_future())));
+        tokio::time::sleep(SECOND / 500).await;
+    }
+    let results = try_join_all(calls).await.unwrap();
+    let refused = results.iter().filter(|result| is_refused(result)).count();
+    let answered = results.iter().flatten().count();
+    assert!(2_000 <= answered && answered + refused == results.len(), "{answered}, {refused}");
+    let after_a_trip = owner.stats().totals.overloaded_calls;
+    assert!(after_a_trip <= refused as u64 / 4, "{after_a_trip} of {refused}");
+
+    try_join_all((0..1_000).map(|_| desk.serve(0, 0).into_future())).await.unwrap();
 }

@@ -1,0 +1,86 @@
+//! Refuses calls to an overloaded process of a peer on the node where they begin.
+//!
+//! A refusal by the mailbox itself costs a round trip. In a flood, those trips would take the
+//! processors from the calls that were accepted. So after several refusals, a node briefly keeps no
+//! more calls open to that process than are left. Each reply makes room for the next call, which
+//! keeps the process busy.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ordu_core::Time;
+
+use crate::util::locks::lock;
+
+/// How long a limit lasts. The open calls may be long polls, which make no room.
+const LIMIT_LIFETIME: Duration = Duration::from_millis(500);
+
+/// Fewer refusals in a row are no flood. A call can be refused only for its short timeout.
+const REFUSALS_MIN: usize = 16;
+
+/// Fewer open calls are no flood either.
+const LIMIT_MIN: usize = 64;
+
+/// The open calls from this node to one process.
+#[derive(Default)]
+pub(crate) struct CallLimit(Mutex<LimitState>);
+
+#[derive(Default)]
+struct LimitState {
+    open: usize,
+    limit: usize,
+    refusals: usize,
+    limited_until: Time,
+}
+
+/// Counts a call as open until it is dropped.
+pub(crate) struct CallPermit<'a>(&'a Mutex<LimitState>);
+
+impl CallLimit {
+    pub(crate) fn try_open(&self, now: Time) -> Option<CallPermit<'_>> {
+        let mut state = lock(&self.0);
+        if now < state.limited_until && REFUSALS_MIN <= state.refusals && state.limit <= state.open
+        {
+            return None;
+        }
+        state.open += 1;
+        Some(CallPermit(&self.0))
+    }
+}
+
+impl CallPermit<'_> {
+    /// Records that the process has refused this call as overloaded.
+    pub(crate) fn record_refusal(&self, now: Time) {
+        let mut state = lock(self.0);
+        state.refusals = if now < state.limited_until { state.refusals + 1 } else { 1 };
+        state.limit = (state.open - 1).max(LIMIT_MIN);
+        state.limited_until = now + LIMIT_LIFETIME;
+    }
+}
+
+impl Drop for CallPermit<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(self.0);
+        state.open -= 1;
+        // The overload has passed, so the next burst may fill the mailbox again.
+        if state.open < state.limit / 2 {
+            state.limited_until = Time::ZERO;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_polls_lock_out_other_calls_only_briefly_and_only_after_many_refusals() {
+        let limit = CallLimit::default();
+        let _polls = Vec::from_iter((0..100).map(|_| limit.try_open(Time::ZERO)));
+        for _ in 0..REFUSALS_MIN {
+            limit.try_open(Time::ZERO).unwrap().record_refusal(Time::ZERO);
+        }
+        assert!(limit.try_open(Time::ZERO).is_none());
+        assert!(limit.try_open(Time::ZERO + LIMIT_LIFETIME).is_some());
+    }
+}
