@@ -2,7 +2,7 @@
 //! the public API, and can change in any release.
 
 pub use crate::api::Tuning;
-pub use crate::codec::{decode_first_text, decode_prefix, decode_state, encode_onto};
+pub use crate::codec::{decode_first_text, decode_prefix, decode_state, encode_blob, encode_onto};
 pub use crate::messages::bundle::Bundle;
 pub use crate::messages::deadlines::Deadlines;
 pub use crate::messages::frame::CallKey;

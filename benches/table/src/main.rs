@@ -6,6 +6,7 @@
 mod bank;
 mod client;
 mod counters;
+mod local;
 mod overload;
 mod rooms;
 mod servers;
@@ -22,7 +23,8 @@ use tokio::runtime::Builder;
 use crate::service::{Backend, Workload};
 use crate::table::Scale;
 
-const PARTS: [&str; 16] = [
+const PARTS: [&str; 17] = [
+    "threads",
     "append",
     "idempotency",
     "followers",
@@ -78,6 +80,10 @@ fn main() {
     let began = Instant::now();
     table::print_header();
     for part in given.get_many::<String>("PART").unwrap() {
+        if part == "threads" {
+            local::threads(scale);
+            continue;
+        }
         for store in STORES {
             if given.get_one::<String>("store").is_none_or(|only| only == store) {
                 let measure =

@@ -21,7 +21,8 @@ pub(crate) fn burst(backend: &Backend) {
     );
 }
 
-/// Measures the capacity, and then offers two and five times that rate for a minute each.
+/// Measures the capacity, and then offers two and five times that rate for a minute each. The
+/// capacity is measured again after each flood, because the speed of a machine drifts.
 pub(crate) async fn flood(backend: &Backend, workload: Workload, scale: Scale) {
     let (name, callers) = match workload {
         Workload::Payments { bytes: bytes @ ..1_000 } => {
@@ -32,11 +33,17 @@ pub(crate) async fn flood(backend: &Backend, workload: Workload, scale: Scale) {
     };
     let service = Service::ordu(backend);
     let period = 10 * scale.turn();
-    for factor in [2.0, 5.0] {
+    let measure_capacity = async || {
         let reports = load(&service, workload, Pace::ClosedLoop { callers }, period).await;
-        let capacity = sum(&reports, |report| report.answered.iter().sum()) / period.as_secs_f64();
-        let pace = Pace::OpenLoop { per_second: factor * capacity / NODES.len() as f64 };
+        sum(&reports, |report| report.answered.iter().sum()) / period.as_secs_f64()
+    };
+    let mut before = measure_capacity().await;
+    for factor in [2.0, 5.0] {
+        let pace = Pace::OpenLoop { per_second: factor * before / NODES.len() as f64 };
         let reports = load(&service, workload, pace, PERIODS as u32 * period).await;
+        let after = measure_capacity().await;
+        let capacity = before.midpoint(after);
+        before = after;
 
         let rate =
             |index: usize| sum(&reports, |report| report.answered[index]) / period.as_secs_f64();

@@ -14,6 +14,7 @@ use bincode::error::EncodeError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::types::Blob;
 use crate::types::limits::{FRAME_BYTES_MAX, STATE_BYTES_MAX};
 
 /// The initial capacity of the buffer for an encoded value, in bytes. Few encoded values are
@@ -84,6 +85,15 @@ pub fn encode_onto<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
     let writer = BoundedWriter { bytes, max: usize::MAX };
     bincode::serde::encode_into_writer(value, writer, bincode::config::standard())
         .expect("encoding into memory does not fail");
+}
+
+/// Like [`encode`], but a short value needs no temporary buffer on the heap.
+pub fn encode_blob<T: Serialize>(value: &T) -> Blob {
+    let mut buffer = [0; 2 << 10];
+    match bincode::serde::encode_into_slice(value, &mut buffer, bincode::config::standard()) {
+        Ok(len) => Blob::from(&buffer[..len]),
+        Err(_) => encode(value).into(),
+    }
 }
 
 /// Encodes `value`. Stops and returns `None` if the encoding exceeds `max` bytes.

@@ -54,6 +54,7 @@ impl Default for Blob {
 }
 
 impl Ord for Blob {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         let (Bytes::Inline(len, bytes), Bytes::Inline(other_len, other_bytes)) =
             (&self.0, &other.0)
@@ -77,6 +78,7 @@ fn as_integers(bytes: &[u8; INLINE_MAX]) -> (u128, u64) {
 }
 
 impl PartialOrd for Blob {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }

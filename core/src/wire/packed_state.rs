@@ -2,10 +2,9 @@
 
 use alloc::borrow::ToOwned;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::codec::{decode_prefix, decode_state, encode};
+use crate::codec::{decode_prefix, decode_state, encode_blob};
 use crate::types::Blob;
 
 /// The first byte of a packed state.
@@ -23,9 +22,19 @@ pub struct PackedState {
 }
 
 impl PackedState {
-    /// Returns the state that this `version` of `kind` has encoded.
-    pub fn new(kind: &str, version: u32, encoded: Blob) -> Self {
-        Self { encodings: vec![(version, encoded)], kind: kind.to_owned() }
+    /// Packs the state that this `version` of `kind` has `encoded`. Adds the same state in the
+    /// `previous` version, unless the result would exceed `bytes_max`.
+    pub fn encode(
+        kind: &str,
+        version: u32,
+        encoded: Blob,
+        previous: Option<Blob>,
+        bytes_max: usize,
+    ) -> Blob {
+        let pack = |encodings: &[(u32, &Blob)]| encode_blob(&(FORMAT, encodings, kind));
+        let own = (version, &encoded);
+        let both = previous.map(|previous| pack(&[own, (version.saturating_sub(1), &previous)]));
+        both.filter(|packed| packed.len() <= bytes_max).unwrap_or_else(|| pack(&[own]))
     }
 
     /// Reads the result of [`encode`](Self::encode).
@@ -42,17 +51,6 @@ impl PackedState {
             return Err("the state has no version".to_owned());
         }
         Ok(Self { encodings, kind })
-    }
-
-    /// Adds the same state in the `previous` version, unless the result would exceed `bytes_max`.
-    pub fn encode(mut self, previous: Option<Blob>, bytes_max: usize) -> Blob {
-        let version = self.own().0.saturating_sub(1);
-        self.encodings.extend(previous.map(|bytes| (version, bytes)));
-        let packed = encode(&(FORMAT, &self.encodings, &self.kind));
-        if bytes_max < packed.len() {
-            return encode(&(FORMAT, &self.encodings[..1], &self.kind)).into();
-        }
-        packed.into()
     }
 
     /// Returns the name of the kind.

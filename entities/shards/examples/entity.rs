@@ -142,7 +142,7 @@ impl Node {
         loop {
             match self.shards.poll_output() {
                 Some(Output::Respond((), response)) => return response,
-                Some(Output::Run(turn)) => self.handle(run(*turn)),
+                Some(Output::Run(turn)) => self.handle(run(turn)),
                 Some(Output::Store(attempt)) => {
                     let result = Ok(store.run(attempt.operation));
                     self.handle(Input::Stored { attempt: attempt.id, result });

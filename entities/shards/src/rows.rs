@@ -29,8 +29,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use ordu_core::internal::{Map, decode_state};
-use ordu_core::wire::encode;
+use ordu_core::internal::{Map, decode_state, encode_blob};
 use ordu_core::{Blob, Name};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -169,7 +168,7 @@ pub(crate) fn idempotency_rows() -> RowRange {
 }
 
 pub(crate) fn encode_row(content: &impl Serialize) -> Blob {
-    encode(&(FORMAT, content)).into()
+    encode_blob(&(FORMAT, content))
 }
 
 pub(crate) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
@@ -290,6 +289,6 @@ impl FeedReply {
 
     /// Returns it as a reply, for a turn that needs no rows.
     pub fn encode(&self) -> Blob {
-        encode(self).into()
+        encode_blob(self)
     }
 }

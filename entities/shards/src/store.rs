@@ -9,6 +9,7 @@
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::fmt;
 use core::num::NonZeroUsize;
 use core::ops::RangeInclusive;
@@ -300,10 +301,29 @@ impl fmt::Display for Shard {
 }
 
 /// Identifies an entity within its kind. Keys are ordered by their hash, and then by their bytes.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Key {
     hash: u32,
     bytes: Blob,
+}
+
+/// A call makes dozens of lookups by its key. The derived comparison is too large to be inlined.
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        #[inline(never)]
+        fn break_tie(own: &Blob, other: &Blob) -> Ordering {
+            own.cmp(other)
+        }
+        self.hash.cmp(&other.hash).then_with(|| break_tie(&self.bytes, &other.bytes))
+    }
+}
+
+impl PartialOrd for Key {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl Key {

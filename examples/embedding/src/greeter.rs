@@ -83,7 +83,7 @@ fn read_guest(message: &Message<'_>) -> Result<String, CallFailure> {
 }
 
 fn pack(greeter: &Greeter) -> Blob {
-    PackedState::new(KIND, 1, encode(greeter)).encode(None, usize::MAX)
+    PackedState::encode(KIND, 1, encode(greeter), None, usize::MAX)
 }
 
 fn unpack(state: &[u8]) -> Result<Greeter, String> {

@@ -4,7 +4,7 @@ use std::any::type_name;
 
 use crate::encoding::loss::{Comparison, Loss, Recode, first_difference};
 use crate::encoding::scope::Form;
-use crate::encoding::{Data, EncodingError, census, decode, encode_as};
+use crate::encoding::{Data, EncodingError, buffers, census, decode, encode_as};
 
 /// The decoder and the encoder of a type. The checks that use it are compiled only once.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,10 @@ impl Codec {
 
     /// Fails unless the value that has just been encoded as `written` reads back unchanged.
     pub(crate) fn check_written(self, written: &[u8]) -> Result<(), EncodingError> {
-        match first_difference(written, &self.recode(Form::Compatible, written)?) {
+        let again = self.recode(Form::Compatible, written)?;
+        let difference = first_difference(written, &again);
+        buffers::recycle(again);
+        match difference {
             Some(loss) => Err(EncodingError::named(
                 (self.type_name)(),
                 format!(

@@ -14,7 +14,7 @@ use ordu_core::messages::Payload;
 use ordu_core::{Blob, CallFailure, RequestError, wire};
 
 use crate::encoding::codec::Codec;
-use crate::encoding::{Data, EncodingError, encode_onto};
+use crate::encoding::{Data, EncodingError, buffers, encode_onto};
 
 /// The name of the method that `#[ordu(gap)]` declares. No Rust function can have this name.
 pub(crate) const GAP_METHOD: &str = "#gap";
@@ -124,8 +124,10 @@ impl Message {
     pub(crate) fn encode(&self) -> Result<Payload, RequestError> {
         match self {
             Self::Moved(names, arguments) => {
-                let bytes = arguments.encode_after(wire::encode(names))?;
-                check_length(&bytes).map(|()| Blob::from(bytes).into())
+                let mut header = buffers::take();
+                ordu_core::internal::encode_onto(names, &mut header);
+                let bytes = arguments.encode_after(header)?;
+                check_length(&bytes).map(|()| buffers::into_blob(bytes).into())
             }
             Self::Encoded(bytes) => Ok(bytes.clone()),
         }

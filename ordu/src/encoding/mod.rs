@@ -14,6 +14,7 @@
 //! stored arguments and for each value that is written.
 
 pub(crate) mod arguments;
+pub(crate) mod buffers;
 mod capture;
 pub(crate) mod census;
 pub(crate) mod codec;
@@ -82,7 +83,7 @@ pub(crate) fn encode_as<T: Serialize + ?Sized>(
     form: Form,
     value: &T,
 ) -> Result<Vec<u8>, EncodingError> {
-    let mut bytes = Vec::new();
+    let mut bytes = buffers::take();
     write(form, value, &mut bytes).map(|()| bytes)
 }
 

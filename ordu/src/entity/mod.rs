@@ -38,7 +38,8 @@
 //! 3. Machine: `epoch/dispatch.rs` queues the request, and loads and wakes the entity if it sleeps.
 //!    It answers a repeated call from the dedup table, refuses a late one, and otherwise returns
 //!    `Run`.
-//! 4. `execution/turn.rs` runs the method, and encodes the state and the reply.
+//! 4. On a task of `driver/turn_workers.rs`, `execution/turn.rs` runs the method, and encodes the
+//!    state and the reply.
 //! 5. Machine: `epoch/staging.rs` stages the record with the id of the call and the rows of the
 //!    turn. It holds the reply in the same batch.
 //! 6. Machine: `commits/store_client.rs` joins the batches of all shards in one operation, and

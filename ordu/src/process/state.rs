@@ -11,7 +11,7 @@ use crate::encoding::loss::Loss;
 use crate::encoding::preserved::Preserved;
 use crate::encoding::scope::Form;
 use crate::encoding::versions::Versions;
-use crate::encoding::{Data, EncodingError, decode, encode_as};
+use crate::encoding::{Data, EncodingError, buffers, decode, encode_as};
 use crate::node::Node;
 use crate::node::decoder::on_node;
 use crate::process::Actor;
@@ -80,7 +80,7 @@ impl<P: Actor> State<P> {
     /// Adds the kind, the version and the previous version to the `encoded` state.
     pub(crate) fn pack(&self, node: &Node, state: &P, encoded: Vec<u8>) -> Blob {
         let previous = on_node(node, || self.downgrade(state));
-        PackedState::new(P::KIND, P::VERSION, encoded.into()).encode(previous, STATE_BYTES_MAX)
+        PackedState::encode(P::KIND, P::VERSION, encoded.into(), previous, STATE_BYTES_MAX)
     }
 
     fn downgrade(&self, state: &P) -> Option<Blob> {
@@ -167,8 +167,8 @@ pub(crate) trait StateOwner<P: Actor>: AsRef<Node> {
         if let Some(loss) = overwritten {
             self.note_overwritten(loss);
         }
-        let packed = PackedState::new(P::KIND, P::VERSION, bytes.into());
-        Ok(Some(packed.encode(previous, Self::PACKED_BYTES_MAX)))
+        let bytes = buffers::into_blob(bytes);
+        Ok(Some(PackedState::encode(P::KIND, P::VERSION, bytes, previous, Self::PACKED_BYTES_MAX)))
     }
 
     /// Decodes a state, and preserves the fields that the code drops or misreads.

@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use ordu::{CallError, Context, Node, NodeBuilder, Replicas};
-use tokio::runtime::{Builder, Runtime};
-use tokio::sync::oneshot;
+use ordu::store::MemoryStore;
+use ordu::{CallError, Context, Node, NodeBuilder, Replicas, Turn};
+use serde::{Deserialize, Serialize};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{Notify, oneshot};
 
 use crate::harness::{Counter, started, wait_until};
 
@@ -124,4 +126,73 @@ async fn destructor_can_call_while_the_runtime_shuts_down() {
     assert_eq!(a.wait_stopped().await, None);
     let late = child.add(0).await;
     assert!(!matches!(late, Ok(_) | Err(CallError::TimedOut { .. })), "{late:?}");
+}
+
+#[derive(Default)]
+struct Grinder;
+
+#[ordu::process(kind = "grinder", stateless, env = Arc<AtomicUsize>)]
+impl Grinder {
+    /// Takes longer than a time slice on any machine.
+    fn grind(&mut self, cx: &mut Context<Self>) {
+        std::thread::sleep(Duration::from_millis(1));
+        cx.env().fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[tokio::test]
+async fn busy_process_lets_a_backlog_of_other_tasks_go_first() {
+    let node = started(Node::builder("a")).await;
+    let runs = Arc::new(AtomicUsize::new(0));
+    let grinder = node.spawn::<Grinder>(Arc::clone(&runs), ()).await.unwrap();
+    let mut calls = Vec::from_iter((0..500).map(|_| grinder.grind().into_future()));
+    assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+
+    let runtime = Handle::current();
+    let flood = std::thread::spawn(move || {
+        for _ in 0..5_000 {
+            runtime.spawn(async {});
+        }
+        runtime.spawn(async move { runs.load(Ordering::SeqCst) })
+    });
+    let runs_meanwhile = flood.join().unwrap().await.unwrap();
+    assert!((1..30).contains(&runs_meanwhile), "{runs_meanwhile}");
+    node.abort().await;
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Turnstile(u32);
+
+#[ordu::entity(kind = "turnstile", env = Arc<Notify>)]
+impl Turnstile {
+    async fn wait(&mut self, cx: &mut Turn<Self>) {
+        cx.env().notified().await;
+        self.0 += 1;
+    }
+
+    fn block(&mut self, cx: &mut Turn<Self>) {
+        while cx.env().notified().now_or_never().is_none() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn method_that_blocks_its_thread_delays_no_commit() {
+    let signal = Arc::new(Notify::new());
+    let builder = Node::builder("a").store(MemoryStore::new()).shards(1);
+    let node = started(builder.entity::<Turnstile>(Arc::clone(&signal))).await;
+    let turnstile = node.entity::<Turnstile>("1");
+    let patience = Duration::from_secs(20);
+    signal.notify_one();
+    turnstile.wait().timeout(patience).await.unwrap();
+
+    let mut first = turnstile.wait().timeout(patience).into_future();
+    let mut second = turnstile.block().timeout(patience).into_future();
+    assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
+    signal.notify_one();
+    let first = first.await;
+    signal.notify_one();
+    assert_eq!((first, second.await), (Ok(()), Ok(())));
+    node.abort().await;
 }

@@ -25,6 +25,10 @@ const BASE_DELAY_MAX: Duration = Duration::from_millis(250);
 const LIMIT_MIN: usize = 16;
 const IDLE_LIMIT: usize = 512;
 
+/// A call counts once more for each so many bytes of its message, up to [`LIMIT_MIN`] times.
+/// Otherwise the first 512 calls of 50 kB would cause seconds of backlog before any delay shows.
+const BYTES_PER_WEIGHT: usize = 4 << 10;
+
 /// How many waiting calls each round admits beyond the limit. The open calls may be waiting for one
 /// of them, and without fresh measurements a limit that is too low would never rise.
 const PROBES: usize = 2;
@@ -51,13 +55,17 @@ const SAMPLES_MAX: usize = 1_024;
 /// number of waiting calls.
 #[derive(Debug)]
 pub struct Admission<T> {
+    /// The limit and the open calls are sums of weights.
     limit: usize,
     open: usize,
     /// The delay of a call in an idle cluster.
     base_delay: Duration,
     round: Round,
-    waiting: FairQueue<T>,
+    waiting: FairQueue<(T, usize)>,
     waiting_since: Time,
+    /// The number of waiting calls, and the sum of their weights.
+    waiting_calls: usize,
+    waiting_weight: usize,
 }
 
 /// The measurements between two updates of the limit.
@@ -80,16 +88,19 @@ impl<T> Default for Admission<T> {
             round: Round::default(),
             waiting: FairQueue::new(),
             waiting_since: Time::ZERO,
+            waiting_calls: 0,
+            waiting_weight: 0,
         }
     }
 }
 
 impl<T> Admission<T> {
-    /// Opens a call if it need not wait. Each open call must [finish](Self::finish).
-    pub fn try_admit(&mut self) -> bool {
+    /// Opens a call with a message of so many `bytes`, if it need not wait. Each open call must
+    /// [finish](Self::finish) with the same size.
+    pub fn try_admit(&mut self, bytes: usize) -> bool {
         let has_room = self.open < self.limit && self.waiting.is_empty();
         if has_room {
-            self.open_call();
+            self.open_call(weight_of(bytes));
         }
         has_room
     }
@@ -101,6 +112,7 @@ impl<T> Admission<T> {
         now: Time,
         kind: &str,
         key: &Key,
+        bytes: usize,
         deadline: Time,
         caller: T,
     ) -> Option<(QueuePosition, Time)> {
@@ -108,19 +120,28 @@ impl<T> Admission<T> {
             self.waiting_since = now;
         }
         // By Little's law, `limit` calls end within each target delay.
-        let rounds = self.waiting.calls_ahead(kind, key) / self.limit;
+        let mean_weight = self.waiting_weight / self.waiting_calls.max(1);
+        let rounds = self.waiting.calls_ahead(kind, key).saturating_mul(mean_weight) / self.limit;
         let wait = self.target().saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
         if BURST <= now.since(self.waiting_since) && deadline.since(now) / 2 < wait {
             return None;
         }
+        let weight = weight_of(bytes);
+        self.waiting_calls += 1;
+        self.waiting_weight += weight;
         self.round.has_waiters = true;
         let expected = TARGET_DELAY.min(deadline.since(now) / 4);
-        Some((self.waiting.push(kind, key, caller), latest_start(now, deadline, expected)))
+        Some((
+            self.waiting.push(kind, key, (caller, weight)),
+            latest_start(now, deadline, expected),
+        ))
     }
 
     /// Removes a waiting call. Returns `None` if it has been admitted meanwhile.
     pub fn cancel(&mut self, position: QueuePosition) -> Option<T> {
-        self.waiting.remove(position)
+        let (caller, weight) = self.waiting.remove(position)?;
+        self.end_wait(weight);
+        Some(caller)
     }
 
     /// Ends an open call. `delay` is the time that its last attempt has spent in queues which all
@@ -129,8 +150,8 @@ impl<T> Admission<T> {
     /// # Panics
     ///
     /// Panics if no call is open.
-    pub fn finish(&mut self, now: Time, delay: Option<Duration>) {
-        self.open = self.open.checked_sub(1).expect("only an open call finishes");
+    pub fn finish(&mut self, now: Time, bytes: usize, delay: Option<Duration>) {
+        self.open = self.open.checked_sub(weight_of(bytes)).expect("only an open call finishes");
         if self.round.delays.len() < SAMPLES_MAX {
             self.round.delays.extend(delay);
         }
@@ -144,8 +165,9 @@ impl<T> Admission<T> {
         if self.limit <= self.open && !self.waiting.is_empty() {
             self.round.probes_left = self.round.probes_left.checked_sub(1)?;
         }
-        let caller = self.waiting.pop()?;
-        self.open_call();
+        let (caller, weight) = self.waiting.pop()?;
+        self.end_wait(weight);
+        self.open_call(weight);
         Some(caller)
     }
 
@@ -207,12 +229,21 @@ impl<T> Admission<T> {
         self.round.delays.clear();
     }
 
-    fn open_call(&mut self) {
-        self.open += 1;
+    fn end_wait(&mut self, weight: usize) {
+        self.waiting_calls -= 1;
+        self.waiting_weight -= weight;
+    }
+
+    fn open_call(&mut self, weight: usize) {
+        self.open += weight;
         self.round.most_open = self.round.most_open.max(self.open);
     }
 
     fn target(&self) -> Duration {
         TARGET_DELAY.saturating_add(self.base_delay.saturating_mul(2))
     }
+}
+
+fn weight_of(bytes: usize) -> usize {
+    LIMIT_MIN.min(1 + bytes / BYTES_PER_WEIGHT)
 }

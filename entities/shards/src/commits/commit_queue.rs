@@ -5,12 +5,14 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::mem;
 use core::ops::Bound::{Excluded, Included};
 use core::time::Duration;
 
 use ordu_core::internal::Map;
 use ordu_core::messages::shedding::ServiceTime;
 use ordu_core::{Blob, Time};
+use smallvec::SmallVec;
 
 use crate::bounds::Bounds;
 use crate::rows::WRITE_BYTES;
@@ -27,16 +29,23 @@ pub(crate) struct CommitQueue<T> {
     confirmed: u64,
     /// How long a batch is the first one.
     latency: ServiceTime,
+    /// The emptied map of the last batch, whose memory the next batch reuses.
+    spare: Writes,
     bounds: Bounds,
 }
 
 struct Batch<T> {
-    writes: Map<(Key, Blob), Option<Row>>,
+    writes: Writes,
     /// No read sees these before the store has them.
     messages: Vec<(RowId, Row)>,
     bytes: usize,
-    held: Vec<T>,
+    held: Outputs<T>,
 }
+
+/// A lone turn holds two outputs: its own end, and its response.
+type Outputs<T> = SmallVec<[T; 2]>;
+
+type Writes = Map<(Key, Blob), Option<Row>>;
 
 /// The entity, the key of a row, and the row or its removal.
 pub(crate) type Write = (Key, Blob, Option<Row>);
@@ -45,14 +54,14 @@ pub(crate) type Write = (Key, Blob, Option<Row>);
 #[derive(Default)]
 pub(crate) struct Changes {
     /// The rows of this shard.
-    pub(crate) writes: Vec<Write>,
+    pub(crate) writes: SmallVec<[Write; 1]>,
     /// New messages to entities of any shard.
     pub(crate) messages: Vec<(RowId, Row)>,
 }
 
 impl<const N: usize> From<[Write; N]> for Changes {
     fn from(writes: [Write; N]) -> Self {
-        Self { writes: writes.into(), messages: Vec::new() }
+        Self { writes: writes.into_iter().collect(), messages: Vec::new() }
     }
 }
 
@@ -73,6 +82,7 @@ impl<T> CommitQueue<T> {
             first: Progress::Unannounced,
             confirmed: 0,
             latency: ServiceTime::default(),
+            spare: Map::new(),
             bounds,
         }
     }
@@ -158,7 +168,7 @@ impl<T> CommitQueue<T> {
     }
 
     /// Records that the store has accepted the commit `sequence`, and returns its outputs.
-    pub(crate) fn confirm(&mut self, now: Time, sequence: u64) -> Vec<T> {
+    pub(crate) fn confirm(&mut self, now: Time, sequence: u64) -> Outputs<T> {
         let Progress::Sent(since) = self.first else {
             panic!("rule 3: only a commit that was sent lets outputs pass");
         };
@@ -167,22 +177,32 @@ impl<T> CommitQueue<T> {
             self.confirmed = sequence;
         }
         self.latency.record(now.since(since));
-        self.take_sent()
+        self.pop_sent()
     }
 
     /// Removes the batch that is on its way, if there is one, and returns its outputs.
     pub(crate) fn take_sent(&mut self) -> Vec<T> {
-        if !self.is_sent() {
-            return Vec::new();
-        }
+        if self.is_sent() { self.pop_sent().into_vec() } else { Vec::new() }
+    }
+
+    fn pop_sent(&mut self) -> Outputs<T> {
         self.first = Progress::Unannounced;
-        self.batches.pop_front().expect("the sent batch is the first").held
+        let Batch { mut writes, held, .. } =
+            self.batches.pop_front().expect("the sent batch is the first");
+        writes.retain(|_, _| false);
+        self.spare = writes;
+        held
     }
 
     /// Removes outputs, and keeps the writes of their turns.
     pub(crate) fn withdraw(&mut self, select: impl Fn(&T) -> bool) -> Vec<T> {
-        let batches = self.batches.iter_mut();
-        batches.flat_map(|batch| batch.held.extract_if(.., |held| select(held))).collect()
+        let mut withdrawn = Vec::new();
+        for batch in &mut self.batches {
+            let (selected, kept) = batch.held.drain(..).partition(&select);
+            batch.held = kept;
+            withdrawn.extend(selected);
+        }
+        withdrawn
     }
 
     /// Returns the sequence that follows the last confirmed one.
@@ -234,10 +254,10 @@ impl<T> CommitQueue<T> {
 
     fn push_batch(&mut self) {
         self.batches.push_back(Batch {
-            writes: Map::new(),
+            writes: mem::take(&mut self.spare),
             messages: Vec::new(),
             bytes: 0,
-            held: Vec::new(),
+            held: Outputs::new(),
         });
     }
 }

@@ -11,6 +11,7 @@ use core::time::Duration;
 
 use ordu_core::internal::{Map, Random};
 use ordu_core::{Backoff, Time};
+use smallvec::SmallVec;
 
 use crate::interface::Config;
 use crate::store::Failure;
@@ -31,6 +32,9 @@ const BACKOFF: Backoff = Backoff { min: Duration::from_millis(5), max: Duration:
 
 /// An attempt that takes so long counts as trouble.
 const SLOW: Duration = Duration::from_secs(1);
+
+/// The items of one batch. Without load, a batch has one request, and needs no allocation.
+pub(crate) type Items<T> = SmallVec<[T; 1]>;
 
 /// A request that shares an operation with others.
 pub(crate) trait Batched {
@@ -56,7 +60,7 @@ pub(crate) struct RequestQueue<T> {
 }
 
 struct RequestBatch<T> {
-    requests: Vec<T>,
+    requests: Items<T>,
     /// The start of its first attempt.
     since: Time,
     /// Why its last attempt has failed.
@@ -106,7 +110,7 @@ impl<T: Batched> RequestQueue<T> {
     pub(crate) fn retain(&mut self, is_wanted: impl Fn(&T) -> bool) {
         self.new.retain(&is_wanted);
         self.failed.retain_mut(|batch| {
-            batch.requests.retain(&is_wanted);
+            batch.requests.retain(|request| is_wanted(request));
             !batch.requests.is_empty()
         });
     }
@@ -144,7 +148,7 @@ impl<T: Batched> RequestQueue<T> {
         mut more: impl FnMut() -> Option<T>,
     ) -> Option<RequestBatch<T>> {
         self.first_attempts.ready_at().filter(|at| *at <= now)?;
-        let mut requests = Vec::new();
+        let mut requests = Items::new();
         let mut weight = 0;
         while weight < T::BATCH_WEIGHT
             && requests.len() < self.requests_max
@@ -166,13 +170,18 @@ impl<T: Batched> RequestQueue<T> {
     }
 
     /// Pairs the requests of the attempt `id` with their results.
-    pub(crate) fn handle_answer<R>(&mut self, now: Time, id: u64, results: Vec<R>) -> Vec<(T, R)> {
+    pub(crate) fn handle_answer<R>(
+        &mut self,
+        now: Time,
+        id: u64,
+        results: Vec<R>,
+    ) -> Items<(T, R)> {
         // The shell may have given the attempt up already.
-        let Some(sent) = self.sent.get(&id) else { return Vec::new() };
+        let Some(sent) = self.sent.get(&id) else { return Items::new() };
         if sent.batch.requests.len() != results.len() {
             let failure = Failure::Error("it has returned a wrong number of results".into());
             self.handle_failure(now, id, &failure);
-            return Vec::new();
+            return Items::new();
         }
         let Sent { batch, at } = self.sent.remove(&id).expect("it was there a moment ago");
         self.timeout = now.since(at).saturating_mul(2).clamp(TIMEOUT_MIN, TIMEOUT_MAX);

@@ -13,7 +13,7 @@ use ordu_core::{Blob, Time};
 
 use crate::bounds::{BATCH_BYTES, SHARDS_MAX};
 use crate::commits::commit_queue::bytes_of;
-use crate::commits::request_queue::{Batched, Outgoing, RequestQueue};
+use crate::commits::request_queue::{Batched, Items, Outgoing, RequestQueue};
 use crate::interface::{Config, ShardId, TurnId};
 use crate::ownership::history;
 use crate::store::{
@@ -237,7 +237,7 @@ impl StoreClient {
         now: Time,
         id: u64,
         answer: Answer,
-    ) -> Vec<(EpochId, Completion)> {
+    ) -> Items<(EpochId, Completion)> {
         match answer {
             Answer::Open(epochs) => {
                 let answered = self.opens.handle_answer(now, id, epochs);
@@ -316,9 +316,9 @@ fn attempt<R, C>(
 }
 
 fn complete<R, A>(
-    answered: Vec<(Pending<R>, A)>,
+    answered: Items<(Pending<R>, A)>,
     completion: impl Fn(Pending<R>, A) -> Completion,
-) -> Vec<(EpochId, Completion)> {
+) -> Items<(EpochId, Completion)> {
     let pairs = answered.into_iter();
     pairs.map(|(pending, answer)| (pending.epoch, completion(pending, answer))).collect()
 }

@@ -862,7 +862,7 @@ impl<S: Shell> ShardEpoch<S> {
         key: &Key,
         purpose: Purpose<S>,
         work: Work,
-    ) -> Box<Turn<S>> {
+    ) -> Turn<S> {
         let id = TurnId { number: cx.tickets.next(), shard: self.id.shard };
         if cx.config.reports_steps {
             let routine = purpose.routine();
@@ -876,7 +876,7 @@ impl<S: Shell> ShardEpoch<S> {
         let seed = cx.random.draw() ^ hash64(&self.epoch().to_be_bytes());
         let epoch = self.epoch();
         let activation = self.activation(key);
-        Box::new(Turn {
+        Turn {
             id,
             entity,
             work,
@@ -887,7 +887,7 @@ impl<S: Shell> ShardEpoch<S> {
             seed,
             context: None,
             deadline: cx.now + cx.kind.config().turn_timeout,
-        })
+        }
     }
 }
 

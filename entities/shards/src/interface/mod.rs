@@ -296,7 +296,7 @@ pub struct Arrival<S: Shell> {
 /// What the machine asks of its shell.
 pub enum Output<S: Shell> {
     /// Run code of an entity, and report [`Input::TurnEnded`] by the deadline of the turn.
-    Run(Box<Turn<S>>),
+    Run(Turn<S>),
     /// The earlier turns are durable, so this turn may await calls.
     CallsAllowed(TurnId),
     /// Answers [`Input::Read`].

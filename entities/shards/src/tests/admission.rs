@@ -41,6 +41,8 @@ struct Cluster {
     cost: Duration,
     latency: Duration,
     busy_until: Time,
+    /// The size of each message.
+    bytes: usize,
     calls: Vec<Call>,
     agenda: BTreeMap<Time, Vec<(usize, Due)>>,
 }
@@ -53,6 +55,7 @@ impl Cluster {
             cost: ms(1_000) / calls_per_second,
             latency,
             busy_until: Time::ZERO,
+            bytes: 0,
             calls: Vec::new(),
             agenda: BTreeMap::new(),
         }
@@ -62,10 +65,10 @@ impl Cluster {
         let call = self.calls.len();
         self.calls.push(Call { began: self.now, method, fate: Fate::Pending });
         let key = Key::new(key.to_le_bytes());
-        if self.admission.try_admit() {
+        if self.admission.try_admit(self.bytes) {
             self.send(call);
         } else if let Some((position, until)) =
-            self.admission.enqueue(self.now, kind, &key, self.now + TIMEOUT, call)
+            self.admission.enqueue(self.now, kind, &key, self.bytes, self.now + TIMEOUT, call)
         {
             self.agenda.entry(until).or_default().push((call, Due::GiveUp(position)));
         } else {
@@ -108,7 +111,7 @@ impl Cluster {
         let call = &mut self.calls[call];
         match *due {
             Due::Response { delay } => {
-                self.admission.finish(self.now, Some(delay));
+                self.admission.finish(self.now, self.bytes, Some(delay));
                 let is_late = TIMEOUT < self.now.since(call.began);
                 call.fate = if is_late { Fate::TimedOut } else { Fate::Answered };
             }
@@ -168,7 +171,7 @@ fn check_flood(capacity: usize, factor: usize, latency: Duration, is_spread: boo
     cluster.pass(5_000);
     assert!(light.iter().all(|call| cluster.calls[*call].fate == Fate::Answered));
     assert_eq!(cluster.count(Fate::TimedOut) + cluster.count(Fate::Pending), 0);
-    assert!(cluster.admission.try_admit());
+    assert!(cluster.admission.try_admit(0));
 }
 
 #[test]
@@ -199,9 +202,9 @@ fn calls_to_stuck_entities_lock_out_no_other() {
 #[test]
 fn only_probes_pass_while_the_store_is_silent() {
     let mut admission = Admission::default();
-    while admission.try_admit() {}
+    while admission.try_admit(0) {}
     for _ in 0..100 {
-        admission.enqueue(Time::ZERO, "cart", &Key::new("7"), Time::ZERO + TIMEOUT, ()).unwrap();
+        admission.enqueue(Time::ZERO, "cart", &Key::new("7"), 0, Time::ZERO + TIMEOUT, ()).unwrap();
     }
     for (now, store_delay, admitted) in [(1_000, 1_000, 2), (2_000, 1, 98)] {
         admission.tick(Time::from_millis(now), ms(store_delay));
@@ -228,7 +231,24 @@ fn limit_recovers_under_load_after_the_store_has_become_slower_for_good() {
 
 #[test]
 fn call_with_a_short_timeout_can_wait_too() {
-    let queued =
-        Admission::default().enqueue(Time::ZERO, "cart", &Key::new("7"), Time::from_millis(80), ());
+    let queued = Admission::default().enqueue(
+        Time::ZERO,
+        "cart",
+        &Key::new("7"),
+        0,
+        Time::from_millis(80),
+        (),
+    );
     assert_eq!(queued.unwrap().1, Time::from_millis(30));
+}
+
+#[test]
+fn flood_of_large_calls_causes_no_long_backlog_even_at_its_start() {
+    let mut cluster = Cluster { bytes: 50_000, ..Cluster::new(150, ms(5)) };
+    for call in 0..10_000 {
+        cluster.call("album", call % 60, Duration::ZERO);
+        cluster.pass(1);
+        assert!(cluster.backlog() < ms(500), "{:?} after {call} calls", cluster.backlog());
+    }
+    assert!(1_400 <= cluster.count(Fate::Answered));
 }

@@ -47,7 +47,7 @@ fn golden_rows_keep_their_bytes_and_refuse_a_later_format() {
     samples.add_variants("idempotency key", |call: &KeyedCall| {
         versioned(&encode_row(call), KeyedCall::decode)
     });
-    let state = PackedState::new("jar", 3, "new".into()).encode(Some("old".into()), usize::MAX);
+    let state = PackedState::encode("jar", 3, "new".into(), Some("old".into()), usize::MAX);
     samples.add("state in two versions", &versioned(&state, PackedState::decode));
     samples.assert_golden("rows-1.txt");
 }

@@ -238,10 +238,10 @@ fn answer_with_a_wrong_number_of_results_is_a_failure() {
     let mut queue = RequestQueue::new(&config(1), &mut Random::new(0));
     queue.push('a');
     assert!(queue.send(Time::ZERO, 1, || None).is_some());
-    assert_eq!(queue.handle_answer(Time::ZERO, 1, vec![true, true]), []);
+    assert_eq!(*queue.handle_answer(Time::ZERO, 1, vec![true, true]), []);
     assert!(queue.send(Time::ZERO, 2, || None).is_some());
-    assert_eq!(queue.handle_answer(Time::ZERO, 2, vec![true]), [('a', true)]);
-    assert_eq!(queue.handle_answer(Time::ZERO, 1, vec![true]), []);
+    assert_eq!(*queue.handle_answer(Time::ZERO, 2, vec![true]), [('a', true)]);
+    assert_eq!(*queue.handle_answer(Time::ZERO, 1, vec![true]), []);
 }
 
 #[test]

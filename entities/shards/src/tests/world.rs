@@ -112,7 +112,7 @@ pub(super) struct World {
     owned: BTreeMap<(usize, Shard), ShardId>,
     steps: BTreeMap<(Time, u64), Step>,
     last_number: u64,
-    running: BTreeMap<(usize, TurnId), Box<Turn<Model>>>,
+    running: BTreeMap<(usize, TurnId), Turn<Model>>,
     /// The turns that have ended, by their node and their number.
     ended: BTreeMap<(usize, u64), Transition>,
     /// The ids of each calling node, and the node that makes the next calls.
@@ -742,7 +742,7 @@ impl World {
 
     fn end_turn(&mut self, node: usize, id: TurnId) {
         let Some(turn) = self.running.remove(&(node, id)) else { return };
-        let Turn { entity, work, value, state, generation, deadline, .. } = *turn;
+        let Turn { entity, work, value, state, generation, deadline, .. } = turn;
         let before = unpack(state.as_ref());
         match work {
             Work::Start => assert_eq!(value, None),

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use ordu_core::internal::Map;
@@ -19,11 +20,15 @@ use crate::store::{Key, RowRange};
 /// What a request costs beside its message.
 pub(crate) const REQUEST_BYTES: usize = 1_024;
 
+const SPARE_CAPACITY: usize = 4;
+
 pub(crate) struct Mailboxes<S: Shell> {
     /// None is empty.
     by_key: Map<Key, Mailbox<S>>,
     /// The entity of each request, by the expiry and the ticket of that request.
     expiries: Map<(Time, u64), Key>,
+    /// The queue of the last mailbox that became empty. Most mailboxes last for only one call.
+    spare: VecDeque<Mail<S>>,
 }
 
 struct Mailbox<S: Shell> {
@@ -93,7 +98,7 @@ impl MailboxBudget {
 
 impl<S: Shell> Mailboxes<S> {
     pub(crate) fn new() -> Self {
-        Self { by_key: Map::new(), expiries: Map::new() }
+        Self { by_key: Map::new(), expiries: Map::new(), spare: VecDeque::new() }
     }
 
     /// A mailbox grows only while it is smaller than the memory that is left. So stuck entities
@@ -106,7 +111,7 @@ impl<S: Shell> Mailboxes<S> {
     }
 
     pub(crate) fn push(&mut self, budget: &mut MailboxBudget, key: &Key, mail: Mail<S>) {
-        let empty = || Mailbox { mail: VecDeque::new(), requests: 0, bytes: 0 };
+        let empty = || Mailbox { mail: mem::take(&mut self.spare), requests: 0, bytes: 0 };
         let mailbox = self.by_key.get_or_insert_with(key.clone(), empty);
         if let Content::Request(queued) = &mail.content {
             mailbox.requests += 1;
@@ -155,6 +160,8 @@ impl<S: Shell> Mailboxes<S> {
             self.expiries.remove(&(expiry_of(&queued.arrival), ticket));
         }
         if mailbox.mail.is_empty() {
+            self.spare = mem::take(&mut mailbox.mail);
+            self.spare.shrink_to(SPARE_CAPACITY);
             self.by_key.remove(key);
         }
         Some(content)

@@ -16,6 +16,7 @@ use crate::util::locks::lock;
 /// the caller cancels the call.
 pub(super) struct Permit<'a> {
     node: &'a Node,
+    bytes: usize,
     /// Set if the call has had to wait.
     position: Option<QueuePosition>,
     /// When the last response arrived, and the queueing delay that it has shown.
@@ -28,19 +29,20 @@ impl<'a> Permit<'a> {
         node: &'a Node,
         kind: &str,
         key: &Key,
+        bytes: usize,
         deadline: Time,
     ) -> Option<Self> {
         let (position, until, admitted, was_ticking) = {
             let mut state = state_of(node);
-            if state.machine.try_admit() {
-                return Some(Self { node, position: None, sample: None });
+            if state.machine.try_admit(bytes) {
+                return Some(Self { node, bytes, position: None, sample: None });
             }
             let (caller, admitted) = oneshot::async_channel();
             let (position, until) =
-                state.machine.enqueue(node.runtime().now(), kind, key, deadline, caller)?;
+                state.machine.enqueue(node.runtime().now(), kind, key, bytes, deadline, caller)?;
             (position, until, admitted, mem::replace(&mut state.is_ticking, true))
         };
-        let permit = Self { node, position: Some(position), sample: None };
+        let permit = Self { node, bytes, position: Some(position), sample: None };
         if !was_ticking {
             node.runtime().spawn(Box::pin(tick_while_calls_wait(node.clone())));
         }
@@ -58,7 +60,7 @@ impl Drop for Permit<'_> {
         if self.position.and_then(|position| state.machine.cancel(position)).is_none() {
             // A cancelled call can be dropped after its runtime, so it must not read the clock.
             let (now, delay) = self.sample.unzip();
-            state.machine.finish(now.unwrap_or(Time::ZERO), delay);
+            state.machine.finish(now.unwrap_or(Time::ZERO), self.bytes, delay);
             wake_admitted(state);
         }
     }

@@ -9,7 +9,7 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, Name, NameError, RequestError, wire};
 use ordu_shards::{
     Action, CallId, Correction, EntityError, JobAttempt, JobReport, JobVerdict, Next, NotRunCause,
-    Request, Retries, UnknownCause,
+    Request, Retries, StoredCall, UnknownCause,
 };
 use tokio::select;
 
@@ -57,6 +57,16 @@ impl Query {
             action,
             Action::Call { .. } | Action::Send { .. } | Action::Exists | Action::Delete
         )
+    }
+
+    fn message_bytes(&self) -> usize {
+        let (Self::Entity(action) | Self::Fenced(action, _)) = self else { return 0 };
+        let (Action::Call { message, .. } | Action::Send { call: StoredCall { message, .. }, .. }) =
+            action
+        else {
+            return 0;
+        };
+        message.len()
     }
 
     /// Returns whether the reply tells queueing apart from the wait for a slow entity.
@@ -192,7 +202,8 @@ pub(super) async fn request(
     let mut permit = None;
     // The reads of a turn belong to work that was admitted before.
     if query.needs_admission() && current_gate().is_none() {
-        let acquired = Permit::acquire(node, &kind, &key, options.deadline).await;
+        let acquired =
+            Permit::acquire(node, &kind, &key, query.message_bytes(), options.deadline).await;
         permit = Some(acquired.ok_or_else(|| refuse(node, &kind, name))?);
     }
     let origin = node.identity().key().0;

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ordu_core::internal::encode_onto;
 use ordu_core::messages::AnswerWhen;
 use ordu_core::{CallError, CallFailure, Name, ProcessId, RequestError, Time, wire};
 use ordu_shards::{Control, EntityError, Next, Response, Retries};
@@ -11,6 +12,7 @@ use ordu_shards::{Control, EntityError, Next, Response, Retries};
 use crate::call::options::CallOptions;
 use crate::call::recipient::To;
 use crate::call::remote::Remote;
+use crate::encoding::buffers;
 use crate::encoding::message::check_length;
 use crate::entity::node_state::shard_table::{LocalShard, ShardEntry};
 use crate::entity::protocol::{ShardCaller, ShardReply, ShardRequest};
@@ -39,7 +41,10 @@ pub(super) async fn exchange(
     let reply = match find_owner(node, entry) {
         Ok(Owner::Local(shard)) => {
             if node.always_encodes() {
-                check_length(&wire::encode(&request))?;
+                let mut bytes = buffers::take();
+                encode_onto(&request, &mut bytes);
+                check_length(&bytes)?;
+                buffers::recycle(bytes);
             }
             let process = shard.instance().id();
             let waiting = Waiting::new(path_to(process, now)?, options.deadline, options.trace);
@@ -55,7 +60,8 @@ pub(super) async fn exchange(
             let message = wire::encode(&request);
             check_length(&message)?;
             let remote = Remote::new(node, process)?;
-            let reply = remote.call(node, &message, AnswerWhen::Handled, options).await?;
+            // The box keeps the future of a local call small.
+            let reply = Box::pin(remote.call(node, &message, AnswerWhen::Handled, options)).await?;
             wire::decode(&reply).map_err(malformed)?
         }
         Err(error) => return Err(error),

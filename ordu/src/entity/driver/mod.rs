@@ -1,19 +1,20 @@
 //! Passes inputs to the machine of the shards, and carries out its outputs. It decides nothing.
 //!
-//! The task that has an input runs the machine itself, unless that is [busy](deferred). It then
+//! The task that has an input runs the machine itself, unless that is [busy](combiner). It then
 //! carries out the outputs without the lock, because they run code of users.
 
-mod deferred;
+mod combiner;
 mod events;
 mod job_task;
 mod store_workers;
 mod turn_facts;
 mod turn_task;
+mod turn_workers;
 
 use std::any::Any;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ordu_core::internal::{Map, Set};
@@ -23,23 +24,27 @@ use ordu_shards::{
     AttemptId, Config, EntityId, Event, EventKind, Input, JobAttempt, JobStep, Now, Output,
     Presence, Receiver, Report, Response, ShardId, Shards, TurnId,
 };
+use smallvec::SmallVec;
 use tokio::select;
-use tokio::sync::{Notify, Semaphore, SetOnce};
+use tokio::sync::{Notify, SetOnce};
 
 use crate::engine::mail::Mail;
 use crate::entity::call::shard;
 use crate::entity::cluster::placement::members_up;
-use crate::entity::driver::deferred::{DeferredInputs, step_or_defer};
+use crate::entity::driver::combiner::{Combiner, submit};
 use crate::entity::driver::job_task::{JobSignals, JobTask};
-use crate::entity::driver::store_workers::{StoreWorkers, Summons};
+use crate::entity::driver::store_workers::StoreWorkers;
 use crate::entity::driver::turn_facts::EndingTurns;
 use crate::entity::driver::turn_task::{TurnSignals, TurnTask};
+use crate::entity::driver::turn_workers::TurnWorkers;
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::NodeShell;
 use crate::entity::node_state::LocalShards;
 use crate::entity::store::Store;
+use crate::entity::store_calls;
 use crate::entity::telemetry::trace::EntityTrace;
 use crate::instance::gate::Effect;
+use crate::links::open_calls::FollowUp;
 use crate::node::Node;
 use crate::node::local::LocalProcess;
 use crate::telemetry::drops::Dropped;
@@ -49,10 +54,6 @@ use crate::telemetry::queues::{QueueView, Queues};
 use crate::util::locks::lock;
 use crate::util::panics::{catch, catch_future, discard};
 
-/// How many turns wait for their first poll in the queue of the runtime. If the processors fall
-/// behind, the others wait in a queue of their own, so that commits and replies overtake them.
-const UNPOLLED_TURNS_MAX: usize = 32;
-
 /// A tick tells the machine the members, unless it has done so within this time.
 const MEMBERS_PERIOD: Duration = Duration::from_millis(250);
 
@@ -61,10 +62,13 @@ pub(super) struct ShardDriver {
     store: Arc<dyn Store>,
     kinds: Vec<Arc<EntityKind>>,
     state: Mutex<DriverState>,
-    deferred: DeferredInputs,
+    combiner: Combiner,
     /// Wakes [`ShardDriver::run`].
     has_work: Notify,
-    unpolled_turns: Arc<Semaphore>,
+    turn_workers: TurnWorkers,
+    /// Counts how often a worker of either sort was woken or started.
+    summonses: AtomicU64,
+    store_workers: Mutex<StoreWorkers>,
     /// Wakes an idle store worker.
     has_store_work: Notify,
     /// The store's delay at its last answer, and how long the last turn has waited for a thread.
@@ -87,7 +91,8 @@ struct DriverState {
     jobs: Map<AttemptId, Arc<JobSignals>>,
     /// The sender and the receiver of each effect that is being carried out.
     sending: Set<(EntityId, Receiver)>,
-    workers: StoreWorkers,
+    /// The commits in flight, by their attempts. A leave waits for the effects of their turns.
+    commits: Map<u64, FollowUp>,
     /// When [`ShardDriver::run`] wakes; `None` while it is awake.
     wakes_at: Option<Time>,
 }
@@ -126,8 +131,13 @@ enum Duty {
     Run(TurnTask),
     Job(JobTask),
     Released(Arc<ShardProcess>),
+    /// The effects of a commit have begun, so the commit itself no longer delays a leave.
+    Settled(FollowUp),
     Plain(Output<NodeShell>),
 }
+
+/// Each input of a lone call causes at most two duties.
+type Duties = SmallVec<[Duty; 2]>;
 
 impl ShardDriver {
     pub(super) fn new(
@@ -148,7 +158,7 @@ impl ShardDriver {
             turns: Map::new(),
             jobs: Map::new(),
             sending: Set::new(),
-            workers: StoreWorkers::default(),
+            commits: Map::new(),
             wakes_at: None,
         };
         Arc::new(Self {
@@ -156,12 +166,14 @@ impl ShardDriver {
             store,
             kinds: kinds.to_vec(),
             state: Mutex::new(state),
-            deferred: DeferredInputs::default(),
+            combiner: Combiner::default(),
             has_work: Notify::new(),
             has_store_work: Notify::new(),
             store_delay: LatestDelay::default(),
             turn_delay: LatestDelay::default(),
-            unpolled_turns: Arc::new(Semaphore::new(UNPOLLED_TURNS_MAX)),
+            turn_workers: TurnWorkers::new(),
+            summonses: AtomicU64::new(0),
+            store_workers: Mutex::default(),
             trace,
             ending_turns: EndingTurns::default(),
             jobs_end: SetOnce::new(),
@@ -266,70 +278,64 @@ impl ShardDriver {
     }
 
     pub(super) fn handle(self: &Arc<Self>, input: Input<NodeShell>) {
-        for duty in self.step(lock(&self.state), input) {
-            self.carry_out(duty);
-        }
+        let mut duties = Duties::new();
+        self.step([input], &mut duties);
+        self.carry_out_all(duties);
     }
 
-    /// Like [`handle`](Self::handle), for the task of a caller or a connection. Never waits for the
-    /// machine.
+    /// Like [`handle`](Self::handle), for a task that serves calls. Never waits for the machine.
     pub(super) fn handle_request(self: &Arc<Self>, input: Input<NodeShell>) {
-        self.carry_out_safely(step_or_defer(self, input));
+        self.carry_out_safely(submit(self, Some(input)));
     }
 
     /// Keeps the destructors of users out of the current task, which serves other calls too.
-    fn carry_out_safely(self: &Arc<Self>, duties: Vec<Duty>) {
+    fn carry_out_safely(self: &Arc<Self>, duties: Duties) {
         let drops =
             |duty: &Duty| matches!(duty, Duty::Plain(Output::DropValue(_) | Output::DropEffect(_)));
         if !duties.iter().any(drops) {
-            return duties.into_iter().for_each(|duty| self.carry_out(duty));
+            return self.carry_out_all(duties);
         }
         let driver = Arc::clone(self);
-        self.node.runtime().spawn(Box::pin(async move {
-            duties.into_iter().for_each(|duty| driver.carry_out(duty));
-        }));
+        self.node.runtime().spawn(Box::pin(async move { driver.carry_out_all(duties) }));
     }
 
     fn step(
         self: &Arc<Self>,
-        mut state: MutexGuard<'_, DriverState>,
-        input: Input<NodeShell>,
-    ) -> Vec<Duty> {
-        state.note_input(&input);
-        let Some(machine) = &mut state.machine else { return Vec::new() };
+        inputs: impl IntoIterator<Item = Input<NodeShell>>,
+        duties: &mut Duties,
+    ) {
+        let mut state = lock(&self.state);
         // Under the lock, the clock never goes back between two inputs.
         let now = read_clocks(&self.node);
-        if let Input::Stored { .. } = input {
-            self.store_delay.set(machine.store_delay(now.time()));
-        }
-        if let Err(text) = catch(|| machine.handle(now, input)) {
-            let broken = state.machine.take();
-            drop(state);
-            tracing::error!(text, "the machine of the shards panicked; the node stops");
-            discard(broken);
-            self.node.engine().post(Mail::Abort);
-            return Vec::new();
-        }
-        let mut duties = Vec::new();
-        while let Some(output) = state.machine.as_mut().and_then(Shards::poll_output) {
-            if let (Some(trace), Output::Event(event)) = (&self.trace, &output) {
-                trace.record(event);
+        let mut has_flushed = false;
+        for input in inputs {
+            has_flushed |= matches!(input, Input::Flush);
+            if let Err(text) = state.apply(self, now, input, duties) {
+                let broken = state.machine.take();
+                drop(state);
+                tracing::error!(text, "the machine of the shards panicked; the node stops");
+                discard(broken);
+                return self.node.engine().post(Mail::Abort);
             }
-            duties.extend(state.prepare(self, output));
         }
         let must_wake = state.take_wake();
-        let summons = state.summon_worker();
+        let needs_flush = state.machine.as_ref().is_some_and(Shards::needs_flush);
+        let summons = lock(&self.store_workers).update(has_flushed, needs_flush);
         drop(state);
         store_workers::summon(self, summons);
         if must_wake {
             self.has_work.notify_one();
         }
-        duties
+    }
+
+    fn carry_out_all(self: &Arc<Self>, duties: Duties) {
+        duties.into_iter().for_each(|duty| self.carry_out(duty));
     }
 
     fn carry_out(self: &Arc<Self>, duty: Duty) {
         let output = match duty {
-            Duty::Run(task) => return task.spawn(self),
+            Duty::Run(task) => return turn_workers::schedule(self, task),
+            Duty::Settled(commit) => return drop(commit),
             Duty::Job(task) => return task.spawn(self),
             Duty::Released(process) => return drop(process.released.set(())),
             Duty::Plain(output) => output,
@@ -425,6 +431,36 @@ impl ShardDriver {
 }
 
 impl DriverState {
+    /// Passes `input` to the machine, and collects its outputs. Fails if the machine panics.
+    fn apply(
+        &mut self,
+        driver: &Arc<ShardDriver>,
+        now: Now,
+        input: Input<NodeShell>,
+        duties: &mut Duties,
+    ) -> Result<(), String> {
+        self.note_input(&input);
+        let Some(machine) = &mut self.machine else { return Ok(()) };
+        let mut commit = None;
+        if let Input::Stored { attempt, .. } = &input {
+            driver.store_delay.set(machine.store_delay(now.time()));
+            commit = self.commits.remove(attempt);
+        }
+        catch(|| machine.handle(now, input))?;
+        while let Some(output) = self.machine.as_mut().and_then(Shards::poll_output) {
+            if let (Some(trace), Output::Event(event)) = (&driver.trace, &output) {
+                trace.record(event);
+            }
+            if let Some(duty) = self.prepare(driver, output) {
+                duties.push(duty);
+            }
+        }
+        if let Some(commit) = commit {
+            duties.push(Duty::Settled(commit));
+        }
+        Ok(())
+    }
+
     fn note_input(&mut self, input: &Input<NodeShell>) {
         if let Input::Release { id, .. } = input
             && self.shards.contains_key(id)
@@ -472,7 +508,12 @@ impl DriverState {
             Output::Confirmed(shard, commit) => {
                 driver.node.entity_store().shard_table().entry(&shard).seen().raise(commit);
             }
-            Output::Store(attempt) => self.workers.push(&driver.node, attempt),
+            Output::Store(attempt) => {
+                if 0 < store_calls::written_records(&attempt) {
+                    self.commits.insert(attempt.id, driver.node.open_calls().open_anyway());
+                }
+                lock(&driver.store_workers).push(attempt);
+            }
             Output::Released(id) => {
                 self.releasing.remove(&id);
                 return self.shards.remove(&id).map(Duty::Released);
@@ -493,10 +534,6 @@ impl DriverState {
     fn add_job(&mut self, task: JobTask) -> Duty {
         self.jobs.insert(task.id(), task.signals());
         Duty::Job(task)
-    }
-
-    fn summon_worker(&mut self) -> Summons {
-        self.workers.summon(self.machine.as_ref().is_some_and(Shards::needs_flush))
     }
 
     /// Returns `true` once, when the sleeping task of the driver is needed.
@@ -564,6 +601,7 @@ impl LocalShards for ShardDriver {
 
     fn stop(self: Arc<Self>) {
         self.handle(Input::Stop);
+        self.turn_workers.close();
         // The program can end before the tasks of these effects notice the stop.
         let sending = mem::take(&mut lock(&self.state).sending);
         for (entity, _) in sending {

@@ -7,24 +7,29 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ordu_shards::Input;
-use ordu_shards::store::Attempt;
+use ordu_shards::store::{Attempt, Operation};
 use tokio::select;
 
 use crate::entity::driver::ShardDriver;
 use crate::entity::store_calls;
-use crate::links::open_calls::FollowUp;
-use crate::node::Node;
 use crate::util::locks::lock;
 
 #[derive(Default)]
 pub(super) struct StoreWorkers {
     /// The attempts that no worker has taken yet. One flush can return several.
-    attempts: VecDeque<(Attempt, Option<FollowUp>)>,
+    attempts: VecDeque<Attempt>,
     idle: usize,
     /// Whether a worker is about to flush and to take an attempt, so that no other one is needed.
     is_summoned: bool,
+    /// What the machine has said after its last input.
+    needs_flush: bool,
+    /// Whether a flush waits for the machine, so that no second one is needed.
+    is_flushing: bool,
+    /// Whether the last attempt had several requests.
+    is_batching: bool,
 }
 
 /// Which worker must look for work.
@@ -36,13 +41,24 @@ pub(super) enum Summons {
 }
 
 impl StoreWorkers {
-    pub(super) fn push(&mut self, node: &Node, attempt: Attempt) {
-        // A leave waits for the effects of these turns.
-        let writes = 0 < store_calls::written_records(&attempt);
-        self.attempts.push_back((attempt, writes.then(|| node.open_calls().open_anyway())));
+    pub(super) fn push(&mut self, attempt: Attempt) {
+        self.is_batching = match &attempt.operation {
+            Operation::Commit(commits) => !matches!(&commits[..], [only] if only.writes.len() <= 1),
+            Operation::Read(reads) => 1 < reads.len(),
+            Operation::Open(..) | Operation::Due(_) => true,
+        };
+        self.attempts.push_back(attempt);
     }
 
-    pub(super) fn summon(&mut self, needs_flush: bool) -> Summons {
+    /// Follows a step of the machine, whose lock keeps these updates in order.
+    pub(super) fn update(&mut self, has_flushed: bool, needs_flush: bool) -> Summons {
+        self.is_flushing &= !has_flushed;
+        self.needs_flush = needs_flush;
+        self.summon()
+    }
+
+    fn summon(&mut self) -> Summons {
+        let needs_flush = self.needs_flush && !self.is_flushing;
         if self.is_summoned || !needs_flush && self.attempts.is_empty() {
             return Summons::Nobody;
         }
@@ -58,25 +74,31 @@ impl StoreWorkers {
 /// Carries out `summons`. The state of the driver must not be locked.
 pub(super) fn summon(driver: &Arc<ShardDriver>, summons: Summons) {
     match summons {
-        Summons::Nobody => (),
+        Summons::Nobody => return,
         Summons::Idle => driver.has_store_work.notify_one(),
         Summons::New => driver.node.runtime().spawn(Box::pin(work(Arc::clone(driver)))),
     }
+    driver.summonses.fetch_add(1, Ordering::Relaxed);
 }
 
 async fn work(driver: Arc<ShardDriver>) {
     let mut stopped = pin!(driver.node.lifecycle().stopped());
     loop {
-        if lock(&driver.state).workers.attempts.is_empty() {
-            // The tasks that are ready add their requests to the same operations.
-            tokio::task::yield_now().await;
-            driver.handle(Input::Flush);
+        if lock(&driver.store_workers).attempts.is_empty() {
+            // The tasks that are ready add their requests to the same operations. A lone call would
+            // only pay for the yield, which polls the sockets and wakes another thread.
+            if lock(&driver.store_workers).is_batching {
+                tokio::task::yield_now().await;
+            }
+            lock(&driver.store_workers).is_flushing = true;
+            driver.handle_request(Input::Flush);
         }
-        if let Some((attempt, _follow_up)) = take_attempt(&driver) {
+        if let Some(attempt) = take_attempt(&driver) {
             let result = store_calls::run(&driver.node, &*driver.store, &attempt).await;
             // The answer often makes room for the next batch, which must not start a new worker.
-            lock(&driver.state).workers.idle += 1;
-            driver.handle(Input::Stored { attempt: attempt.id, result });
+            lock(&driver.store_workers).idle += 1;
+            let answer = Input::Stored { attempt: attempt.id, result };
+            driver.handle_request(answer);
         }
         select! {
             biased;
@@ -87,13 +109,13 @@ async fn work(driver: Arc<ShardDriver>) {
 }
 
 /// Summons the next worker if more work waits. Without an attempt, the caller counts as idle.
-fn take_attempt(driver: &Arc<ShardDriver>) -> Option<(Attempt, Option<FollowUp>)> {
-    let mut state = lock(&driver.state);
-    let attempt = state.workers.attempts.pop_front();
-    state.workers.is_summoned = false;
-    state.workers.idle += usize::from(attempt.is_none());
-    let summons = state.summon_worker();
-    drop(state);
+fn take_attempt(driver: &Arc<ShardDriver>) -> Option<Attempt> {
+    let mut workers = lock(&driver.store_workers);
+    let attempt = workers.attempts.pop_front();
+    workers.is_summoned = false;
+    workers.idle += usize::from(attempt.is_none());
+    let summons = workers.summon();
+    drop(workers);
     summon(driver, summons);
     attempt
 }

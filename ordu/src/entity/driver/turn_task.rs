@@ -1,9 +1,8 @@
-//! The task of a turn, and the signals that the machine gives it.
+//! The run of one turn, and the signals that the machine gives it.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use ordu_core::Time;
 use ordu_core::internal::Map;
@@ -15,7 +14,7 @@ use tokio::select;
 use tokio::sync::SetOnce;
 
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
-use crate::entity::driver::deferred::step_or_defer;
+use crate::entity::driver::combiner::submit;
 use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
@@ -27,11 +26,8 @@ use crate::telemetry::drops::Dropped;
 use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch_future};
 
-/// A task yields after this time, so that a busy entity does not keep its commits from the thread.
-const TIME_SLICE: Duration = Duration::from_millis(1);
-
 pub(super) struct TurnTask {
-    turn: Box<Turn<NodeShell>>,
+    turn: Turn<NodeShell>,
     signals: Arc<TurnSignals>,
 }
 
@@ -54,43 +50,13 @@ struct OpenReads {
 }
 
 impl TurnTask {
-    pub(super) fn new(turn: Box<Turn<NodeShell>>, signals: Arc<TurnSignals>) -> Self {
+    pub(super) fn new(turn: Turn<NodeShell>, signals: Arc<TurnSignals>) -> Self {
         Self { turn, signals }
     }
 
-    /// Runs this turn, and then those that follow from its end.
-    pub(super) fn spawn(self, driver: &Arc<ShardDriver>) {
-        let place = Arc::clone(&driver.unpolled_turns).try_acquire_owned();
-        let runtime = driver.node.runtime();
-        let spawned_at = place.is_err().then(|| runtime.now());
-        let driver = Arc::clone(driver);
-        runtime.spawn(Box::pin(async move {
-            // This poll frees the place, or waits for one. See `UNPOLLED_TURNS_MAX`.
-            match place {
-                Ok(place) => drop(place),
-                Err(_) => drop(driver.unpolled_turns.acquire().await),
-            }
-            let runtime = driver.node.runtime();
-            let mut now = runtime.now();
-            driver.turn_delay.set(now.since(spawned_at.unwrap_or(now)));
-            let mut slice_end = now + TIME_SLICE;
-            let mut task = self;
-            while let Some(next) = task.run(&driver, now).await {
-                task = next;
-                tokio::task::coop::consume_budget().await;
-                now = runtime.now();
-                if slice_end <= now {
-                    tokio::task::yield_now().await;
-                    now = runtime.now();
-                    slice_end = now + TIME_SLICE;
-                }
-            }
-        }));
-    }
-
-    /// Returns a next turn for this task.
-    async fn run(mut self, driver: &Arc<ShardDriver>, now: Time) -> Option<Self> {
-        let Turn { id, deadline, .. } = *self.turn;
+    /// Returns a turn that has become ready with the end of this one.
+    pub(super) async fn run(mut self, driver: &Arc<ShardDriver>, now: Time) -> Option<Self> {
+        let Turn { id, deadline, .. } = self.turn;
         let is_late =
             matches!(self.turn.work, Work::Call { latest_start, .. } if latest_start <= now);
         let ShardProcess { local, kind, .. } = &*self.signals.shard;
@@ -126,12 +92,14 @@ impl TurnTask {
         let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
         let mut next = None;
         let value = self.turn.value.take();
-        for duty in step_or_defer(driver, Input::TurnEnded { turn: id, value, outcome }) {
+        for duty in submit(driver, Some(Input::TurnEnded { turn: id, value, outcome })) {
             match duty {
                 Duty::Run(task) if next.is_none() && later.is_none() => next = Some(task),
-                Duty::Run(_) | Duty::Job(_) | Duty::Released(_) | Duty::Plain(_) => {
-                    driver.carry_out(duty)
-                }
+                Duty::Run(_)
+                | Duty::Job(_)
+                | Duty::Released(_)
+                | Duty::Settled(_)
+                | Duty::Plain(_) => driver.carry_out(duty),
             }
         }
         if let Some(later) = later {
@@ -248,7 +216,7 @@ impl RowSource for TurnSignals {
             reads.last
         };
         if let Some(driver) = self.driver.upgrade() {
-            driver.handle(Input::Read { turn: self.id, number, rows });
+            driver.handle_request(Input::Read { turn: self.id, number, rows });
         }
         Box::pin(async move {
             let rows = answer.await.expect("these signals keep the sender");

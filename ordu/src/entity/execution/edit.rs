@@ -93,7 +93,7 @@ pub(crate) fn tag_of(generation: Generation, packed: &[u8]) -> u64 {
 }
 
 pub(crate) fn pack(kind: &str, version: u32, state: Blob) -> Blob {
-    PackedState::new(kind, version, state).encode(None, PACKED_BYTES_MAX)
+    PackedState::encode(kind, version, state, None, PACKED_BYTES_MAX)
 }
 
 pub(crate) fn run<S: Shell>(turn: &Turn<S>, message: &[u8], rewrite: Rewrite<'_>) -> Outcome<S> {

@@ -13,7 +13,7 @@ use ordu_shards::{
 };
 
 use crate::encoding::message::{AnyData, Message};
-use crate::encoding::{EncodingError, encode};
+use crate::encoding::{EncodingError, buffers, encode};
 use crate::entity::api::job_call::JobOutcome;
 #[cfg(feature = "cron")]
 use crate::entity::api::schedule::Schedule;
@@ -92,7 +92,7 @@ pub(crate) fn run<'r, E: Entity>(run: &'r mut TurnRun<'_>) -> future::BoxFuture<
             None => run.rows.with(Purpose::State, || Awake::decode(run))?,
         };
         let outcome = match run.turn.work.clone() {
-            Work::Start | Work::Stop => entity.run_hook(run).await?,
+            Work::Start | Work::Stop => Box::pin(entity.run_hook(run)).await?,
             Work::Call { message, .. } => entity.run_method(run, message, 0).await?,
             Work::Timer(timer, now) => {
                 let missed = missed_moments(&timer, now)?;
@@ -456,7 +456,7 @@ pub(crate) fn with_argument(call: &machine::StoredCall, argument: Option<&Argume
 }
 
 pub(crate) fn encode_reply(reply: &dyn AnyData) -> Result<Blob, RollbackCause> {
-    reply.encode_after(Vec::new()).map(Blob::from).map_err(unencodable)
+    reply.encode_after(buffers::take()).map(buffers::into_blob).map_err(unencodable)
 }
 
 pub(crate) fn panicked(message: &str) -> RollbackCause {

@@ -132,6 +132,10 @@ impl MemoryStore {
 }
 
 impl MemoryTables {
+    fn commit_all(&mut self, commits: &[Commit]) -> Vec<bool> {
+        commits.iter().map(|commit| self.commit(commit)).collect()
+    }
+
     fn open(&mut self, shards: Vec<Shard>, step: u64) -> Vec<u64> {
         shards.into_iter().map(|shard| self.fences.get_or_default(shard).open(step)).collect()
     }
@@ -155,18 +159,18 @@ impl MemoryTables {
         Page { epoch: fence.epoch(), last: fence.last(), rows }
     }
 
-    fn commit(&mut self, commit: Commit) -> bool {
+    fn commit(&mut self, commit: &Commit) -> bool {
         let Some(fence) = self.fences.get_mut(&commit.shard) else { return false };
-        if fence.lacks_rows_for(&commit, |id| self.rows.contains_key(id)) {
+        if fence.lacks_rows_for(commit, |id| self.rows.contains_key(id)) {
             return false;
         }
-        if !fence.advance(&commit) {
-            return fence.accepts(&commit);
+        if !fence.advance(commit) {
+            return fence.accepts(commit);
         }
-        for (id, row) in commit.writes {
-            self.write(id, row, commit.shard.count());
+        for (id, row) in &commit.writes {
+            self.write(id.clone(), row.clone(), commit.shard.count());
         }
-        self.sequences.insert((commit.shard, commit.epoch), commit.sequence);
+        self.sequences.insert((commit.shard.clone(), commit.epoch), commit.sequence);
         true
     }
 
@@ -252,13 +256,14 @@ impl Store for MemoryStore {
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+        if self.faults.is_none() {
+            return Ok(lock(&self.content).commit_all(commits));
+        }
+        // A delayed operation can outlive this call, so it needs a copy.
         let commits = commits.to_vec();
         let only_checks = commits.iter().all(|commit| commit.writes.is_empty());
         let access = if only_checks { Access::Read } else { Access::Write };
-        self.run(access, |content| {
-            commits.into_iter().map(|commit| content.commit(commit)).collect()
-        })
-        .await
+        self.run(access, move |content| content.commit_all(&commits)).await
     }
 
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
