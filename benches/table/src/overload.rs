@@ -69,11 +69,13 @@ fn print_details(reports: &[LoadReport]) {
         sum(reports, |report| report.unknown),
         sum(reports, |report| report.handled_messages)
     );
-    let row = format!(
-        "failures among the {} calls of a light user",
-        sum(reports, |report| report.light_calls)
+    let calls = sum(reports, |report| report.light_calls);
+    let failures = sum(reports, |report| report.light_failures);
+    let verdict = if failures < calls / 100.0 { "met" } else { "missed" };
+    println!(
+        "| failures among the {calls} calls of a light user | {failures} | | | \
+         under 1 %: {verdict} |"
     );
-    print_count(&row, reports.iter().map(|report| report.light_failures).sum());
     print_count(
         "nodes that turned unready",
         reports.iter().filter(|report| report.was_unready).count(),

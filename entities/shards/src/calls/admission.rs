@@ -15,7 +15,13 @@ use crate::store::Key;
 
 /// How much queueing delay the limit allows, on top of twice the latency of an idle cluster. A call
 /// normally waits for the batch before its own, so twice that latency is no sign of overload.
-const TARGET_DELAY: Duration = Duration::from_millis(100);
+///
+/// Stored messages and the refusals of a flood cause some delay at any limit. A lower target would
+/// then shrink the limit until the store's batches are too small to be efficient.
+const TARGET_DELAY: Duration = Duration::from_millis(200);
+
+/// How long a round lasts while no call ends.
+const TICK: Duration = Duration::from_millis(100);
 
 /// The highest latency that counts as that of an idle cluster. Without this cap, two overloaded
 /// nodes could each mistake the other's queue for the baseline, and raise it without end.
@@ -61,11 +67,8 @@ pub struct Admission<T> {
     /// The delay of a call in an idle cluster.
     base_delay: Duration,
     round: Round,
-    waiting: FairQueue<(T, usize)>,
+    waiting: FairQueue<T>,
     waiting_since: Time,
-    /// The number of waiting calls, and the sum of their weights.
-    waiting_calls: usize,
-    waiting_weight: usize,
 }
 
 /// The measurements between two updates of the limit.
@@ -88,8 +91,6 @@ impl<T> Default for Admission<T> {
             round: Round::default(),
             waiting: FairQueue::new(),
             waiting_since: Time::ZERO,
-            waiting_calls: 0,
-            waiting_weight: 0,
         }
     }
 }
@@ -120,28 +121,20 @@ impl<T> Admission<T> {
             self.waiting_since = now;
         }
         // By Little's law, `limit` calls end within each target delay.
-        let mean_weight = self.waiting_weight / self.waiting_calls.max(1);
-        let rounds = self.waiting.calls_ahead(kind, key).saturating_mul(mean_weight) / self.limit;
-        let wait = self.target().saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+        let weight = weight_of(bytes);
+        let rounds = self.waiting.weight_ahead(kind, key, weight) as f64 / self.limit as f64;
+        let wait = self.target().mul_f64(rounds);
         if BURST <= now.since(self.waiting_since) && deadline.since(now) / 2 < wait {
             return None;
         }
-        let weight = weight_of(bytes);
-        self.waiting_calls += 1;
-        self.waiting_weight += weight;
         self.round.has_waiters = true;
-        let expected = TARGET_DELAY.min(deadline.since(now) / 4);
-        Some((
-            self.waiting.push(kind, key, (caller, weight)),
-            latest_start(now, deadline, expected),
-        ))
+        let expected = TICK.min(deadline.since(now) / 4);
+        Some((self.waiting.push(kind, key, caller, weight), latest_start(now, deadline, expected)))
     }
 
     /// Removes a waiting call. Returns `None` if it has been admitted meanwhile.
     pub fn cancel(&mut self, position: QueuePosition) -> Option<T> {
-        let (caller, weight) = self.waiting.remove(position)?;
-        self.end_wait(weight);
-        Some(caller)
+        self.waiting.remove(position).map(|(caller, _)| caller)
     }
 
     /// Ends an open call. `delay` is the time that its last attempt has spent in queues which all
@@ -166,15 +159,13 @@ impl<T> Admission<T> {
             self.round.probes_left = self.round.probes_left.checked_sub(1)?;
         }
         let (caller, weight) = self.waiting.pop()?;
-        self.end_wait(weight);
         self.open_call(weight);
         Some(caller)
     }
 
     /// Returns when [`tick`](Self::tick) is due; `None` while no call waits.
     pub fn poll_timeout(&self) -> Option<Time> {
-        (!self.waiting.is_empty())
-            .then(|| self.round.ends_at.max(self.waiting_since + TARGET_DELAY))
+        (!self.waiting.is_empty()).then(|| self.round.ends_at.max(self.waiting_since + TICK))
     }
 
     /// Updates the limit even if no call ends. `local_delay` is the
@@ -188,10 +179,10 @@ impl<T> Admission<T> {
         }
         // If the store answers promptly, the open calls are waiting for their own entities.
         // A silent owner looks the same from here, so the limit rises in bounded steps.
-        if local_delay < TARGET_DELAY {
+        if local_delay < TICK {
             self.limit = LIMIT_MIN.max(self.open + (self.open / 4).min(IDLE_LIMIT / 2));
         }
-        self.begin_round(now + TARGET_DELAY);
+        self.begin_round(now + TICK);
     }
 
     fn follow_delay(&mut self, now: Time) {
@@ -207,7 +198,9 @@ impl<T> Admission<T> {
         let gradient = self.target().div_duration_f64(delay);
         let (used, ideal) = if 1.0 < gradient {
             // These calls began a round ago, so their delay does not show the last increase yet.
-            let proven = most_open.min(most_open_before) as f64 * gradient;
+            // Large steps therefore aim below the target, and only the headroom goes beyond that.
+            let cautious = self.target().saturating_sub(TARGET_DELAY / 2).div_duration_f64(delay);
+            let proven = most_open.min(most_open_before) as f64 * cautious;
             // The headroom lets nodes converge to equal shares.
             (most_open as f64, proven.max(most_open as f64) + self.limit.isqrt() as f64)
         } else {
@@ -217,7 +210,7 @@ impl<T> Admission<T> {
         };
         let limit = used.midpoint(ideal).min(2.0 * used) as usize;
         self.limit = limit.max(if has_waiters { LIMIT_MIN } else { IDLE_LIMIT });
-        self.begin_round(now + delay.clamp(TARGET_DELAY / 4, BURST));
+        self.begin_round(now + delay.clamp(TICK / 4, BURST));
     }
 
     fn begin_round(&mut self, ends_at: Time) {
@@ -227,11 +220,6 @@ impl<T> Admission<T> {
         self.round.most_open = self.open;
         self.round.has_waiters = !self.waiting.is_empty();
         self.round.delays.clear();
-    }
-
-    fn end_wait(&mut self, weight: usize) {
-        self.waiting_calls -= 1;
-        self.waiting_weight -= weight;
     }
 
     fn open_call(&mut self, weight: usize) {

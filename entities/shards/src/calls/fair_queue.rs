@@ -1,7 +1,8 @@
 //! A queue of calls in which kinds take turns, and so do the entities of each kind.
 //!
 //! So a call waits for one call of each flooded entity, instead of for the whole flood. Within a
-//! kind, this is start-time fair queueing (Goyal, Vin and Cheng, 1996) with calls of equal cost.
+//! kind, this is self-clocked fair queueing (Golestani, 1994), so a light call overtakes heavy
+//! ones.
 
 use alloc::collections::BTreeMap;
 use core::ops::Bound::{Excluded, Unbounded};
@@ -20,9 +21,11 @@ pub(crate) struct FairQueue<T> {
 
 #[derive(Debug)]
 struct KindQueue<T> {
-    /// The round of the last call that was served. Each entity has at most one call in a round.
+    /// The round of the last call that was served. A call takes as many rounds as it weighs.
     round: u64,
-    calls: BTreeMap<QueuePosition, T>,
+    calls: BTreeMap<QueuePosition, (T, usize)>,
+    /// The sum of the weights in `calls`.
+    weight: usize,
     /// By the hash of the key.
     entities: BTreeMap<u32, Backlog>,
 }
@@ -30,7 +33,7 @@ struct KindQueue<T> {
 /// The waiting calls of one entity.
 #[derive(Debug, Default)]
 struct Backlog {
-    length: usize,
+    weight: usize,
     last_round: u64,
 }
 
@@ -52,21 +55,23 @@ impl<T> FairQueue<T> {
         self.kinds.is_empty()
     }
 
-    /// Estimates how many calls would be served before a new one to this entity.
-    pub(crate) fn calls_ahead(&self, kind: &str, key: &Key) -> usize {
+    /// Estimates the weight that would be served before a new call to this entity.
+    pub(crate) fn weight_ahead(&self, kind: &str, key: &Key, weight: usize) -> usize {
         let Some(own) = self.kinds.get(&hash64(kind.as_bytes())) else { return self.kinds.len() };
-        let rounds = own.entities.get(&key.hash()).map_or(0, |backlog| backlog.length) + 1;
-        let in_kind = rounds.saturating_mul(own.entities.len()).min(own.calls.len());
-        self.kinds.values().map(|other| other.calls.len().min(in_kind)).sum()
+        let rounds = own.entities.get(&key.hash()).map_or(0, |backlog| backlog.weight) + weight;
+        let in_kind = rounds.saturating_mul(own.entities.len()).min(own.weight);
+        self.kinds.values().map(|other| other.weight.min(in_kind)).sum()
     }
 
-    pub(crate) fn push(&mut self, kind: &str, key: &Key, call: T) -> QueuePosition {
+    pub(crate) fn push(&mut self, kind: &str, key: &Key, call: T, weight: usize) -> QueuePosition {
         let kind = hash64(kind.as_bytes());
-        let empty = || KindQueue { round: 0, calls: BTreeMap::new(), entities: BTreeMap::new() };
+        let empty =
+            || KindQueue { round: 0, weight: 0, calls: BTreeMap::new(), entities: BTreeMap::new() };
         let queue = self.kinds.entry(kind).or_insert_with(empty);
         let backlog = queue.entities.entry(key.hash()).or_default();
-        backlog.length += 1;
-        backlog.last_round = backlog.last_round.max(queue.round).saturating_add(1);
+        backlog.weight += weight;
+        queue.weight += weight;
+        backlog.last_round = backlog.last_round.max(queue.round).saturating_add(weight as u64);
         self.last_ticket = self.last_ticket.saturating_add(1);
         let position = QueuePosition {
             round: backlog.last_round,
@@ -74,11 +79,11 @@ impl<T> FairQueue<T> {
             kind,
             entity: key.hash(),
         };
-        queue.calls.insert(position, call);
+        queue.calls.insert(position, (call, weight));
         position
     }
 
-    pub(crate) fn pop(&mut self) -> Option<T> {
+    pub(crate) fn pop(&mut self) -> Option<(T, usize)> {
         let later_kinds = self.kinds.range((Excluded(self.last_served_kind), Unbounded));
         self.last_served_kind = *later_kinds.chain(&self.kinds).next()?.0;
         let queue = self.kinds.get_mut(&self.last_served_kind)?;
@@ -87,17 +92,18 @@ impl<T> FairQueue<T> {
         self.remove(first)
     }
 
-    pub(crate) fn remove(&mut self, position: QueuePosition) -> Option<T> {
+    pub(crate) fn remove(&mut self, position: QueuePosition) -> Option<(T, usize)> {
         let queue = self.kinds.get_mut(&position.kind)?;
-        let call = queue.calls.remove(&position)?;
+        let (call, weight) = queue.calls.remove(&position)?;
         let backlog = queue.entities.get_mut(&position.entity).expect("its entity had a call");
-        backlog.length -= 1;
-        if backlog.length == 0 {
+        backlog.weight -= weight;
+        queue.weight -= weight;
+        if backlog.weight == 0 {
             queue.entities.remove(&position.entity);
         }
         if queue.calls.is_empty() {
             self.kinds.remove(&position.kind);
         }
-        Some(call)
+        Some((call, weight))
     }
 }

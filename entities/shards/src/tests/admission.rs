@@ -252,3 +252,16 @@ fn flood_of_large_calls_causes_no_long_backlog_even_at_its_start() {
     }
     assert!(1_400 <= cluster.count(Fate::Answered));
 }
+
+#[test]
+fn small_call_overtakes_a_flood_of_large_ones() {
+    let mut admission = Admission::default();
+    while admission.try_admit(0) {}
+    for (key, bytes) in (0..60_u8).map(|key| (key, 50_000)).chain([(60, 0)]) {
+        admission
+            .enqueue(Time::ZERO, "album", &Key::new([key]), bytes, Time::ZERO + TIMEOUT, key)
+            .unwrap();
+    }
+    admission.finish(Time::ZERO, 0, None);
+    assert_eq!(admission.poll_admitted(), Some(60));
+}
