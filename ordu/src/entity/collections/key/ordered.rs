@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZero;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use ordu_core::{Blob, WallTime};
 
@@ -38,7 +38,7 @@ ordered!((), bool, char, f32, f64, String, Box<str>, Blob);
 ordered!(u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize);
 ordered!(NonZero<u8>, NonZero<u16>, NonZero<u32>, NonZero<u64>, NonZero<u128>, NonZero<usize>);
 ordered!(NonZero<i8>, NonZero<i16>, NonZero<i32>, NonZero<i64>, NonZero<i128>, NonZero<isize>);
-ordered!(Duration, SystemTime, WallTime, IpAddr, Ipv4Addr, Ipv6Addr);
+ordered!(Duration, WallTime, IpAddr, Ipv4Addr, Ipv6Addr);
 
 impl<T: OrderedKey> OrderedKey for Option<T> {}
 impl<T: OrderedKey> OrderedKey for Reverse<T> {}
