@@ -15,7 +15,7 @@ use crate::util::locks::lock;
 /// How long a limit lasts. The open calls may be long polls, which make no room.
 const LIMIT_LIFETIME: Duration = Duration::from_millis(500);
 
-/// Fewer refusals in a row are no flood. A call can be refused only for its short timeout.
+/// Fewer refusals in a row are no flood. A short timeout alone can get a call refused.
 const REFUSALS_MIN: usize = 16;
 
 /// Fewer open calls are no flood either.

@@ -16,7 +16,7 @@ use crate::store::Key;
 /// How much queueing delay the limit allows, on top of twice the latency of an idle cluster. A call
 /// normally waits for the batch before its own, so twice that latency is no sign of overload.
 ///
-/// Stored messages and the refusals of a flood cause some delay at any limit. A lower target would
+/// Stored messages and the refusals of a flood cause some delay at any limit. A lower target could
 /// then shrink the limit until the store's batches are too small to be efficient.
 const TARGET_DELAY: Duration = Duration::from_millis(200);
 

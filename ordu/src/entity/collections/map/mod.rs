@@ -282,6 +282,8 @@ impl<K: Data, V: Data> Map<K, V> {
 
     /// Returns the entries with a key in `keys`, from the lowest one. Reads nothing yet. A range
     /// that ends before it starts is empty.
+    ///
+    /// The turn is rolled back if this release has moved a variant or a field of the stored keys.
     pub fn range(&self, keys: impl RangeBounds<K>) -> Range<'_, K, V>
     where
         K: OrderedKey,
