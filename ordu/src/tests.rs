@@ -224,6 +224,7 @@ fn responses_of_shards_match_their_golden_file() {
         RollbackCause::Unencodable { reason: text() },
         RollbackCause::Undecodable { reason: text() },
         RollbackCause::JobExists { name: text() },
+        RollbackCause::StoreFull,
     ];
     let others = [
         Response::Reply("sum".into()),

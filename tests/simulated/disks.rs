@@ -52,7 +52,8 @@ impl Storage for RaftDisks {
         drive.usual_delay = up_to(self.delay_ms_max) / 5;
         drive.disk.set_delay(drive.usual_delay);
         let names = (1..=self.replicas).map(|number| Host::new(number).to_string());
-        Raft::simulated(&drive.disk).replicas(names)
+        // Frequent erasures let the faults also meet checkpoints and snapshots.
+        Raft::simulated(&drive.disk).replicas(names).erase_every(Duration::from_secs(10))
     }
 
     fn set_condition(&self, host: Host, condition: StoreCondition) {

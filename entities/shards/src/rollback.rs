@@ -132,4 +132,8 @@ pub enum RollbackCause {
         /// The name of both jobs.
         name: String,
     },
+    /// The turn or the sent message would add data, but the store has no room left. Reads,
+    /// deletions and turns that add nothing still work.
+    #[error("the store is full; delete data or enlarge its disks, and see the health of this node")]
+    StoreFull,
 }

@@ -164,6 +164,7 @@ impl<S: Shell> Shards<S> {
             Input::Stored { attempt, result: Err(failure) } => {
                 self.store.handle_failure(now.time(), attempt, &failure);
             }
+            Input::StoreFull(is_full) => self.store.set_full(is_full),
             Input::Flush => self.flush(),
             Input::Tick => self.tick(),
             Input::Stop => self.stop(),
@@ -195,6 +196,12 @@ impl<S: Shell> Shards<S> {
     /// Returns why an operation of the store has failed, or takes more than a second.
     pub fn store_trouble(&self, now: Time) -> Option<String> {
         self.store.trouble(now)
+    }
+
+    /// Returns how many operations of one type have failed or hung for over a second, for
+    /// [`StoreWatch::set_overdue`](crate::StoreWatch::set_overdue).
+    pub fn overdue_operations(&self, now: Time) -> usize {
+        self.store.overdue(now)
     }
 
     /// Returns how long the oldest commit or read has been waiting for the store. This delay is the
@@ -373,7 +380,9 @@ impl<S: Shell> Shards<S> {
             // This visit also finds the timers that a jump of the wall clock has made due.
             self.with_all_epochs(ShardEpoch::keep_house);
             self.store.retain_reads(|id, query| {
-                current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
+                // A node that has given all shards away learns from these when reads work again.
+                self.owned.is_empty()
+                    || current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
             });
             let is_current = |id| current(&self.owned, id).is_some();
             for id in

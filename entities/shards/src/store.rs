@@ -409,12 +409,18 @@ pub struct Commit {
     /// store that cannot lose commits under running nodes may ignore this list.
     #[serde(skip)]
     pub expected: Vec<usize>,
+    /// Whether the commit adds data, by the estimate of its shard. A store that has run out of room
+    /// may refuse such a commit as if its epoch had ended. It must still accept the others, because
+    /// deletions are among them.
+    pub grows: bool,
 }
 
 impl Commit {
-    /// Returns a commit that [expects](Self::expected) no row.
+    /// Returns a commit that [expects](Self::expected) no row, and [grows](Self::grows) unless it
+    /// only removes rows.
     pub fn new(shard: Shard, epoch: u64, sequence: u64, writes: Vec<(RowId, Option<Row>)>) -> Self {
-        Self { shard, epoch, sequence, writes, expected: Vec::new() }
+        let grows = writes.iter().any(|(_, row)| row.is_some());
+        Self { shard, epoch, sequence, writes, expected: Vec::new(), grows }
     }
 
     /// Returns its place in the history of its shard.

@@ -8,9 +8,9 @@ use std::task::{Poll, ready};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use ordu::store::StoreError;
+use ordu::store::{StoreError, StoreErrorKind};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_postgres::error::DbError;
+use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{AsyncMessage, Client, Error, Socket};
 
 use crate::session::Session;
@@ -111,5 +111,7 @@ pub(crate) fn explain(error: Error) -> StoreError {
         }
         _ => "see the log of PostgreSQL",
     };
-    StoreError::new(format!("{}; {advice}", error.message()))
+    let is_full = *error.code() == SqlState::DISK_FULL;
+    let kind = if is_full { StoreErrorKind::Full } else { StoreErrorKind::Other };
+    StoreError::with_kind(kind, format!("{}; {advice}", error.message()))
 }

@@ -269,8 +269,8 @@ impl Backup {
             manifest.id = id.map_err(failure)?;
         }
         self.machine.replace_head(Head { manifest, shards, ..Head::default() }).await?;
-        // The sweep verifies the copied files, and replaces them by synced ones.
-        if is_copy && !self.machine.sweep().await? {
+        // The compaction verifies the copied files, and replaces them by synced ones.
+        if is_copy && !self.machine.compact_fully().await? {
             let reason = "the disk has no room to verify the copy; free some space";
             return Err(StoreError::with_kind(StoreErrorKind::Full, reason));
         }

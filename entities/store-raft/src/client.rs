@@ -1,5 +1,6 @@
 //! Brings operations to the leader, and keeps what this node knows of the store.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use crate::protocol::{
     wrong_answer,
 };
 use crate::runtime::{random, sleep};
+use crate::space::Pressure;
 use crate::wire::Wire;
 
 /// How long an operation waits for a leader. The node repeats it, and shows the error meanwhile.
@@ -37,6 +39,8 @@ pub(crate) struct Client {
     wire: Arc<Wire>,
     runtime: Arc<dyn Runtime>,
     view: Mutex<View>,
+    /// What the last answer to a commit or a heartbeat has said.
+    is_full: AtomicBool,
 }
 
 #[derive(Default)]
@@ -59,7 +63,7 @@ impl Client {
     pub(crate) fn new(host: Arc<Host>, peers: Arc<dyn Peers>) -> Self {
         let runtime = Arc::clone(host.runtime());
         let wire = Arc::new(Wire::new(peers, Arc::clone(&runtime)));
-        Self { host, wire, runtime, view: Mutex::default() }
+        Self { host, wire, runtime, view: Mutex::default(), is_full: false.into() }
     }
 
     pub(crate) fn wire(&self) -> &Arc<Wire> {
@@ -81,7 +85,7 @@ impl Client {
                 if let Answer::Refused(reason) = answer {
                     return Err(StoreError::new(reason));
                 } else if !matches!(answer, Answer::Unavailable) {
-                    return Ok(answer);
+                    return Ok(self.note_room(answer));
                 }
                 lock(&self.view).leader.take_if(|known| *known == leader);
             }
@@ -92,6 +96,21 @@ impl Client {
             let mut jitter = Random::new(random(&*self.runtime));
             sleep(&*self.runtime, BACKOFF.pause(failures, &mut jitter)).await;
         }
+    }
+
+    fn note_room(&self, answer: Answer) -> Answer {
+        if let Answer::AcceptedWhileFull(results) = answer {
+            self.is_full.store(true, Ordering::Relaxed);
+            return Answer::Accepted(results);
+        }
+        if let Answer::Accepted(_) = answer {
+            self.is_full.store(false, Ordering::Relaxed);
+        }
+        answer
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
     }
 
     /// A frozen or isolated leader never answers, so the attempt ends when another node leads, or
@@ -232,6 +251,25 @@ impl Client {
 
     pub(crate) fn is_ready(&self) -> bool {
         lock(&self.view).is_ready
+    }
+
+    /// Names the replicas that are short of disk space.
+    pub(crate) fn space_warning(&self) -> Option<String> {
+        let view = lock(&self.view);
+        let replicas = view.status.as_ref()?.as_ref().ok()?.replicas.iter();
+        let short = replicas.filter(|replica| {
+            replica.state != ReplicaState::Missing && Pressure::Filling <= replica.usage.pressure()
+        });
+        let sizes = Vec::from_iter(
+            short.map(|replica| format!("{} holds {}", replica.node, replica.usage)),
+        );
+        let state = if self.is_full() {
+            "it is out of disk space, and refuses to grow"
+        } else {
+            "it is running out of disk space"
+        };
+        let advice = "delete entities, or give these nodes more space";
+        (!sizes.is_empty()).then(|| format!("{state}: {}; {advice}", sizes.join(", ")))
     }
 
     pub(crate) fn problem(&self) -> Option<String> {

@@ -1,6 +1,6 @@
 //! The directory of a replica. Threads run all jobs, so a hanging disk blocks no task.
 //!
-//! There are four threads: for the log, for reads, for checkpoints and for merges. The first
+//! The log, the reads, the checkpoints and the compactions each have their own threads. The first
 //! failure stops all of them. `folder` and `tree` are the real files and trees, and `simulated` is
 //! their model.
 
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use ordu::config::Runtime;
 use ordu::store::{StoreError, StoreErrorKind};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{SetOnce, oneshot};
 
 pub(crate) use crate::disk::directory::{Directory, LABEL, Label};
 use crate::disk::folder::Folder;
@@ -29,8 +29,8 @@ use crate::engine::damage;
 /// A stopped node closes its directory in the background, so the next user waits for 3 s.
 const IN_USE_PAUSES: u32 = 150;
 
-const DAMAGE: &str = "it is damaged, so move it away; a node then copies the data from a majority \
-                      of the other replicas, and otherwise you need a sound backup";
+const DAMAGE: &str = "it is damaged; a node copies the data again once the other replicas have a \
+                      leader, and otherwise you need a sound backup";
 
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
@@ -58,7 +58,11 @@ impl Place {
                 (InUse, "stop the program that has it open; each node needs its own directory")
             }
             ErrorKind::Unsupported => (Mismatch, "upgrade Ordu"),
-            _ => (Other, "check the path and the disk, and start again"),
+            // ENFILE and EMFILE have no kind.
+            _ if cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24)) => {
+                (Other, "close idle connections, or raise `ulimit -n`")
+            }
+            _ => (Other, "check the disk, the path and its permissions"),
         };
         let name = match self {
             Self::Directory(path) => path.display().to_string(),
@@ -127,41 +131,43 @@ fn panicked() -> io::Error {
     damage("reading it has panicked")
 }
 
-/// A thread that runs its jobs in order. No worker waits for the jobs of another.
+/// A queue of jobs, which begin in order. No worker waits for the jobs of another.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Worker {
     /// Writes and reads the log.
     Log,
-    /// Reads rows.
+    /// Reads rows. It has several threads, so that one slow read does not hold up the others.
     Read,
     /// Writes checkpoints and snapshots.
     Write,
     /// Merges the files of the rows, which can take minutes.
-    Merge,
+    Compact,
 }
 
-const WORKERS: [(Worker, &str); 4] = [
-    (Worker::Log, "ordu-log"),
-    (Worker::Read, "ordu-read"),
-    (Worker::Write, "ordu-write"),
-    (Worker::Merge, "ordu-merge"),
+/// Each worker, with the name and the number of its threads.
+const WORKERS: [(Worker, &str, usize); 4] = [
+    (Worker::Log, "ordu-log", 1),
+    (Worker::Read, "ordu-read", 4),
+    (Worker::Write, "ordu-write", 1),
+    (Worker::Compact, "ordu-compact", 1),
 ];
 
-enum Job {
-    Run(Box<dyn FnOnce(&Shared) + Send>),
-    Close(Arc<Closing>),
+type Job = Box<dyn FnOnce(&Shared) + Send>;
+
+/// Releases the directory when the last thread has stopped.
+struct Running(Arc<Shared>);
+
+impl Running {
+    fn work(&self, worker: Worker, job: Job) {
+        job(&self.0);
+        self.0.progress[worker as usize].finished.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
-/// Releases the directory when the last worker has stopped.
-struct Closing {
-    shared: Arc<Shared>,
-    /// Its drop wakes the caller.
-    _done: oneshot::Sender<()>,
-}
-
-impl Drop for Closing {
+impl Drop for Running {
     fn drop(&mut self) {
-        self.shared.directory.volume().release();
+        self.0.directory.volume().release();
+        self.0.closed.set(()).ok();
     }
 }
 
@@ -172,6 +178,7 @@ struct Shared {
     /// After the first failure, no job runs.
     failure: OnceLock<StoreError>,
     progress: [Progress; WORKERS.len()],
+    closed: SetOnce<()>,
 }
 
 /// Counts the jobs of a worker.
@@ -182,21 +189,6 @@ struct Progress {
 }
 
 impl Shared {
-    /// Returns whether the worker goes on.
-    fn work(&self, worker: Worker, job: Job) -> bool {
-        match job {
-            Job::Run(run) => {
-                run(self);
-                self.progress[worker as usize].finished.fetch_add(1, Ordering::Relaxed);
-                true
-            }
-            Job::Close(closing) => {
-                drop(closing);
-                false
-            }
-        }
-    }
-
     fn attempt<T>(&self, job: impl FnOnce(&Directory) -> io::Result<T>) -> Result<T, StoreError> {
         if let Some(failure) = self.failure.get() {
             return Err(failure.clone());
@@ -211,7 +203,7 @@ impl Shared {
 #[derive(Clone)]
 pub(crate) struct Disk {
     /// One for each worker.
-    queues: Arc<[mpsc::UnboundedSender<Job>]>,
+    queues: Arc<[async_channel::Sender<Job>]>,
     shared: Arc<Shared>,
 }
 
@@ -223,28 +215,36 @@ impl Disk {
     ) -> Result<Self, StoreError> {
         let directory = place.open().await?;
         let progress = Default::default();
-        let shared = Arc::new(Shared { place, directory, failure: OnceLock::new(), progress });
+        let shared = Arc::new(Shared {
+            place,
+            directory,
+            failure: OnceLock::new(),
+            progress,
+            closed: SetOnce::new(),
+        });
+        let running = Arc::new(Running(Arc::clone(&shared)));
         let mut queues = Vec::new();
-        for (worker, name) in WORKERS {
-            let (jobs, mut queue) = mpsc::unbounded_channel();
+        for (worker, name, threads) in WORKERS {
+            let (jobs, queue) = async_channel::unbounded();
             queues.push(jobs);
-            let shared = Arc::clone(&shared);
-            if let Place::Simulated(device) = shared.place.clone()
-                && let Some(runtime) = runtime
-            {
-                let clock = Arc::clone(runtime);
-                runtime.spawn(Box::pin(async move {
-                    while let Some(job) = queue.recv().await {
-                        device.wait(&*clock).await;
-                        if !shared.work(worker, job) {
-                            break;
+            for (queue, running) in std::iter::repeat_n((queue, Arc::clone(&running)), threads) {
+                if let Place::Simulated(device) = shared.place.clone()
+                    && let Some(runtime) = runtime
+                {
+                    let clock = Arc::clone(runtime);
+                    runtime.spawn(Box::pin(async move {
+                        while let Ok(job) = queue.recv().await {
+                            device.wait(&*clock).await;
+                            running.work(worker, job);
                         }
-                    }
-                }));
-            } else {
-                start_thread(name, move || {
-                    while queue.blocking_recv().is_some_and(|job| shared.work(worker, job)) {}
-                })?;
+                    }));
+                } else {
+                    start_thread(name, move || {
+                        while let Ok(job) = queue.recv_blocking() {
+                            running.work(worker, job);
+                        }
+                    })?;
+                }
             }
         }
         Ok(Self { queues: queues.into(), shared })
@@ -269,16 +269,22 @@ impl Disk {
         result.await.unwrap_or_else(|_| Err(StoreError::new("its directory is closed")))
     }
 
-    fn send(&self, worker: Worker, run: Box<dyn FnOnce(&Shared) + Send>) {
+    fn send(&self, worker: Worker, job: Job) {
         self.shared.progress[worker as usize].submitted.fetch_add(1, Ordering::Relaxed);
-        drop(self.queues[worker as usize].send(Job::Run(run)));
+        drop(self.queues[worker as usize].try_send(job));
     }
 
     pub(crate) fn failure(&self) -> Option<&StoreError> {
         self.shared.failure.get()
     }
 
-    /// Returns the number of the job that `worker` runs now.
+    /// Returns how many jobs of `worker` run or wait.
+    pub(crate) fn backlog(&self, worker: Worker) -> u64 {
+        let Progress { submitted, finished } = &self.shared.progress[worker as usize];
+        submitted.load(Ordering::Relaxed).saturating_sub(finished.load(Ordering::Relaxed))
+    }
+
+    /// Returns a number that changes whenever `worker` finishes a job; `None` while it is idle.
     pub(crate) fn current_job(&self, worker: Worker) -> Option<u64> {
         let Progress { submitted, finished } = &self.shared.progress[worker as usize];
         let finished = finished.load(Ordering::Relaxed);
@@ -287,13 +293,12 @@ impl Disk {
 
     /// Closes the directory after the queued jobs, also if the result is dropped.
     pub(crate) fn close(&self) -> impl Future<Output = ()> + use<> {
-        let (done, closed) = oneshot::channel();
-        let closing = Arc::new(Closing { shared: Arc::clone(&self.shared), _done: done });
         for queue in &*self.queues {
-            drop(queue.send(Job::Close(Arc::clone(&closing))));
+            queue.close();
         }
-        // An interrupted merge seems to succeed, but no job that it queues can run any more.
+        // An interrupted compaction seems to succeed, but no job can follow it any more.
         self.shared.directory.volume().interrupt();
-        async { drop(closed.await) }
+        let shared = Arc::clone(&self.shared);
+        async move { *shared.closed.wait().await }
     }
 }

@@ -5,6 +5,7 @@
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A directory with files and trees, which no other program uses.
 pub(crate) trait Volume: Send + Sync {
@@ -29,10 +30,14 @@ pub(crate) trait Volume: Send + Sync {
     /// Returns `None` if the system does not tell.
     fn free_bytes(&self) -> Option<u64>;
 
+    /// Returns the free space together with the size of this directory. Unlike the free space
+    /// alone, this sum stays the same during a compaction. It can be too low for a moment.
+    fn capacity(&self) -> Option<u64>;
+
     /// Returns where the files of an earlier replica were set aside, if they are still there.
     fn find_set_aside(&self) -> Option<String>;
 
-    /// Ends all present and future merges early, without an error.
+    /// Ends all present and future compactions early, without an error.
     fn interrupt(&self);
 
     /// Lets other programs use the directory.
@@ -50,10 +55,19 @@ pub(crate) trait File: Send {
     fn sync(&mut self) -> io::Result<()>;
 }
 
-/// Ordered keys with values. Each read verifies a checksum.
+/// Ordered keys with values. Each read verifies a checksum, and sees the latest write.
 pub(crate) trait Tree: Send + Sync {
-    /// Must not run at the same time as a write.
-    fn view(&self) -> Arc<dyn View>;
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
+
+    /// Returns the pairs of this moment, whose files stay on the disk while the cursor exists. The
+    /// range must not be empty.
+    fn range(&self, keys: Range<Vec<u8>>, order: Order) -> Cursor;
+
+    /// Returns the size of the files.
+    fn bytes(&self) -> u64;
+
+    /// Reads a clock that tells how expensive a read was. The model counts its steps instead.
+    fn clock(&self) -> Duration;
 
     /// Applies `batch` atomically and durably. It holds only a few of the pairs at a time.
     fn write(&self, batch: Batch<'_>) -> io::Result<()>;
@@ -62,22 +76,14 @@ pub(crate) trait Tree: Send + Sync {
     fn compact(&self) -> io::Result<()>;
 
     /// Reads and rewrites all files, without the values that were removed or replaced.
-    fn sweep(&self) -> io::Result<()>;
+    fn compact_fully(&self) -> io::Result<()>;
 
-    /// Removes the files once the tree and its views are dropped.
+    /// Removes the files once the tree is dropped.
     fn discard(&self);
 }
 
-/// A tree at one moment. It waits for no write or merge, and keeps its files on the disk.
-pub(crate) trait View: Send + Sync {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
-
-    /// The range must not be empty.
-    fn range(&self, keys: Range<Vec<u8>>, order: Order) -> Pairs<'_, Vec<u8>>;
-
-    /// Returns the size of the files.
-    fn bytes(&self) -> u64;
-}
+/// [`Pairs`] that borrow nothing.
+pub(crate) type Cursor = Box<dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>> + Send>;
 
 /// Rising keys with their new values. `None` removes the key.
 pub(crate) type Batch<'a> = Pairs<'a, Option<Vec<u8>>>;
@@ -92,6 +98,24 @@ pub(crate) enum Order {
 }
 
 impl Order {
+    pub(crate) fn reversed(self) -> Self {
+        match self {
+            Self::Rising => Self::Falling,
+            Self::Falling => Self::Rising,
+        }
+    }
+
+    /// Shortens `keys` to those that follow `key` in this order.
+    pub(crate) fn advance(self, keys: &mut Range<Vec<u8>>, key: &[u8]) {
+        match self {
+            Self::Rising => {
+                key.clone_into(&mut keys.start);
+                keys.start.push(0);
+            }
+            Self::Falling => key.clone_into(&mut keys.end),
+        }
+    }
+
     /// Puts rising `items` into this order.
     pub(crate) fn arrange<'a, T>(
         self,

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use ordu::Time;
 
-use crate::protocol::Vote;
+use crate::protocol::{DiskReport, Vote};
+use crate::space::Pressure;
 
 /// How long the status shows that a replica has lost entries.
 const REPORT_TIME: Duration = Duration::from_secs(3_600);
@@ -21,7 +22,7 @@ pub(crate) struct Followers {
 pub(crate) struct Follower {
     /// The highest index that it has confirmed.
     confirmed: Option<u64>,
-    is_fast: bool,
+    disk: DiskReport,
     reverted_at: Option<Time>,
 }
 
@@ -34,15 +35,20 @@ impl Followers {
         (self.vote == Some(vote)).then(|| self.by_id.entry(id).or_default())
     }
 
+    /// Also counts followers that are gone.
+    pub(crate) fn is_any_full(&self) -> bool {
+        self.by_id.values().any(|follower| Pressure::Full <= follower.disk.usage.pressure())
+    }
+
     pub(crate) fn get(&self, vote: Vote, id: u64) -> Follower {
         self.by_id.get(&id).filter(|_| self.vote == Some(vote)).copied().unwrap_or_default()
     }
 }
 
 impl Follower {
-    pub(crate) fn confirm(&mut self, index: Option<u64>, is_fast: bool) {
+    pub(crate) fn confirm(&mut self, index: Option<u64>, disk: DiskReport) {
         self.confirmed = self.confirmed.max(index);
-        self.is_fast = is_fast;
+        self.disk = disk;
     }
 
     pub(crate) fn revert(&mut self, now: Time) {
@@ -54,8 +60,8 @@ impl Follower {
         Some(index) <= self.confirmed
     }
 
-    pub(crate) fn is_fast(&self) -> bool {
-        self.is_fast
+    pub(crate) fn disk(&self) -> DiskReport {
+        self.disk
     }
 
     pub(crate) fn has_reverted(&self, now: Time) -> bool {

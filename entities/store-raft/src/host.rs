@@ -1,5 +1,9 @@
 //! The files of this node, and the replica on them. The host founds or joins a store, opens the
-//! files again after a full disk, and replaces files that the store cannot use.
+//! files again after an error, and replaces files that the store cannot use.
+//!
+//! All errors take one path: the replica closes its files, waits with backoff, and opens them as it
+//! would after a crash. No code has to undo a half-finished write, and the tests of power losses
+//! also cover this recovery.
 //!
 //! A **replica** is one directory with a random id. So an empty disk is a new replica, and never a
 //! voter that has forgotten its votes. The host sets aside a replica that is damaged, or that
@@ -17,19 +21,20 @@ use std::time::Duration;
 use futures_util::future::{join_all, join3};
 use ordu::NodeId;
 use ordu::config::Runtime;
+use ordu::internal::{Backoff, Random};
 use ordu::store::{Manifest, StoreError, StoreErrorKind};
 use tokio::sync::SetOnce;
 
-use crate::compaction::compact;
 use crate::disk::{Directory, Disk, Label, Place, Worker};
 use crate::fitness::{Fitness, Jobs, Pace, Standing};
 use crate::founder::{Founding, check_founder};
 use crate::locks::lock;
 use crate::log::Log;
 use crate::machine::Machine;
+use crate::maintenance::Maintenance;
 use crate::protocol::{Answer, DiskState, Identity, Names, Presence, Request};
 use crate::reconfiguration::reconfigure;
-use crate::replica::{Replica, ReplicaSetup, engine_error};
+use crate::replica::{CONFIRMATION, Replica, ReplicaSetup, engine_error};
 use crate::replica_set::ReplicaSet;
 use crate::runtime::{Scope, random, sleep, within};
 use crate::wire::Wire;
@@ -39,7 +44,13 @@ const TICK: Duration = Duration::from_millis(100);
 const DIVERGENCE: &str = "it has committed writes that a majority has lost; it is refilled once \
                           the others have a leader, and otherwise you must recover a backup";
 
-const REOPEN_PAUSE: Duration = Duration::from_secs(2);
+/// The first pause of 1 to 2 s lets the other replicas elect a leader with a sound disk.
+const REOPEN_BACKOFF: Backoff =
+    Backoff { min: Duration::from_secs(2), max: Duration::from_secs(4) };
+
+/// A damaged replica looks so often for a leader that can refill it, before it reopens its files.
+const LEADER_SEARCHES: u32 = 3;
+
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct Host {
@@ -50,6 +61,7 @@ pub(crate) struct Host {
     place: Option<Place>,
     /// The replicas of a new store.
     named: Names,
+    erasure_period: Duration,
     runtime: Arc<dyn Runtime>,
     state: Mutex<HostState>,
 }
@@ -67,6 +79,8 @@ struct HostState {
     /// The store to which the files have belonged in this run.
     group_id: Option<u64>,
     /// Why the start could not open the files.
+    start_error: Option<StoreError>,
+    /// Known damage in the files, until a leader refills them.
     damage: Option<StoreError>,
     /// Where the files of an earlier replica lie.
     set_aside: Option<String>,
@@ -81,16 +95,6 @@ struct Mounted {
     identity: Option<Identity>,
     /// The group that an empty file joins.
     invitation: SetOnce<u64>,
-}
-
-/// How a stopped replica returns.
-#[derive(Clone, Copy)]
-enum Remedy {
-    Reopen,
-    /// Its files are set aside, and the node gets a new replica.
-    Refill,
-    /// Its node must restart.
-    Restart,
 }
 
 /// Ends the replica and closes the file, also if the node drops the task.
@@ -116,6 +120,7 @@ impl Host {
         proposed: &Manifest,
         place: Option<Place>,
         named: Names,
+        erasure_period: Duration,
         runtime: Arc<dyn Runtime>,
     ) -> Result<Self, StoreError> {
         let host = Self {
@@ -123,15 +128,18 @@ impl Host {
             proposed: proposed.clone(),
             place,
             named,
+            erasure_period,
             runtime,
             state: Mutex::default(),
         };
         if let Err(error) = host.open().await {
             let has_other_copies = 1 < host.named.len() && host.group_id().is_some();
-            if error.kind() != StoreErrorKind::Damaged || !has_other_copies {
+            let is_misconfigured =
+                matches!(error.kind(), StoreErrorKind::Mismatch | StoreErrorKind::InUse);
+            if is_misconfigured || !has_other_copies {
                 return Err(error);
             }
-            lock(&host.state).damage = Some(error);
+            lock(&host.state).start_error = Some(error);
         }
         Ok(host)
     }
@@ -169,13 +177,23 @@ impl Host {
         if has_diverged {
             return Err(StoreError::with_kind(StoreErrorKind::Damaged, DIVERGENCE));
         }
-        let log = Log::open(disk.clone()).await?;
+        // The machine removes the files of an unfinished compaction, whose room the log may need.
         let machine = Machine::open(disk.clone()).await?;
+        let log = Log::open(disk.clone()).await?;
         if let Some(manifest) = machine.with_head(|head| head.manifest.clone()) {
             manifest.admit(&self.proposed)?;
         }
-        let claim = move |directory: &Directory| directory.relabel(|label| label.owner = Some(own));
-        disk.run(Worker::Log, claim).await?;
+        let now = self.runtime.wall();
+        let claim = move |label: &mut Label| {
+            label.owner = Some(own);
+            label.erased_at.get_or_insert(now);
+        };
+        disk.run(Worker::Log, move |directory| directory.relabel(claim)).await?;
+        if identity.is_some() && lock(&self.state).damage.is_none() {
+            // After a failed sync, the page cache can show a checkpoint that the disk lacks. A new
+            // one rewrites the list of the files, before the log may drop any entry.
+            machine.replace_head(machine.with_head(Clone::clone)).await?;
+        }
         let invitation = SetOnce::new_with(self.group_id());
         let file = Mounted { disk, log, machine, identity, invitation };
         lock(&self.state).file = Some(Arc::new(file));
@@ -218,17 +236,19 @@ impl Host {
         lock(&self.state).obstacle.clone()
     }
 
-    /// Returns what an operator must mend, although the replica works.
+    /// Returns what an operator must fix, although the replica works.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(replica) = self.replica() {
-            if replica.pace() == Pace::Slow {
-                warnings.push("the disk of this node is slow; relieve or replace it".into());
-            }
-            if replica.machine().lacks_room() {
-                let lack = "the disk of this node has no room to erase deleted rows";
-                warnings.push(format!("{lack}; free some space"));
-            }
+        if self.replica().is_some_and(|replica| replica.pace() == Pace::Slow) {
+            warnings.push("the disk of this node is slow; relieve or replace it".into());
+        }
+        if self.replica().is_some()
+            && let Some(damage) = &lock(&self.state).damage
+        {
+            warnings.push(format!(
+                "this replica serves its sound rows, because no leader could refill it ({damage}); \
+                 once all others run, `ordu-store erase` makes it try again"
+            ));
         }
         if let Some(path) = &lock(&self.state).set_aside {
             warnings.push(format!(
@@ -240,12 +260,14 @@ impl Host {
     }
 
     pub(crate) async fn run(&self, wire: &Arc<Wire>) {
-        let damage = lock(&self.state).damage.take();
-        if let Some(damage) = damage {
-            self.mend(damage, Remedy::Refill, wire).await;
+        let mut failures = 0;
+        let start_error = lock(&self.state).start_error.take();
+        if let Some(error) = start_error {
+            self.recover(error, &mut failures, wire).await;
         }
         loop {
             let Some(file) = lock(&self.state).file.clone() else { return };
+            let began = self.runtime.now();
             let guard = StopGuard { host: self, scope: Scope::new(Arc::clone(&self.runtime)) };
             let error = tokio::select! {
                 biased;
@@ -262,40 +284,51 @@ impl Host {
             drop(guard);
             let failure = file.disk.failure().cloned();
             drop(file);
-            // After a failed sync, the cache of the system can show data that the disk lacks.
-            let remedy = match &failure {
-                Some(failure) if failure.kind() != StoreErrorKind::Full => Remedy::Restart,
-                Some(_) | None if has_diverged => Remedy::Refill,
-                Some(_) | None => Remedy::Reopen,
-            };
-            self.mend(failure.unwrap_or(error), remedy, wire).await;
+            if 10 * REOPEN_BACKOFF.max < self.runtime.now().since(began) {
+                failures = 0;
+            }
+            let error = failure.filter(|_| !has_diverged).unwrap_or(error);
+            self.recover(error, &mut failures, wire).await;
         }
     }
 
-    /// Returns once the files are open again.
-    async fn mend(&self, mut error: StoreError, mut remedy: Remedy, wire: &Wire) {
+    /// Returns once the files are open again. `failures` counts the recent errors, for the backoff.
+    async fn recover(&self, mut error: StoreError, failures: &mut u32, wire: &Wire) {
         tracing::error!(%error, "the replica of this node has stopped");
-        let place = self.place.as_ref().expect("only a node with a disk has a replica");
-        let number = random(&*self.runtime);
+        let mut jitter = Random::new(random(&*self.runtime));
+        let number = jitter.draw();
         loop {
-            lock(&self.state).trouble = Some(format!("this replica has stopped: {error}"));
-            // The pause outlasts each confirmation that this replica has given to a leader.
-            sleep(&*self.runtime, REOPEN_PAUSE).await;
-            match remedy {
-                Remedy::Refill if self.finds_leader(wire).await => {
-                    if let Err(again) = place.set_aside(number).await {
-                        error = again;
-                        continue;
-                    }
-                    tracing::warn!("this node has set its replica aside, and gets a new one");
-                    remedy = Remedy::Reopen;
-                }
-                Remedy::Refill | Remedy::Restart => continue,
-                Remedy::Reopen => (),
-            }
-            let Err(again) = self.open().await else { return };
+            lock(&self.state).trouble =
+                Some(format!("this replica has stopped, and keeps trying to reopen: {error}"));
+            *failures = failures.saturating_add(1);
+            sleep(&*self.runtime, REOPEN_BACKOFF.pause(*failures, &mut jitter)).await;
+            let Err(again) = self.reopen(error, number, wire).await else { break };
             error = again;
         }
+        tracing::info!("the replica of this node has reopened its files");
+    }
+
+    /// Damaged files are first set aside under `number`, if the other replicas have all data.
+    /// Otherwise they may be the last copy, and their checksums keep wrong values from being read.
+    async fn reopen(&self, error: StoreError, number: u64, wire: &Wire) -> Result<(), StoreError> {
+        if error.kind() == StoreErrorKind::Damaged {
+            lock(&self.state).damage = Some(error);
+        } else if lock(&self.state).damage.is_none() {
+            return self.open().await;
+        }
+        for _ in 0..LEADER_SEARCHES {
+            // With the backoff, this outlasts each confirmation that this replica has given to a
+            // leader.
+            sleep(&*self.runtime, CONFIRMATION).await;
+            if self.finds_leader(wire).await {
+                let place = self.place.as_ref().expect("only a node with a disk has a replica");
+                place.set_aside(number).await?;
+                tracing::warn!("this node has set its replica aside, and gets a new one");
+                lock(&self.state).damage = None;
+                return self.open().await;
+            }
+        }
+        self.open().await
     }
 
     async fn finds_leader(&self, wire: &Wire) -> bool {
@@ -317,11 +350,12 @@ impl Host {
     }
 
     /// Ends once an operator has removed all files that were set aside.
-    async fn watch_set_aside(&self, disk: &Disk) {
+    async fn watch_set_aside(&self, disk: &Disk, replica: &Replica) {
         let find = |directory: &Directory| Ok(directory.volume().find_set_aside());
-        while let Ok(Some(path)) = disk.run(Worker::Merge, find).await {
+        while let Ok(Some(path)) = disk.run(Worker::Compact, find).await {
             lock(&self.state).set_aside = Some(path);
-            sleep(&*self.runtime, REOPEN_PAUSE).await;
+            replica.set_keeps_damaged_files(true);
+            sleep(&*self.runtime, REOPEN_BACKOFF.min).await;
         }
         lock(&self.state).set_aside = None;
     }
@@ -344,7 +378,7 @@ impl Host {
             }
             if let Some(replica) = self.replica() {
                 if replica.has_diverged() {
-                    return StoreError::new(DIVERGENCE);
+                    return StoreError::with_kind(StoreErrorKind::Damaged, DIVERGENCE);
                 }
                 replica.set_conduct(conduct);
                 if conduct.pace == Pace::Slow
@@ -407,9 +441,22 @@ impl Host {
             state.replica = Some(Arc::clone(&replica));
             state.obstacle = None;
         }
-        let compaction = compact(&replica, &file.log, &**runtime);
+        let is_alone = file.machine.with_head(|head| head.wanted.len() == 1);
+        let is_beyond_repair = is_alone && lock(&self.state).damage.is_some();
+        let watch_damage = async {
+            self.watch_set_aside(&file.disk, &replica).await;
+            replica.set_keeps_damaged_files(is_beyond_repair);
+        };
+        let maintenance = Maintenance {
+            replica: &replica,
+            log: &file.log,
+            disk: &file.disk,
+            runtime: &**runtime,
+            erasure_period: self.erasure_period,
+            is_beyond_repair,
+        };
         let changes = reconfigure(&replica, wire, &**runtime);
-        scope.enter(join3(compaction, changes, self.watch_set_aside(&file.disk))).await;
+        scope.enter(join3(maintenance.run(), changes, watch_damage)).await;
         Ok(())
     }
 

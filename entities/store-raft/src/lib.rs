@@ -16,8 +16,9 @@
 //
 // * This file, `store`, `backup`: the public types. Each method becomes an operation.
 // * `client` brings an operation to the leader, and decides when the node is ready.
-// * `host` owns the directory, and founds or joins a store.
-// * `compaction` times the checkpoints and the sweeps, and shortens the log.
+// * `host` owns the directory, founds or joins a store, and recovers from errors.
+// * `maintenance` times the checkpoints, shortens the log, reclaims space and erases.
+// * `space` decides without I/O how much a disk may hold.
 // * `reconfiguration` changes the voters.
 // * `replica_set` and `founder` decide without I/O which replicas vote, and which node founds.
 // * `fitness` decides without I/O when a replica is muted, hands over, or begins no election.
@@ -31,7 +32,6 @@
 
 mod backup;
 mod client;
-mod compaction;
 mod disk;
 mod engine;
 mod fitness;
@@ -42,6 +42,7 @@ mod host;
 mod locks;
 mod log;
 mod machine;
+mod maintenance;
 mod network;
 mod protocol;
 mod reconfiguration;
@@ -49,6 +50,7 @@ mod replica;
 mod replica_set;
 mod rows;
 mod runtime;
+mod space;
 mod store;
 mod term;
 #[cfg(test)]
@@ -72,9 +74,13 @@ use crate::disk::Place;
 pub use crate::disk::SimulatedDisk;
 use crate::host::Host;
 use crate::locks::lock;
-use crate::protocol::{Answer, Command, Names, Operation};
+use crate::protocol::{Answer, Command, Names, Operation, list, wrong_answer};
 pub use crate::protocol::{ReplicaState, ReplicaStatus, Status};
 use crate::runtime::sleep;
+pub use crate::space::DiskUsage;
+use crate::space::Pressure;
+
+const ERASURE_PERIOD: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// A [`Store`](ordu::store::Store) on the disks of one, three or five nodes. It answers while a
 /// majority of them does, and waits otherwise.
@@ -86,6 +92,7 @@ pub struct Raft {
     place: Option<Place>,
     /// The replicas of a new store; `None` for this node alone.
     named: Option<Vec<String>>,
+    erasure_period: Duration,
     parts: Arc<Mutex<Parts>>,
 }
 
@@ -114,7 +121,7 @@ impl Raft {
     }
 
     fn at(place: Option<Place>) -> Self {
-        Self { place, named: None, parts: Arc::default() }
+        Self { place, named: None, erasure_period: ERASURE_PERIOD, parts: Arc::default() }
     }
 
     /// Names the nodes on which a new store forms, once all of them are present and empty. Give all
@@ -123,6 +130,16 @@ impl Raft {
     #[must_use]
     pub fn replicas<S: Into<String>>(self, nodes: impl IntoIterator<Item = S>) -> Self {
         Self { named: Some(nodes.into_iter().map(Into::into).collect()), ..self }
+    }
+
+    /// Sets how often the replica of this node [erases](Self::erase) deleted data unasked. Default:
+    /// 7 days. The period runs on through restarts, and `Duration::MAX` turns it off.
+    ///
+    /// Each erasure rewrites all rows. So with a period of a day, a store of 10 GB writes 10 GB a
+    /// day on each replica.
+    #[must_use]
+    pub fn erase_every(self, period: Duration) -> Self {
+        Self { erasure_period: period, ..self }
     }
 
     /// Asks the leader for the state of each replica.
@@ -174,6 +191,49 @@ impl Raft {
     /// Fails if `path` exists, or the leader changes. Nothing has that name then.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<u64, StoreError> {
         Backup::download(&*self.client()?, path.as_ref()).await
+    }
+
+    /// Removes all rows and values that have been deleted or overwritten from the files of all
+    /// replicas, and returns when they are gone. That goes on if the future is dropped.
+    ///
+    /// Each replica drops its log and rewrites all its rows while it serves, which also verifies
+    /// their checksums. It waits for a running backup to end. Earlier backups stay as they are, and
+    /// so do the blocks that the file system has freed.
+    ///
+    /// The collections and replies of a deleted entity go in the background, within about a minute.
+    /// So wait for that time between the deletion and this call.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a replica is missing, or has no room for a copy of its rows. It erases its data as
+    /// soon as it can, and the others do so at once. Also fails while a node
+    /// [keeps damaged files](ReplicaStatus::keeps_damaged_files).
+    pub async fn erase(&self) -> Result<(), StoreError> {
+        let client = self.client()?;
+        let Answer::Position(position) = client.call(Operation::Write(Command::Erase)).await?
+        else {
+            return Err(wrong_answer());
+        };
+        loop {
+            let mut replicas = client.status().await?.replicas;
+            replicas.retain(|replica| replica.erased < position || replica.keeps_damaged_files);
+            if replicas.is_empty() {
+                return Ok(());
+            }
+            let is_stuck = |replica: &ReplicaStatus| {
+                replica.state == ReplicaState::Missing
+                    || replica.keeps_damaged_files
+                    || replica.usage.pressure() == Pressure::Overrun
+            };
+            if replicas.iter().all(is_stuck) {
+                let nodes = list(replicas.iter().map(|replica| &replica.node));
+                return Err(StoreError::new(format!(
+                    "the replicas of {nodes} still have the data, because they are missing, out \
+                     of disk space, or keep damaged files; see their health, and try again"
+                )));
+            }
+            sleep(client.runtime(), Duration::from_millis(100)).await;
+        }
     }
 
     async fn call(&self, operation: Operation) -> Result<Answer, StoreError> {
@@ -229,7 +289,14 @@ impl Embedded for Raft {
             Some(nodes) => nodes.iter().map(|node| name(node)).collect::<Result<_, _>>()?,
             None => [node.clone()].into(),
         };
-        let host = Host::mount(node, proposed, self.place.clone(), named, Arc::clone(runtime));
+        let host = Host::mount(
+            node,
+            proposed,
+            self.place.clone(),
+            named,
+            self.erasure_period,
+            Arc::clone(runtime),
+        );
         let host = Arc::new(host.await?);
         lock(&self.parts).host = Some(host);
         Ok(())
@@ -270,8 +337,13 @@ impl Embedded for Raft {
         let host = self.host()?;
         let problem = host.trouble().or_else(|| host.obstacle());
         let problem = problem.or_else(|| self.client().ok()?.problem());
-        let problems = Vec::from_iter(problem.into_iter().chain(host.warnings()));
+        let space = self.client().ok().and_then(|client| client.space_warning());
+        let problems = Vec::from_iter(problem.into_iter().chain(space).chain(host.warnings()));
         (!problems.is_empty()).then(|| problems.join("; also, "))
+    }
+
+    fn is_full(&self) -> bool {
+        lock(&self.parts).client.as_ref().is_some_and(|client| client.is_full())
     }
 
     async fn hand_over(&self) {

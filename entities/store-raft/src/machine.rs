@@ -3,33 +3,30 @@
 //! The log makes a command durable. So changed rows wait in memory for a checkpoint, and a restart
 //! applies the rest of the log again.
 
+mod compaction;
 mod state;
 mod trees;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{RaftSnapshotBuilder, SnapshotMeta};
-use ordu::store::{Commit, Page, Read, RowId, StoreError};
+use ordu::store::{Commit, Fence, Page, Read, RowId, StoreError};
 
 use crate::disk::{Directory, Disk, Worker};
-use crate::engine::Tree;
 use crate::locks::lock;
-use crate::machine::state::State;
+use crate::machine::compaction::Sizes;
+use crate::machine::state::{Checkpoint, State};
 use crate::machine::trees::{CHECKPOINT_BYTES, Trees};
 use crate::protocol::{Answer, Command, Entry, Head, LogId, Membership, Query, Rows, Types};
-use crate::rows::{Layers, cursor};
+use crate::rows::{Layers, Pages, cursor};
 
 /// An answer takes no further page above this size.
 const ANSWER_BYTES: usize = 512 << 10;
-
-/// A sweep leaves this much room for the log and the checkpoints.
-const SWEEP_MARGIN_BYTES: u64 = 128 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Machine {
@@ -42,17 +39,27 @@ struct Shared {
     state: Mutex<State>,
     /// Only [`Worker::Write`] takes this lock.
     trees: Mutex<Trees>,
-    /// A copy of [`Trees::deleted_bytes`], for tasks.
-    deleted_bytes: Mutex<u64>,
-    /// Whether the last sweep has found too little room.
-    lacks_room: AtomicBool,
+    sizes: Mutex<Sizes>,
+    /// Each [`Export`] holds a clone.
+    exports: Arc<()>,
 }
 
-/// The store at one moment. Its files stay on the disk while it exists.
+/// What openraft sends to a replica that is far behind.
+///
+/// It has no rows, because openraft asks for one again and again while that replica is missing. A
+/// transfer begins an [`Export`] once the replica answers, and so may send a later state.
 pub(crate) struct Snapshot {
     head: Head,
     /// `None` if the rows are staged.
-    rows: Option<(Disk, Layers)>,
+    source: Option<Machine>,
+}
+
+/// The store at one moment. Its files stay on the disk while it exists.
+pub(crate) struct Export {
+    head: Head,
+    disk: Disk,
+    pages: Arc<Mutex<Option<Pages>>>,
+    token: Arc<()>,
 }
 
 impl Machine {
@@ -60,10 +67,10 @@ impl Machine {
         let open = |directory: &Directory| {
             let (trees, head) = Trees::open(directory)?;
             Ok(Shared {
-                state: Mutex::new(State::new(head, trees.current().view())),
-                deleted_bytes: Mutex::new(trees.deleted_bytes()),
+                state: Mutex::new(State::new(head, Arc::clone(trees.current()))),
+                sizes: Mutex::new(Sizes::measure(directory, &**trees.current())),
                 trees: Mutex::new(trees),
-                lacks_room: AtomicBool::new(false),
+                exports: Arc::default(),
             })
         };
         let shared = Arc::new(disk.run(Worker::Write, open).await?);
@@ -76,26 +83,6 @@ impl Machine {
 
     pub(crate) fn needs_checkpoint(&self) -> bool {
         CHECKPOINT_BYTES <= lock(&self.shared.state).unsaved_bytes()
-    }
-
-    /// Returns whether the log may have got a deletion since the last call.
-    pub(crate) fn take_deletion(&self) -> bool {
-        lock(&self.shared.state).take_deletion()
-    }
-
-    /// Returns the size of the files of the rows.
-    pub(crate) fn saved_bytes(&self) -> u64 {
-        lock(&self.shared.state).rows().saved.bytes()
-    }
-
-    /// Returns how many of those bytes a sweep must erase.
-    pub(crate) fn deleted_bytes(&self) -> u64 {
-        *lock(&self.shared.deleted_bytes)
-    }
-
-    /// Returns whether deleted rows stay on the disk, because it has no room for a sweep.
-    pub(crate) fn lacks_room(&self) -> bool {
-        self.shared.lacks_room.load(Ordering::Relaxed)
     }
 
     /// Applies a command that no log contains. It is durable when this returns.
@@ -144,7 +131,14 @@ impl Machine {
             Query::Check(checks) => Ok(Answer::Accepted(self.check(&checks))),
             Query::Pages(reads) => {
                 let shared = Arc::clone(&self.shared);
-                let find = move |_: &Directory| read_pages(&shared.state, &reads);
+                let find = move |_: &Directory| {
+                    let fences = |head: &Head| {
+                        let fence =
+                            |read: &Read| head.shards.get(&read.shard).copied().unwrap_or_default();
+                        Vec::from_iter(reads.iter().map(fence))
+                    };
+                    shared.read(fences, |fences, rows| read_pages(rows, &reads, fences))
+                };
                 self.disk.run(Worker::Read, find).await.map(Answer::Pages)
             }
             Query::Due(queries) => self.read(move |rows| rows.due(&queries)).await.map(Answer::Due),
@@ -169,26 +163,29 @@ impl Machine {
         find: impl FnOnce(&Layers) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
         let shared = Arc::clone(&self.shared);
-        let run = move |_: &Directory| {
-            let rows = lock(&shared.state).rows().clone();
-            find(&rows)
-        };
+        let run = move |_: &Directory| shared.read(|_| (), |(), rows| find(rows));
         self.disk.run(Worker::Read, run).await
     }
 
     /// Returns all that has been applied.
-    pub(crate) fn snapshot(&self) -> Snapshot {
-        let state = lock(&self.shared.state);
-        Snapshot {
-            head: state.head().clone(),
-            rows: Some((self.disk.clone(), state.rows().clone())),
-        }
+    pub(crate) async fn export(&self) -> Result<Export, StoreError> {
+        self.checkpoint().await?;
+        self.write(|machine, trees, _| {
+            let token = Arc::clone(&machine.shared.exports);
+            let pages = Arc::new(Mutex::new(Some(Pages::new(Arc::clone(trees.current())))));
+            let head = lock(&machine.shared.state).saved_head().clone();
+            Ok(Export { head, disk: machine.disk.clone(), pages, token })
+        })
+        .await
+    }
+
+    /// Returns whether a backup or a snapshot may keep old files on the disk.
+    pub(crate) fn has_exports(&self) -> bool {
+        1 < Arc::strong_count(&self.shared.exports)
     }
 
     fn last_checkpoint(&self) -> Snapshot {
-        let state = lock(&self.shared.state);
-        let rows = Layers::new(Arc::clone(&state.rows().saved));
-        Snapshot { head: state.saved_head().clone(), rows: Some((self.disk.clone(), rows)) }
+        Snapshot { head: lock(&self.shared.state).saved_head().clone(), source: Some(self.clone()) }
     }
 
     /// Runs `job` as the only writer of the trees.
@@ -197,76 +194,24 @@ impl Machine {
         job: impl FnOnce(&Self, &mut Trees, &Directory) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
         let machine = self.clone();
-        let run = move |directory: &Directory| {
-            let mut trees = lock(&machine.shared.trees);
-            let result = job(&machine, &mut trees, directory)?;
-            *lock(&machine.shared.deleted_bytes) = trees.deleted_bytes();
-            Ok(result)
-        };
+        let run =
+            move |directory: &Directory| job(&machine, &mut lock(&machine.shared.trees), directory);
         self.disk.run(Worker::Write, run).await
     }
 
     /// Makes all that has been applied durable.
     async fn checkpoint(&self) -> Result<(), StoreError> {
+        self.wait_for_compactions().await?;
         self.write(|machine, trees, _| {
             let begun = lock(&machine.shared.state).begin_checkpoint();
-            if let Some((head, changes)) = begun {
+            if let Some(Checkpoint { head, changes, earlier_readers }) = begun {
+                drop(earlier_readers.write());
                 trees.save(&head, &changes)?;
-                machine.show(trees, head);
-                machine.compact(trees.current());
+                lock(&machine.shared.state).end_checkpoint(head);
+                machine.measure_tree();
+                machine.compact_in_background(trees.current());
             }
             Ok(())
-        })
-        .await
-    }
-
-    /// Lets the reads use the newest files, which belong to `head`.
-    fn show(&self, trees: &Trees, head: Head) {
-        let view = trees.current().view();
-        let previous = lock(&self.shared.state).end_checkpoint(head, view);
-        drop(previous);
-    }
-
-    fn saved_head(&self) -> Head {
-        lock(&self.shared.state).saved_head().clone()
-    }
-
-    /// Merges files in the background.
-    fn compact(&self, tree: &Arc<dyn Tree>) {
-        let tree = Arc::clone(tree);
-        let machine = self.clone();
-        self.disk.submit(Worker::Merge, move |_| {
-            tree.compact()?;
-            machine.disk.clone().submit(Worker::Write, move |_| {
-                machine.show(&lock(&machine.shared.trees), machine.saved_head());
-                Ok(())
-            });
-            Ok(())
-        });
-    }
-
-    /// Verifies and rewrites the saved rows, without the deleted ones. Returns `false` if the disk
-    /// has no room for that.
-    pub(crate) async fn sweep(&self) -> Result<bool, StoreError> {
-        let begin = |_: &Self, trees: &mut Trees, _: &Directory| {
-            Ok((Arc::clone(trees.current()), trees.deleted_bytes()))
-        };
-        let (tree, deleted) = self.write(begin).await?;
-        let needed = self.saved_bytes().saturating_sub(deleted) + SWEEP_MARGIN_BYTES;
-        let sweep = move |directory: &Directory| {
-            if directory.volume().free_bytes().is_some_and(|free| free < needed) {
-                return Ok(None);
-            }
-            tree.sweep().map(|()| Some(tree))
-        };
-        let swept = self.disk.run(Worker::Merge, sweep).await?;
-        self.shared.lacks_room.store(swept.is_none(), Ordering::Relaxed);
-        let Some(tree) = swept else { return Ok(false) };
-        self.write(move |machine, trees, _| {
-            let head = machine.saved_head();
-            trees.end_sweep(&tree, deleted, &head)?;
-            machine.show(trees, head);
-            Ok(true)
         })
         .await
     }
@@ -283,8 +228,16 @@ impl Machine {
                 trees.begin_staging(directory)?;
             }
             if let Some(written) = trees.stage(shards, rows)? {
-                machine.compact(written);
+                machine.compact_in_background(written);
             }
+            Ok(())
+        })
+        .await
+    }
+
+    pub(crate) async fn discard_staged(&self) -> Result<(), StoreError> {
+        self.write(|_, trees, _| {
+            trees.discard_staged();
             Ok(())
         })
         .await
@@ -294,23 +247,39 @@ impl Machine {
     pub(crate) async fn install(&self, head: Head) -> Result<(), StoreError> {
         self.write(move |machine, trees, directory| {
             trees.install(directory, &head)?;
-            let state = State::new(head, trees.current().view());
+            let state = State::new(head, Arc::clone(trees.current()));
             let previous = std::mem::replace(&mut *lock(&machine.shared.state), state);
             drop(previous);
+            let sizes = Sizes::measure(directory, &**trees.current());
+            *lock(&machine.shared.sizes) = sizes;
             Ok(())
         })
         .await
     }
 }
 
-/// Returns the pages of the first reads: of all, unless they exceed [`ANSWER_BYTES`].
-fn read_pages(state: &Mutex<State>, reads: &[Read]) -> io::Result<Vec<Page>> {
-    let state = lock(state);
-    let fence = |read: &Read| state.head().shards.get(&read.shard).copied().unwrap_or_default();
-    let fences = Vec::from_iter(reads.iter().map(fence));
-    let layers = state.rows().clone();
-    drop(state);
+impl Shared {
+    /// Reads the head and the rows of one moment. Only `inspect` runs under the lock of the state.
+    fn read<H, T>(
+        &self,
+        inspect: impl FnOnce(&Head) -> H,
+        find: impl FnOnce(H, &Layers) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let state = lock(&self.state);
+        let readers = Arc::clone(state.readers());
+        let _reading = readers.read();
+        let inspected = inspect(state.head());
+        let rows = state.rows().clone();
+        drop(state);
 
+        let found = find(inspected, &rows)?;
+        lock(&self.state).end_read(&rows);
+        Ok(found)
+    }
+}
+
+/// Returns the pages of the first reads: of all, unless they exceed [`ANSWER_BYTES`].
+fn read_pages(layers: &Layers, reads: &[Read], fences: Vec<Fence>) -> io::Result<Vec<Page>> {
     let mut pages = Vec::new();
     let mut sum = 0;
     for (read, fence) in reads.iter().zip(fences) {
@@ -326,16 +295,15 @@ fn read_pages(state: &Mutex<State>, reads: &[Read]) -> io::Result<Vec<Page>> {
 
 impl Snapshot {
     pub(crate) fn staged(head: Head) -> Self {
-        Self { head, rows: None }
+        Self { head, source: None }
     }
 
     pub(crate) fn head(&self) -> &Head {
         &self.head
     }
 
-    pub(crate) async fn page(&self, after: Option<RowId>) -> Result<Rows, StoreError> {
-        let (disk, rows) = self.rows.clone().expect("only `install` gets a staged snapshot");
-        disk.run(Worker::Read, move |_| rows.export(after.as_ref(), usize::MAX)).await
+    pub(crate) async fn export(&self) -> Result<Export, StoreError> {
+        self.source.as_ref().expect("only `install` gets a staged snapshot").export().await
     }
 
     pub(crate) fn with_meta(self) -> SnapshotOf<Types, Self> {
@@ -347,15 +315,31 @@ impl Snapshot {
     }
 }
 
-impl Drop for Snapshot {
-    /// The last user of a merged file removes it, and no task may wait for that.
+impl Export {
+    pub(crate) fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// Returns the next page, or the last one again.
+    pub(crate) async fn page(&self, after: Option<RowId>) -> Result<Rows, StoreError> {
+        let pages = Arc::clone(&self.pages);
+        let read =
+            move |_: &Directory| lock(&pages).as_mut().map_or(Ok(None), |pages| pages.after(after));
+        let page = self.disk.run(Worker::Read, read).await?;
+        page.ok_or_else(|| StoreError::new("a late request has interrupted the copy; try again"))
+    }
+}
+
+impl Drop for Export {
+    /// The last user of a compacted file removes it, and no task may wait for that.
     fn drop(&mut self) {
-        if let Some((disk, rows)) = self.rows.take() {
-            disk.submit(Worker::Merge, move |_| {
-                drop(rows);
-                Ok(())
-            });
-        }
+        let pages = Arc::clone(&self.pages);
+        let token = Arc::clone(&self.token);
+        self.disk.submit(Worker::Write, move |_| {
+            *lock(&pages) = None;
+            drop(token);
+            Ok(())
+        });
     }
 }
 
@@ -389,17 +373,22 @@ impl RaftStateMachine<Types> for Machine {
         _: &SnapshotMetaOf<Types>,
         snapshot: Snapshot,
     ) -> io::Result<()> {
-        let mut after = None;
-        let mut is_whole = snapshot.rows.is_none();
-        while !is_whole {
-            let is_first = after.is_none();
-            let shards = snapshot.head.shard_count();
-            let rows = snapshot.page(after).await.map_err(io::Error::other)?;
-            after = cursor(&rows);
-            is_whole = rows.is_empty();
-            self.stage(is_first, shards, rows).await.map_err(io::Error::other)?;
+        if snapshot.source.is_none() {
+            return self.install(snapshot.head).await.map_err(io::Error::other);
         }
-        self.install(snapshot.head.clone()).await.map_err(io::Error::other)
+        let export = snapshot.export().await.map_err(io::Error::other)?;
+        let mut after = None;
+        loop {
+            let is_first = after.is_none();
+            let rows = export.page(after).await.map_err(io::Error::other)?;
+            after = cursor(&rows);
+            self.stage(is_first, export.head.shard_count(), rows)
+                .await
+                .map_err(io::Error::other)?;
+            if after.is_none() {
+                return self.install(export.head.clone()).await.map_err(io::Error::other);
+            }
+        }
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Snapshot>>> {

@@ -22,7 +22,9 @@ use crate::fitness::Conduct;
 use crate::followers::{Follower, Followers};
 use crate::locks::lock;
 use crate::machine::Snapshot;
-use crate::protocol::{Answer, Appended, Candidacy, Request, Rpc, TransferProgress, Types, Vote};
+use crate::protocol::{
+    Answer, Appended, Candidacy, Head, Request, Rows, Rpc, TransferProgress, Types, Vote,
+};
 use crate::rows::cursor;
 use crate::runtime::Random;
 use crate::wire::Wire;
@@ -50,6 +52,10 @@ impl Network {
 
     pub(crate) fn conduct(&self) -> Conduct {
         *lock(&self.conduct)
+    }
+
+    pub(crate) fn has_full_follower(&self) -> bool {
+        lock(&self.followers).is_any_full()
     }
 
     pub(crate) fn follower(&self, vote: Vote, id: u64) -> Follower {
@@ -88,19 +94,25 @@ impl Route {
         }
     }
 
+    async fn stage(&self, progress: &mut TransferProgress, head: &Head, rows: Rows) -> Option<()> {
+        let stage = Rpc::Stage(*progress, head.shard_count(), rows);
+        progress.pages += 1;
+        matches!(self.call(stage, SNAPSHOT_TIMEOUT).await, Answer::Done).then_some(())
+    }
+
     async fn send(&self, vote: Vote, snapshot: Snapshot) -> Option<SnapshotResponse<Types>> {
         let mut progress = TransferProgress { transfer: Random.next_u64(), pages: 0 };
-        let mut after = None;
-        // The first page is empty, so that an absent replica costs no read.
-        let mut rows = Vec::new();
-        while progress.pages == 0 || !rows.is_empty() {
-            let stage = Rpc::Stage(progress, snapshot.head().shard_count(), rows);
-            let Answer::Done = self.call(stage, SNAPSHOT_TIMEOUT).await else { return None };
-            rows = snapshot.page(after).await.ok()?;
-            after = cursor(&rows);
-            progress.pages += 1;
+        // The first page is empty, so that an absent replica costs no checkpoint.
+        self.stage(&mut progress, snapshot.head(), Vec::new()).await?;
+        let export = snapshot.export().await.ok()?;
+        // A deposed leader may have applied entries of its successor by now.
+        export.head().applied.filter(|last| last.leader_id <= vote.leader_id)?;
+        let mut rows = export.page(None).await.ok()?;
+        while let after @ Some(_) = cursor(&rows) {
+            self.stage(&mut progress, export.head(), rows).await?;
+            rows = export.page(after).await.ok()?;
         }
-        let install = Rpc::Install(progress, vote, Box::new(snapshot.head().clone()));
+        let install = Rpc::Install(progress, vote, Box::new(export.head().clone()));
         let Answer::Installed(done) = self.call(install, SNAPSHOT_TIMEOUT).await else {
             return None;
         };
@@ -130,9 +142,9 @@ impl RaftNetworkV2<Types> for Route {
             return Err(silence().into());
         };
         Ok(match answer {
-            Appended::Success { matching, is_fast } => {
+            Appended::Success { matching, disk } => {
                 let index = matching.map(|last| last.index);
-                self.note(vote, |follower| follower.confirm(index, is_fast));
+                self.note(vote, |follower| follower.confirm(index, disk));
                 Ok(matching)
             }
             Appended::Conflict => {

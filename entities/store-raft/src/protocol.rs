@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::NodeRuntime;
+use crate::space::DiskUsage;
 use crate::term::Term;
 
 openraft::declare_raft_types!(
@@ -61,12 +62,14 @@ pub(crate) enum Command {
     Open(Vec<Shard>, u64),
     /// The log, each follower's message and the machine take a clone of an entry.
     Commit(Arc<[Commit]>),
+    /// Makes each replica erase the data that was deleted before this entry.
+    Erase,
 }
 
 impl Command {
     fn weight(&self) -> usize {
         match self {
-            Self::Form(_) | Self::Add(_) | Self::Remove(_) | Self::Prepare(_) => 0,
+            Self::Form(_) | Self::Add(_) | Self::Remove(_) | Self::Prepare(_) | Self::Erase => 0,
             Self::Open(shards, _) => shards.iter().map(|shard| 8 + shard.kind().len()).sum(),
             Self::Commit(commits) => {
                 let writes = commits.iter().flat_map(|commit| &commit.writes);
@@ -219,6 +222,10 @@ pub(crate) enum Answer {
     Transferred(TransferLeaderResponse<Types>),
     Installed(SnapshotResponse<Types>),
     Kinds(Vec<String>),
+    /// Like `Accepted`, from a store that is full.
+    AcceptedWhileFull(Vec<bool>),
+    /// The index of the entry with the command.
+    Position(u64),
 }
 
 /// Returns the error for an [`Answer`] that does not fit its request.
@@ -232,12 +239,22 @@ pub(crate) enum Appended {
     Success {
         /// The log matches that of the leader up to this entry.
         matching: Option<LogId>,
-        /// Whether its disk is [fast](crate::fitness::Pace::Fast).
-        is_fast: bool,
+        disk: DiskReport,
     },
     /// The log lacks the entry that precedes the request.
     Conflict,
     HigherVote(Vote),
+}
+
+/// What a replica tells its leader about its disk.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct DiskReport {
+    /// Whether it is [fast](crate::fitness::Pace::Fast).
+    pub(crate) is_fast: bool,
+    pub(crate) usage: DiskUsage,
+    /// See [`ReplicaStatus::erased`].
+    pub(crate) erased: u64,
+    pub(crate) keeps_damaged_files: bool,
 }
 
 /// What makes a directory a replica.
@@ -283,6 +300,8 @@ pub(crate) struct Head {
     pub(crate) manifest: Option<Manifest>,
     /// Each shard that was ever opened.
     pub(crate) shards: BTreeMap<Shard, Fence>,
+    /// The index of the last [`Command::Erase`]; 0 without one.
+    pub(crate) erasure: u64,
 }
 
 impl Head {
@@ -320,6 +339,13 @@ pub struct ReplicaStatus {
     /// Whether it has lost entries that it had confirmed to this leader, within the last hour. The
     /// leader sends them again.
     pub has_reverted: bool,
+    /// How much of its disk it uses, by its last answer to this leader.
+    pub usage: DiskUsage,
+    /// Its files hold no data that was deleted or replaced up to this position of the log.
+    pub erased: u64,
+    /// Whether its node has files that no erasure can rewrite: those of a replica that was set
+    /// aside, or the damaged ones of the only replica.
+    pub keeps_damaged_files: bool,
 }
 
 /// The state of a replica.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,21 +16,22 @@ use ordu::{NodeId, Time};
 use crate::fitness::{Conduct, Pace, Standing};
 use crate::locks::lock;
 use crate::log::Log;
-use crate::machine::{Machine, Snapshot};
+use crate::machine::{Export, Machine, Snapshot};
 use crate::network::Network;
 use crate::protocol::{
-    Answer, Appended, Command, Identity, LogId, Names, Operation, Rpc, TransferProgress, Types,
-    Vote,
+    Answer, Appended, Command, DiskReport, Identity, LogId, Names, Operation, Rpc,
+    TransferProgress, Types, Vote,
 };
 use crate::replica_set::ReplicaSet;
 use crate::runtime::{Instant, NodeRuntime, Scope, sleep};
+use crate::space::Pressure;
 use crate::wire::Wire;
 
 /// How long the snapshot of a backup waits for the request of its next page.
 const BACKUP_IDLE: Duration = Duration::from_secs(60);
 
 /// A leader without a confirmation for this time accepts nothing, and stops saying that it leads.
-const CONFIRMATION: Duration = Duration::from_secs(1);
+pub(crate) const CONFIRMATION: Duration = Duration::from_secs(1);
 
 pub(crate) type Engine = openraft::Raft<Types, Machine>;
 
@@ -56,10 +57,13 @@ pub(crate) struct Replica {
     is_leaving: AtomicBool,
     /// Whether a later leader lacks an entry that this replica knows to be committed.
     has_diverged: AtomicBool,
+    /// A copy of [`Label::erased`](crate::disk::Label::erased).
+    erased: AtomicU64,
+    keeps_damaged_files: AtomicBool,
 }
 
 struct OpenBackup {
-    snapshot: Arc<Snapshot>,
+    snapshot: Arc<Export>,
     /// Each request of a page moves this time.
     expires_at: Time,
 }
@@ -91,7 +95,7 @@ fn config() -> Config {
         enable_leader_restore: Some(false),
         // The leader refills a follower that has lost entries, and `Followers` reports it.
         allow_log_reversion: Some(true),
-        // `compact` shortens the log, by its bytes.
+        // `Maintenance` shortens the log, by its bytes.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(1_024),
@@ -146,6 +150,8 @@ impl Replica {
             voting: tokio::sync::RwLock::new(()),
             is_leaving: false.into(),
             has_diverged: false.into(),
+            erased: 0.into(),
+            keeps_damaged_files: false.into(),
         }))
     }
 
@@ -167,6 +173,37 @@ impl Replica {
 
     pub(crate) fn pace(&self) -> Pace {
         self.network.conduct().pace
+    }
+
+    pub(crate) fn set_keeps_damaged_files(&self, keeps: bool) {
+        self.keeps_damaged_files.store(keeps, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_erased(&self, position: u64) {
+        self.erased.store(position, Ordering::Relaxed);
+    }
+
+    /// Removes the pages of an unfinished snapshot. A transfer that is still running begins again.
+    pub(crate) async fn discard_staged(&self) -> Result<(), StoreError> {
+        let mut staged = self.staged.lock().await;
+        *staged = None;
+        self.machine.discard_staged().await
+    }
+
+    fn disk_report(&self) -> DiskReport {
+        DiskReport {
+            is_fast: self.pace() == Pace::Fast,
+            usage: self.machine.disk_usage(),
+            erased: self.erased.load(Ordering::Relaxed),
+            keeps_damaged_files: self.keeps_damaged_files.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Returns whether the whole store has reached `level`, which is at least [`Pressure::Full`].
+    fn has_pressure(&self, level: Pressure) -> bool {
+        let own = self.machine.disk_usage().pressure();
+        (level <= own || self.network.has_full_follower())
+            && level <= self.replica_set().map_or(own, |set| set.pressure())
     }
 
     /// The caller must be in the scope, and asks once in each tick.
@@ -217,9 +254,10 @@ impl Replica {
     /// Returns the replicas as a leader sees them. The caller must be in the scope.
     pub(crate) fn replica_set(&self) -> Option<ReplicaSet> {
         let wanted = self.machine.with_head(|head| head.wanted.clone());
+        let own_disk = self.disk_report();
         self.with_metrics(|metrics| {
             let follower = |id| self.network.follower(metrics.vote, id);
-            ReplicaSet::new(metrics, wanted, &self.named, follower, self.runtime.now())
+            ReplicaSet::new(metrics, wanted, &self.named, own_disk, follower, self.runtime.now())
         })
     }
 
@@ -229,7 +267,16 @@ impl Replica {
     }
 
     pub(crate) async fn lead(&self, operation: Operation) -> Option<Answer> {
-        self.scope.enter(self.lead_in_scope(operation)).await
+        let lead = async {
+            let mut answer = self.lead_in_scope(operation).await?;
+            if let Answer::Accepted(results) = &mut answer
+                && self.has_pressure(Pressure::Full)
+            {
+                answer = Answer::AcceptedWhileFull(std::mem::take(results));
+            }
+            Some(answer)
+        };
+        self.scope.enter(lead).await
     }
 
     async fn lead_in_scope(&self, operation: Operation) -> Option<Answer> {
@@ -270,7 +317,7 @@ impl Replica {
             }
             Operation::BeginBackup(number) => {
                 self.catch_up().await?;
-                let snapshot = Arc::new(self.machine.snapshot());
+                let snapshot = Arc::new(self.machine.export().await.ok()?);
                 let head = Box::new(snapshot.head().clone());
                 let expires_at = self.runtime.now() + BACKUP_IDLE;
                 lock(&self.backups).insert(number, OpenBackup { snapshot, expires_at });
@@ -279,24 +326,36 @@ impl Replica {
         }
     }
 
-    /// Keeps the commits without writes out of the log. Once the entry of the others is applied,
-    /// the machine has each command that was answered before, so it can check their epochs.
+    /// Keeps two sorts of commits out of the log. Those that would grow an exhausted store are
+    /// refused. Those without writes are checked once the entry of the others is applied, because
+    /// the machine then has each command that was answered before.
     async fn commit(&self, commits: Arc<[Commit]>) -> Option<Answer> {
-        let is_check = |commit: &Commit| commit.writes.is_empty();
-        if !commits.iter().any(is_check) {
+        let is_exhausted = self.has_pressure(Pressure::Exhausted);
+        let is_refused = |commit: &Commit| is_exhausted && commit.grows;
+        let is_logged = |commit: &Commit| !commit.writes.is_empty() && !is_refused(commit);
+        if commits.iter().all(is_logged) {
             return Some(self.engine.client_write(Command::Commit(commits)).await.ok()?.data);
         }
-        let are_checks = Vec::from_iter(commits.iter().map(is_check));
-        let (checks, writing): (Vec<_>, Vec<_>) = commits.iter().cloned().partition(is_check);
-        let response = self.engine.client_write(Command::Commit(writing.into())).await.ok()?;
+        let logged = commits.iter().filter(|commit| is_logged(commit)).cloned().collect();
+        let response = self.engine.client_write(Command::Commit(logged)).await.ok()?;
         let Answer::Accepted(written) = response.data else {
             unreachable!("the machine answers each commit")
         };
         let mut written = written.into_iter();
-        let mut checked = self.machine.check(&checks).into_iter();
-        let result = |is_check| if is_check { checked.next() } else { written.next() };
-        let accepted: Option<_> = are_checks.into_iter().map(result).collect();
-        Some(Answer::Accepted(accepted.expect("each commit has a result")))
+        let result = |(commit, is_current): (&Commit, bool)| {
+            if is_logged(commit) {
+                written.next().expect("each commit has a result")
+            } else {
+                // A retry of a commit that has taken effect is not refused.
+                is_current
+                    && (commit.writes.is_empty()
+                        || commit.id()
+                            <= self.machine.with_head(|head| head.shards[&commit.shard].last()))
+            }
+        };
+        Some(Answer::Accepted(
+            commits.iter().zip(self.machine.check(&commits)).map(result).collect(),
+        ))
     }
 
     /// Waits until the machine has each command that was answered before. Relies on no clock.
@@ -357,7 +416,7 @@ impl Replica {
         let entries = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
         self.check_history(request.vote, entries.collect()).await?;
         Some(match self.engine.append_entries(request).await.ok()? {
-            Ok(matching) => Appended::Success { matching, is_fast: self.pace() == Pace::Fast },
+            Ok(matching) => Appended::Success { matching, disk: self.disk_report() },
             Err(AppendError::Conflict { .. }) => Appended::Conflict,
             Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
         })

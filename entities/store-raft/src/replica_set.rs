@@ -10,7 +10,8 @@ use openraft::{Instant, RaftMetrics};
 use ordu::{NodeId, Time};
 
 use crate::followers::Follower;
-use crate::protocol::{Names, ReplicaState, ReplicaStatus, Status, Types, list};
+use crate::protocol::{DiskReport, Names, ReplicaState, ReplicaStatus, Status, Types, list};
+use crate::space::{Pressure, store_pressure};
 
 /// A replica is missing after this time without an answer.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -41,8 +42,7 @@ struct ReplicaProgress {
     is_present: bool,
     /// The index of the last entry that it has confirmed.
     matched: Option<u64>,
-    /// Whether it is a follower with a [fast](crate::fitness::Pace::Fast) disk.
-    is_fast: bool,
+    disk: DiskReport,
     has_reverted: bool,
 }
 
@@ -64,6 +64,7 @@ impl ReplicaSet {
         metrics: &RaftMetrics<Types>,
         wanted: Names,
         named: &Names,
+        own_disk: DiskReport,
         follower: impl Fn(u64) -> Follower,
         now: Time,
     ) -> Option<Self> {
@@ -79,7 +80,7 @@ impl ReplicaSet {
                 votes: voters.last()?.contains(id),
                 is_present: *id == metrics.id || answered.is_some_and(|at| at.elapsed() < SILENCE),
                 matched: replication.get(id).copied().flatten().map(|matched| matched.index),
-                is_fast: follower(*id).is_fast(),
+                disk: if *id == metrics.id { own_disk } else { follower(*id).disk() },
                 has_reverted: follower(*id).has_reverted(now),
             };
             Some((*id, replica))
@@ -121,9 +122,11 @@ impl ReplicaSet {
         self.replicas.values().any(|replica| replica.is_present && replica.matched < Some(index))
     }
 
-    /// Returns whether each replica has confirmed the entry `index`.
-    pub(crate) fn all_have(&self, index: u64) -> bool {
-        self.replicas.values().all(|replica| Some(index) <= replica.matched)
+    pub(crate) fn pressure(&self) -> Pressure {
+        let voters = self.replicas.values().filter(|replica| replica.votes);
+        let present = voters.clone().filter(|replica| replica.is_present);
+        let pressures = Vec::from_iter(present.map(|replica| replica.disk.usage.pressure()));
+        store_pressure(voters.count(), &pressures)
     }
 
     /// A new replica votes once it has the entry `recent`. Without that entry, none gets a vote.
@@ -196,12 +199,12 @@ impl ReplicaSet {
     pub(crate) fn successor(&self) -> Option<u64> {
         let others = self.replicas.iter().filter(|(id, _)| **id != self.leader);
         let fit = others.filter(|(_, replica)| replica.votes && replica.is_present);
-        fit.max_by_key(|(_, replica)| (replica.is_fast, replica.matched)).map(|(id, _)| *id)
+        fit.max_by_key(|(_, replica)| (replica.disk.is_fast, replica.matched)).map(|(id, _)| *id)
     }
 
-    /// Returns whether the followers can commit without any slow disk.
+    /// Returns whether a majority can commit without any slow disk.
     pub(crate) fn has_fast_majority(&self) -> bool {
-        let fast = self.ids(|replica| replica.votes && replica.is_present && replica.is_fast);
+        let fast = self.ids(|replica| replica.votes && replica.is_present && replica.disk.is_fast);
         self.ids(|replica| replica.votes).len() < 2 * fast.len()
     }
 
@@ -221,7 +224,18 @@ impl ReplicaSet {
             let id = best.map(|(id, _)| *id);
             let lag = self.committed.saturating_sub(matched);
             let has_reverted = best.is_some_and(|(_, replica)| replica.has_reverted);
-            ReplicaStatus { node: node.clone(), state, id, lag, has_reverted }
+            let DiskReport { usage, erased, keeps_damaged_files, .. } =
+                best.map(|(_, replica)| replica.disk).unwrap_or_default();
+            ReplicaStatus {
+                node: node.clone(),
+                state,
+                id,
+                lag,
+                has_reverted,
+                usage,
+                erased,
+                keeps_damaged_files,
+            }
         };
         let all = self.replicas.values().map(|replica| &replica.node).filter(|_| !self.is_settled);
         let nodes = BTreeSet::from_iter(self.wanted.iter().chain(voters).chain(all));

@@ -3,10 +3,12 @@
 //! A read sees two immutable layers of changes above the last checkpoint.
 
 mod changes;
+mod gaps;
 mod keys;
 #[cfg(test)]
 mod tests;
 
+use std::cell::RefCell;
 use std::cmp::Ordering;
 use std::io;
 use std::ops::Range;
@@ -15,9 +17,10 @@ use std::sync::Arc;
 use ordu::store::{Due, DueQuery, DueRow, Key, Read, Row, RowId, Selection};
 use ordu::{Blob, WallTime};
 
-use crate::engine::{Order, Pairs, View};
+use crate::engine::{Cursor, Order, Pairs, Tree};
 use crate::protocol::Rows;
-pub(crate) use crate::rows::changes::{Changes, is_deletion};
+pub(crate) use crate::rows::changes::Changes;
+use crate::rows::gaps::{Gap, Gaps};
 pub(crate) use crate::rows::keys::HEAD;
 
 /// A page of an export takes no further row above this size.
@@ -27,38 +30,116 @@ const EXPORT_BYTES: usize = 512 << 10;
 const DUE_BYTES: usize = 2 << 20;
 
 /// All rows at one moment, from the newest layer to the oldest. A clone costs nothing.
+///
+/// The tree is not part of that moment. It may receive `saving` during a read, which changes no
+/// result. The checkpoint after that one must wait until the read has ended.
 #[derive(Clone)]
 pub(crate) struct Layers {
     /// The changes since the last checkpoint began.
     pub(crate) recent: Changes,
     /// The changes that a checkpoint is writing.
     pub(crate) saving: Changes,
-    pub(crate) saved: Arc<dyn View>,
+    pub(crate) saved: Arc<dyn Tree>,
+    gaps: Gaps,
+    /// What the reads of this clone have discovered.
+    new_gaps: RefCell<Vec<Gap>>,
 }
 
 impl Layers {
-    pub(crate) fn new(saved: Arc<dyn View>) -> Self {
-        Self { recent: Changes::default(), saving: Changes::default(), saved }
+    pub(crate) fn new(saved: Arc<dyn Tree>) -> Self {
+        Self {
+            recent: Changes::default(),
+            saving: Changes::default(),
+            saved,
+            gaps: Gaps::default(),
+            new_gaps: RefCell::default(),
+        }
+    }
+
+    /// Returns the changes that the checkpoint must write.
+    pub(crate) fn begin_checkpoint(&mut self) -> Changes {
+        self.saving = std::mem::take(&mut self.recent);
+        self.saving.clone()
+    }
+
+    pub(crate) fn end_checkpoint(&mut self) {
+        self.gaps.cut(&std::mem::take(&mut self.saving));
+    }
+
+    /// Takes over the gaps that a clone has found, unless a snapshot has replaced its tree.
+    pub(crate) fn learn_from(&mut self, reader: &Self) {
+        if Arc::ptr_eq(&self.saved, &reader.saved) {
+            for gap in reader.new_gaps.take().iter().flat_map(|gap| gap.without(&reader.saving)) {
+                self.gaps.insert(gap);
+            }
+        }
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Row>> {
-        match self.recent.get(key).or_else(|| self.saving.get(key)) {
-            Some(row) => Ok(row.clone()),
-            None => self.saved.get(key)?.map(|value| keys::parse_value(&value)).transpose(),
+        for changes in [&self.recent, &self.saving] {
+            let row = changes.get(key);
+            if row.is_some() || changes.removes(key) {
+                return Ok(row.cloned());
+            }
         }
+        self.saved.get(key)?.map(|value| keys::parse_value(&value)).transpose()
+    }
+
+    /// Reads a range of the tree around the known gaps, and notes new ones. `decode` returns `None`
+    /// for a pair that the changes hide.
+    fn saved<'a, T>(
+        &'a self,
+        mut unread: Range<Vec<u8>>,
+        order: Order,
+        decode: impl Fn(&[u8], &[u8]) -> io::Result<Option<T>> + 'a,
+    ) -> Pairs<'a, T> {
+        let parts = order.arrange(self.gaps.outside(unread.clone()).into_iter());
+        let mut pairs = parts.flat_map(move |part| self.saved.range(part, order));
+        Box::new(std::iter::from_fn(move || {
+            let began = self.saved.clock();
+            let next = pairs.find_map(|pair| {
+                pair.and_then(|(key, value)| Ok(decode(&key, &value)?.map(|item| (key, item))))
+                    .transpose()
+            });
+            let key = match &next {
+                Some(Ok((key, _))) => Some(key),
+                Some(Err(_)) => return next,
+                None => None,
+            };
+            let cost = self.saved.clock() - began;
+            if gaps::COST_MIN <= cost && !unread.is_empty() {
+                let mut keys = unread.clone();
+                if let Some(key) = key {
+                    order.reversed().advance(&mut keys, key);
+                }
+                self.new_gaps.borrow_mut().push(Gap { keys, cost });
+            }
+            order.advance(&mut unread, key?);
+            next
+        }))
     }
 
     fn rows(&self, range: Range<Vec<u8>>, order: Order) -> Pairs<'_, Row> {
         if range.is_empty() {
             return Box::new(std::iter::empty());
         }
-        let saved = self.saved.range(range.clone(), order).map(|pair| {
-            let (key, value) = pair?;
-            Ok((key, Some(keys::parse_value(&value)?)))
+        let saved = self.saved(range.clone(), order, |key, value| {
+            let is_removed = self.recent.removes(key) || self.saving.removes(key);
+            (!is_removed).then(|| keys::parse_value(value)).transpose()
         });
-        let older = merge(self.saving.rows(range.clone(), order), Box::new(saved), order);
-        let all = merge(self.recent.rows(range, order), older, order);
-        Box::new(all.filter_map(|pair| pair.map(|(key, row)| Some((key, row?))).transpose()))
+        let saving =
+            self.saving.rows(range.clone(), order).filter(|(key, _)| !self.recent.removes(key));
+        merge(self.recent.rows(range, order), merge(saving, saved, order), order)
+    }
+
+    /// Reads all rows, and estimates their size after a full compaction. It errs on the high side.
+    pub(crate) fn live_bytes(&self) -> io::Result<u64> {
+        const PAIR_BYTES: usize = 16;
+        let size = |(key, row): (Vec<u8>, Row)| {
+            let copies = 1 + usize::from(row.is_listed) + 3 * usize::from(row.due.is_some());
+            (copies * (PAIR_BYTES + key.len()) + row.bytes.len()) as u64
+        };
+        self.rows(keys::all_rows(), Order::Rising).map(|pair| pair.map(size)).sum()
     }
 
     /// Returns the first `limit` items of an index. `parse` finds the item and the key of its row.
@@ -72,23 +153,23 @@ impl Layers {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        // Each key comes with the layers above its own.
-        let layers = [&self.recent, &self.saving];
-        let saved = self.saved.range(range.clone(), Order::Rising);
-        let saved = saved.map(|pair| Ok((pair?.0, &layers[..])));
-        let saving = self.saving.index(range.clone()).map(|key| (key, &layers[..1]));
-        let recent = self.recent.index(range).map(|key| (key, &layers[..0]));
-        let mut all = merge(recent, merge(saving, Box::new(saved), Order::Rising), Order::Rising);
-        let mut found = Vec::new();
-        while found.len() < limit
-            && let Some((key, newer)) = all.next().transpose()?
-        {
-            let (item, row_key) = parse(&key)?;
-            if !newer.iter().any(|changes| changes.contains(&row_key)) {
-                found.push(item);
-            }
-        }
-        Ok(found)
+        let unless_in = |key: &[u8], newer: &[&Changes]| -> io::Result<Option<T>> {
+            let (item, row_key) = parse(key)?;
+            Ok((!newer.iter().any(|changes| changes.contains(&row_key))).then_some(item))
+        };
+        let saved = self.saved(range.clone(), Order::Rising, |key, _| {
+            Ok(unless_in(key, &[&self.recent, &self.saving])?.map(Ok))
+        });
+        let saving = self
+            .saving
+            .index(range.clone())
+            .filter_map(|key| unless_in(&key, &[&self.recent]).transpose().map(|item| (key, item)));
+        let recent = self
+            .recent
+            .index(range)
+            .filter_map(|key| unless_in(&key, &[]).transpose().map(|item| (key, item)));
+        let all = merge(recent, merge(saving, saved, Order::Rising), Order::Rising);
+        all.take(limit).map(|pair| pair?.1).collect()
     }
 
     /// Returns the rows of the page of `read`.
@@ -175,18 +256,56 @@ impl Layers {
         if let Some(RowId { kind, key, row }) = after {
             range.start = keys::successor(keys::row(kind, key, row));
         }
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        for pair in self.rows(range, Order::Rising).take(limit) {
-            let (key, row) = pair?;
-            bytes += 32 + key.len() + row.bytes.len();
-            page.push((keys::parse_id(&key)?, row));
-            if EXPORT_BYTES <= bytes {
-                break;
-            }
-        }
-        Ok(page)
+        export_page(self.rows(range, Order::Rising).take(limit))
     }
+}
+
+/// All rows that a tree had at one moment, page by page.
+pub(crate) struct Pages {
+    cursor: Cursor,
+    /// The last page, and the row after which it began. A lost answer makes the reader ask again.
+    last: Option<(Option<RowId>, Rows)>,
+    /// A snapshot can replace the tree, whose directory must stay until the end.
+    _tree: Arc<dyn Tree>,
+}
+
+impl Pages {
+    pub(crate) fn new(tree: Arc<dyn Tree>) -> Self {
+        Self { cursor: tree.range(keys::all_rows(), Order::Rising), last: None, _tree: tree }
+    }
+
+    /// Returns `None` unless `after` asks for the next page, or for the last one again. Only the
+    /// final page is empty.
+    pub(crate) fn after(&mut self, after: Option<RowId>) -> io::Result<Option<Rows>> {
+        if let Some((began_after, rows)) = &self.last
+            && (*began_after == after || rows.is_empty())
+        {
+            return Ok((*began_after == after).then(|| rows.clone()));
+        }
+        if after != self.last.as_ref().and_then(|(_, rows)| cursor(rows)) {
+            return Ok(None);
+        }
+        let rows = export_page(self.cursor.by_ref().map(|pair| {
+            let (key, value) = pair?;
+            Ok((key, keys::parse_value(&value)?))
+        }))?;
+        self.last = Some((after, rows.clone()));
+        Ok(Some(rows))
+    }
+}
+
+fn export_page(rows: impl Iterator<Item = io::Result<(Vec<u8>, Row)>>) -> io::Result<Rows> {
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    for pair in rows {
+        let (key, row) = pair?;
+        bytes += 32 + key.len() + row.bytes.len();
+        page.push((keys::parse_id(&key)?, row));
+        if EXPORT_BYTES <= bytes {
+            break;
+        }
+    }
+    Ok(page)
 }
 
 /// Merges two sequences in the same `order`. Of two equal keys, that of `newer` stays.

@@ -6,10 +6,10 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::StorageError;
 use openraft::raft::VoteRequest;
 use openraft::storage::RaftLogStorage;
 use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, StorageError};
 use ordu::config::{BoxFuture, Runtime};
 use ordu::store::{Commit, Key, Row, Shard};
 use ordu::{Time, WallTime};
@@ -23,8 +23,11 @@ use crate::disk::{Disk, Label, Place, SimulatedDisk, Worker};
 use crate::frame::small_file;
 use crate::log::Log;
 use crate::machine::Machine;
-use crate::protocol::{Answer, Candidacy, Command, Query, Request, Types, Vote, decode, encode};
+use crate::protocol::{
+    Answer, Candidacy, Command, Entry, Query, Request, Types, Vote, decode, encode,
+};
 use crate::runtime::{Scope, sleep};
+use crate::space::COMPACTION_MARGIN;
 
 struct Files;
 
@@ -54,13 +57,13 @@ async fn save(machine: &Machine, row: Option<Row>) {
 }
 
 #[tokio::test]
-async fn log_and_reads_wait_for_no_checkpoint_and_no_merge() {
+async fn log_and_reads_wait_for_no_checkpoint_compaction_or_slow_read() {
     let directory = TempDir::new().unwrap();
     let disk = Disk::open(Place::Directory(directory.path().into()), None).await.unwrap();
     let mut log = Log::open(disk.clone()).await.unwrap();
     let machine = Machine::open(disk.clone()).await.unwrap();
     save(&machine, Some(Row::plain("row".into()))).await;
-    let _blocks = [Worker::Write, Worker::Merge].map(|worker| {
+    let _blocks = [Worker::Write, Worker::Compact, Worker::Read].map(|worker| {
         let (block, blocked) = std::sync::mpsc::channel::<()>();
         disk.submit(worker, move |_| blocked.recv().or(Ok(())));
         block
@@ -98,26 +101,37 @@ fn sleep_of_a_nanosecond_waits_for_the_next_tick_of_the_clock() {
 }
 
 #[tokio::test]
-async fn sweep_waits_for_room_and_survives_a_restart() {
+async fn full_compaction_needs_room_only_for_the_rows_that_stay() {
     let device = SimulatedDisk::new();
-    let runtime: Arc<dyn Runtime> = Arc::new(TokioNet::current());
-    let open = async || {
-        let disk = Disk::open(Place::Simulated(device.clone()), Some(&runtime)).await.unwrap();
-        Machine::open(disk).await.unwrap()
-    };
-    let machine = open().await;
-    save(&machine, Some(Row::plain("row".into()))).await;
-    save(&machine, None).await;
-    let machine = open().await;
-    assert!(0 < machine.deleted_bytes());
+    let disk = Disk::open(Place::Simulated(device.clone()), None).await.unwrap();
+    let machine = Machine::open(disk).await.unwrap();
+    save(&machine, Some(Row::plain([7; 100_000].into()))).await;
+    device.set_capacity(COMPACTION_MARGIN + 150_000);
+    assert_eq!(machine.compact_fully().await, Ok(false));
 
-    device.set_full(true);
-    assert_eq!(machine.sweep().await, Ok(false));
-    assert!(machine.lacks_room());
-    device.set_full(false);
-    assert_eq!(machine.sweep().await, Ok(true));
-    assert!(!machine.lacks_room());
-    assert_eq!(open().await.deleted_bytes(), 0);
+    let shard = Shard::new("kind", 0, 1);
+    let removal = Commit::new(shard.clone(), 1, 2, vec![(shard.record_id(Key::new("key")), None)]);
+    let payload = EntryPayload::Normal(Command::Commit([removal].into()));
+    machine.apply_entry(Entry { log_id: memory::log_id(1), payload }).await.unwrap();
+    assert_eq!(machine.compact_fully().await, Ok(true));
+}
+
+/// This relies on a cursor of lsm-tree keeping its files.
+#[tokio::test]
+async fn export_keeps_its_rows_through_a_compaction_and_repeats_its_last_page() {
+    let directory = TempDir::new().unwrap();
+    let disk = Disk::open(Place::Directory(directory.path().into()), None).await.unwrap();
+    let machine = Machine::open(disk).await.unwrap();
+    save(&machine, Some(Row::plain("old".into()))).await;
+    let export = machine.export().await.unwrap();
+    save(&machine, None).await;
+    assert_eq!(machine.compact_fully().await, Ok(true));
+
+    let page = export.page(None).await.unwrap();
+    assert_eq!(page[0].1, Row::plain("old".into()));
+    assert_eq!(export.page(None).await.unwrap(), page);
+    assert_eq!(export.page(Some(page[0].0.clone())).await.unwrap(), []);
+    assert!(export.page(None).await.is_err());
 }
 
 #[test]

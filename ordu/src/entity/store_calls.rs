@@ -7,7 +7,7 @@ use ordu_shards::store::{Answer, Attempt, Failure, Operation};
 use ordu_shards::{Obstacle, StoreWatch};
 use tokio::select;
 
-use crate::entity::store::{Store, StoreError};
+use crate::entity::store::{Store, StoreError, StoreErrorKind};
 use crate::node::Node;
 use crate::telemetry::repeats::counted;
 use crate::util::panics::catch_future;
@@ -34,7 +34,7 @@ pub(super) async fn run(
     };
     let records = written_records(attempt);
     if 0 < records {
-        node.entity_store().standing().record_success(node.runtime().now().since(began));
+        node.entity_store().standing().record_commit(node.runtime().now().since(began));
         let latency = node.runtime().now().since(attempt.since);
         node.entity_store().gauges().count_commit(latency, records);
     }
@@ -61,7 +61,12 @@ pub(super) async fn limited<T>(
 ) -> Result<T, Failure> {
     let error = match node.scheduler().limit(deadline, pin!(catch_future(operation))).await {
         Some(Ok(Ok(result))) => return Ok(result),
-        Some(Ok(Err(error))) => Failure::Error(error.to_string()),
+        Some(Ok(Err(error))) => {
+            if error.kind() == StoreErrorKind::Full {
+                node.entity_store().standing().with_watch(StoreWatch::handle_full_store);
+            }
+            Failure::Error(error.to_string())
+        }
         Some(Err(text)) => Failure::Error(format!("it panicked: {text}")),
         // The node has stopped.
         None if node.runtime().now() < deadline => return Err(Failure::TimedOut),

@@ -168,6 +168,37 @@ async fn node_that_loses_the_store_fails_no_call() {
     }
 }
 
+/// Calls one entity after another, ten a second, without waiting for the replies in between.
+/// Returns how many calls have failed.
+async fn failures_of_steady_calls(node: &Node, count: usize) -> usize {
+    let call = async |(index, meter): (u32, MeterHandle)| {
+        sleep(index * Duration::from_millis(100)).await;
+        meter.count().await
+    };
+    let results = join_all((0..).zip(meters(node, count)).map(call)).await;
+    results.iter().filter(|result| result.is_err()).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_commits_move_shards_unless_all_nodes_have_them() {
+    let app = MeterApp::new().await;
+    let fault = Some(Fault::DropAbove(0));
+    app.set_faults([fault; 3]);
+    assert_eq!(failures_of_steady_calls(&app.nodes[1], 100).await, 100);
+    assert_eq!(app.shards(), [2; 3]);
+
+    let app = MeterApp::new().await;
+    app.set_faults([fault, None, None]);
+    assert_eq!(failures_of_steady_calls(&app.nodes[1], 600).await, 0);
+    assert_eq!(app.shards(), [0, 3, 3]);
+    assert_eq!(app.readiness().await, [false, true, true]);
+    assert!(problems(&app.nodes[0]).await[0].to_string().contains("MTU"));
+
+    app.set_faults([None; 3]);
+    pass(45).await;
+    assert_eq!(app.shards(), [2; 3]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn client_that_no_member_hears_is_not_ready() {
     let app = MeterApp::new().await;

@@ -402,11 +402,7 @@ async fn undecodable_record_fails_its_own_calls_and_stays() {
         let epoch = app.rig.store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
         let record = Row { bytes: bytes.clone(), due: None, is_listed: true };
         let writes = vec![(shard.record_id(Key::new("7")), Some(record))];
-        app.rig
-            .store
-            .commit(&[Commit { shard, epoch, sequence: 1, writes, expected: Vec::new() }])
-            .await
-            .unwrap();
+        app.rig.store.commit(&[Commit::new(shard, epoch, 1, writes)]).await.unwrap();
         node.entity::<Tally>("8").add(1).await.unwrap();
         let error = tally.add(1).await.unwrap_err();
         assert!(error.is_safe_to_retry() && error.to_string().contains("cannot decode"), "{error}");

@@ -39,6 +39,7 @@ struct Batch<T> {
     /// No read sees these before the store has them.
     messages: Vec<(RowId, Row)>,
     bytes: usize,
+    grows: bool,
     held: Outputs<T>,
 }
 
@@ -57,11 +58,13 @@ pub(crate) struct Changes {
     pub(crate) writes: SmallVec<[Write; 1]>,
     /// New messages to entities of any shard.
     pub(crate) messages: Vec<(RowId, Row)>,
+    /// See [`Commit::grows`](crate::store::Commit::grows).
+    pub(crate) grows: bool,
 }
 
 impl<const N: usize> From<[Write; N]> for Changes {
     fn from(writes: [Write; N]) -> Self {
-        Self { writes: writes.into_iter().collect(), messages: Vec::new() }
+        Self { writes: writes.into_iter().collect(), ..Self::default() }
     }
 }
 
@@ -89,11 +92,12 @@ impl<T> CommitQueue<T> {
 
     /// Stages `changes`, and returns the sequence of their commit.
     pub(crate) fn write(&mut self, changes: impl Into<Changes>) -> u64 {
-        let Changes { writes, messages } = changes.into();
+        let Changes { writes, messages, grows } = changes.into();
         if self.bounds.batch_bytes <= self.open_batch().bytes {
             self.push_batch();
         }
         let batch = self.open_batch();
+        batch.grows |= grows;
         for (key, row, content) in writes {
             let key_bytes = row.len();
             batch.bytes += bytes_of(key_bytes, content.as_ref());
@@ -147,6 +151,11 @@ impl<T> CommitQueue<T> {
     /// Returns whether the announced batch only checks the epoch so far.
     pub(crate) fn is_check(&self) -> bool {
         self.batches[0].bytes == 0
+    }
+
+    /// Returns whether the announced batch adds data.
+    pub(crate) fn grows(&self) -> bool {
+        self.batches[0].grows
     }
 
     /// Returns how many writes of the announced batch precede its new messages.
@@ -257,6 +266,7 @@ impl<T> CommitQueue<T> {
             writes: mem::take(&mut self.spare),
             messages: Vec::new(),
             bytes: 0,
+            grows: false,
             held: Outputs::new(),
         });
     }

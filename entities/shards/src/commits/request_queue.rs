@@ -223,6 +223,13 @@ impl<T: Batched> RequestQueue<T> {
         batches.filter_map(|batch| batch.requests.first()).chain(self.new.front())
     }
 
+    /// Counts the batches that have had no answer for [`SLOW`] since their first attempt. Requests
+    /// that only wait for their turn do not count, because an overload has those too.
+    pub(crate) fn overdue(&self, now: Time) -> usize {
+        let batches = self.failed.iter().chain(self.sent.values().map(|sent| &sent.batch));
+        batches.filter(|batch| SLOW <= now.since(batch.since)).count()
+    }
+
     /// Returns why a request does not finish.
     pub(crate) fn trouble(&self, now: Time) -> Option<String> {
         let mut batches =

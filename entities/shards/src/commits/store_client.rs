@@ -104,6 +104,7 @@ pub(crate) struct StoreClient {
     announced_checks: VecDeque<(EpochId, Time)>,
     /// Draws the steps of the opens.
     random: Random,
+    is_full: bool,
 }
 
 #[derive(Clone)]
@@ -146,7 +147,16 @@ impl StoreClient {
             announced_checks: VecDeque::new(),
             checks: RequestQueue::new(config, &mut jitter),
             random: Random::new(seed),
+            is_full: false,
         }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(crate) fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
     }
 
     pub(crate) fn open(&mut self, now: Time, epoch: EpochId, shard: Shard, leaps: bool) {
@@ -287,6 +297,18 @@ impl StoreClient {
         let reads = self.reads.heads().map(|head| head.since);
         let announced = self.announced.front().map(|(_, since)| *since);
         now.since(commits.chain(reads).chain(announced).fold(now, Time::min))
+    }
+
+    /// Takes the maximum, because one locked row can hold up an operation of each type.
+    pub(crate) fn overdue(&self, now: Time) -> usize {
+        let counts = [
+            self.opens.overdue(now),
+            self.reads.overdue(now),
+            self.commits.overdue(now),
+            self.checks.overdue(now),
+            self.due.overdue(now),
+        ];
+        counts.into_iter().fold(0, usize::max)
     }
 
     /// Returns why a request does not finish.

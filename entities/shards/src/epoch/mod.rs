@@ -2,9 +2,11 @@
 //!
 //! This file has the life of the epoch, and the answers of the store. `dispatch` begins turns, and
 //! `staging` ends them. `orders` works out what a turn does to stored calls. All writes pass
-//! through a `transaction`, and `row_work` has those that need no turn.
+//! through a `transaction`, and `row_work` has those that need no turn. `growth` decides which
+//! turns a full store refuses.
 
 mod dispatch;
+mod growth;
 mod orders;
 mod row_work;
 mod staging;
@@ -483,7 +485,14 @@ impl<S: Shell> ShardEpoch<S> {
                 writes.push((own_id, Some(own.encode())));
             }
         }
-        Commit { shard: self.shard.clone(), epoch: self.epoch(), sequence, writes, expected }
+        Commit {
+            shard: self.shard.clone(),
+            epoch: self.epoch(),
+            sequence,
+            writes,
+            expected,
+            grows: self.commits.grows(),
+        }
     }
 
     pub(crate) fn handle_completion(&mut self, cx: &mut Context<'_, S>, completion: Completion) {

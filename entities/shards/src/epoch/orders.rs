@@ -22,7 +22,7 @@ use crate::stored_calls::row::{CallRow, Role};
 use crate::stored_calls::timer::{Repeat, Timer};
 
 /// What a stored call costs beside its arguments and its keys.
-const CALL_BYTES: usize = 128;
+pub(super) const CALL_BYTES: usize = 128;
 
 /// The changes of one turn to stored calls.
 #[derive(Default)]
@@ -36,6 +36,8 @@ pub(super) struct Plan {
     /// Whether something will come back to the entity. It must then exist, so that a deletion can
     /// end this life of it.
     pub(super) needs_entity: bool,
+    /// Whether the whole turn [adds data](super::growth).
+    pub(super) grows: bool,
 }
 
 impl Plan {

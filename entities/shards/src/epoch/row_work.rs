@@ -49,6 +49,9 @@ impl<S: Shell> Transaction<'_, '_, S> {
             Recall::BelowWatermark(min) => return Ok(Response::BelowWatermark(min)),
             Recall::KeyReused => return Ok(Response::KeyReused),
         }
+        if self.cx.store.is_full() {
+            return Ok(Response::RolledBack(RollbackCause::StoreFull));
+        }
         let mut envelope = Envelope::default();
         if let Some(attempt) = &request.attempt {
             let record =
@@ -68,6 +71,7 @@ impl<S: Shell> Transaction<'_, '_, S> {
             [SEND_IDS].into(),
             Some(Row { due: Some(expiry_of(&ids)), ..Row::plain(encode_row(&ids)) }),
         );
+        self.mark_as_growth();
         self.post(self.entity.clone(), identity, call, envelope);
         Ok(Response::Reply(Blob::default()))
     }

@@ -12,6 +12,7 @@ use ordu_core::{Blob, WallTime};
 use crate::bounds::Bounds;
 use crate::calls::protocol::{CallId, REPLY_BYTES_MAX, Response};
 use crate::commits::store_client::Reader;
+use crate::epoch::growth::adds_data;
 use crate::epoch::orders::{self, Plan, Planner};
 use crate::epoch::transaction::Draft;
 use crate::epoch::{Finishing, Purpose, Running, RunningCall, ShardEpoch};
@@ -177,16 +178,14 @@ impl<S: Shell> ShardEpoch<S> {
         if finished.change == Change::Delete {
             finished.rows = RowChanges::default();
         }
-        let checked = self.check_turn(cx, &running, &finished);
-        let plan =
-            match checked.and_then(|()| self.plan(cx, &running, mem::take(&mut finished.orders))) {
-                Ok(plan) => plan,
-                Err(cause) => {
-                    cx.outputs.drop_effects(finished.effects);
-                    cx.outputs.push(Output::Cancel(turn));
-                    return self.roll_back(cx, running, cause);
-                }
-            };
+        let plan = match self.prepare_commit(cx, &running, &mut finished) {
+            Ok(plan) => plan,
+            Err(cause) => {
+                cx.outputs.drop_effects(finished.effects);
+                cx.outputs.push(Output::Cancel(turn));
+                return self.roll_back(cx, running, cause);
+            }
+        };
         let sequence = self.stage_turn(cx, &running, &mut finished, plan);
         let is_written = sequence.is_some();
         let Running { key, purpose, .. } = running;
@@ -220,6 +219,22 @@ impl<S: Shell> ShardEpoch<S> {
         if finished.sleeps {
             self.put_to_sleep(cx, &key);
         }
+    }
+
+    /// Checks a turn, and takes its orders.
+    fn prepare_commit(
+        &self,
+        cx: &mut Context<'_, S>,
+        running: &Running<S>,
+        finished: &mut Finished<S>,
+    ) -> Result<Plan, RollbackCause> {
+        self.check_turn(cx, running, finished)?;
+        let message = self.inboxes.first(&running.key).map(|(_, message)| message);
+        let grows = adds_data(self.activations[&running.key].record(), running, message, finished);
+        if grows && cx.store.is_full() {
+            return Err(RollbackCause::StoreFull);
+        }
+        Ok(Plan { grows, ..self.plan(cx, running, mem::take(&mut finished.orders))? })
     }
 
     /// Fails if a turn cannot commit.
@@ -346,6 +361,9 @@ impl<S: Shell> ShardEpoch<S> {
         }
         if let Some((row, reply)) = large_reply {
             transaction.write(row, Some(Row::plain(reply)));
+        }
+        if plan.grows {
+            transaction.mark_as_growth();
         }
         transaction.apply(plan, generation, deletes);
         let key_expiry = if let Some((row, message)) = message {

@@ -77,6 +77,11 @@ impl<S: Shell> Transaction<'_, '_, S> {
         sequence
     }
 
+    /// Lets a full store refuse the commit.
+    pub(super) fn mark_as_growth(&mut self) {
+        self.draft.changes.grows = true;
+    }
+
     pub(super) fn hold(&mut self, output: Held<S>) {
         self.draft.held.push(output);
     }

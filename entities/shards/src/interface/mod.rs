@@ -219,6 +219,8 @@ pub enum Input<S: Shell> {
     JobEnded(AttemptId),
     /// The node is about to leave, so it begins no further attempt. Its shards serve on.
     Leave,
+    /// Tells whether the store is full. While it is, turns that add data are rolled back.
+    StoreFull(bool),
     /// A running turn wants to await a call. It must first wait for [`Output::CallsAllowed`].
     AskToCall(TurnId),
     /// A running turn wants rows of its [collections](crate::Collection). It gets

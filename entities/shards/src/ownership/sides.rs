@@ -35,6 +35,16 @@ struct Note {
     side: u64,
     /// The writers that it does not see up. These may still see it.
     missed: Vec<u64>,
+    progress: Progress,
+}
+
+/// How the real operations of a node fare.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// Counts the commits that the store has answered promptly.
+    pub(crate) commits: u64,
+    /// Whether any operation is overdue.
+    pub(crate) is_stuck: bool,
 }
 
 /// A member with a note.
@@ -87,7 +97,14 @@ impl Sides {
     }
 
     /// Returns the heartbeat with the number `beat`, for the member `own`.
-    pub(crate) fn heartbeat(&self, beat: u64, own: u64, up: &Set<u64>, is_able: bool) -> Heartbeat {
+    pub(crate) fn heartbeat(
+        &self,
+        beat: u64,
+        own: u64,
+        up: &Set<u64>,
+        is_able: bool,
+        progress: Progress,
+    ) -> Heartbeat {
         let mut note = Note {
             node: self.node.clone(),
             beat,
@@ -95,6 +112,7 @@ impl Sides {
             arrival: self.arrival,
             side: own,
             missed: Vec::new(),
+            progress,
         };
         let mut removed = Vec::new();
         for (&member, writer) in self.writers.iter().filter(|(member, _)| **member != own) {
@@ -165,6 +183,14 @@ impl Sides {
     /// Returns whether the side of this node keeps the shards; `None` before the first reading.
     pub(crate) fn wins(&self) -> Option<bool> {
         self.wins
+    }
+
+    /// Returns the progress of the other members on this side, by their latest notes.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = (u64, Progress)> {
+        self.writers
+            .iter()
+            .filter(|(_, writer)| writer.relation == Relation::Up && writer.note.node != self.node)
+            .map(|(member, writer)| (*member, writer.note.progress))
     }
 
     pub(crate) fn rivals(&self) -> &[NodeId] {

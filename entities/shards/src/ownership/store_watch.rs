@@ -1,4 +1,5 @@
-//! Whether a node should run shards: it must reach the store, and be on the winning side.
+//! Whether a node should run shards: it must reach the store, its [operations](Operations) must
+//! not fail where those of other nodes succeed, and it must be on the winning side of a split.
 //!
 //! ```text
 //!   Fit ──(1 s without an answer)──▶ Doubtful ──(2 s)──▶ Unfit ──(an answer)──▶ Doubtful for 2 s
@@ -11,11 +12,11 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use ordu_core::internal::Set;
+use ordu_core::internal::{Map, Set};
 use ordu_core::placement::Fitness;
 use ordu_core::{Blob, NodeId, Time};
 
-use crate::ownership::sides::Sides;
+use crate::ownership::sides::{Progress, Sides};
 use crate::store::Heartbeat;
 
 /// A slower answer does not count, because a call can need three of them.
@@ -51,6 +52,7 @@ pub struct StoreWatch {
     silent_ticks: u32,
     recovery_ticks: u32,
     flapping: Flapping,
+    operations: Operations,
     /// A probe has the number of its tick.
     ticks: u64,
     /// The number of the last probe with an answer.
@@ -79,6 +81,12 @@ pub enum Obstacle {
     /// No write has succeeded quickly for 2 s, or the way to the store flaps.
     #[error("the writes of this node have failed lately, or have taken over 1.5 s")]
     OutOfReach,
+    /// The heartbeats of this node pass, but its commits or reads fail while other nodes commit.
+    #[error(
+        "the operations of this node fail while those of other nodes succeed; check its \
+         network path to the store, for example the MTU"
+    )]
+    FailsAlone,
     /// A side of the [rivals](StoreWatch::rivals) keeps the shards.
     #[error("nodes that this one cannot reach use it too, and keep the shards")]
     Outvoted,
@@ -96,6 +104,7 @@ impl StoreWatch {
             silent_ticks: 0,
             recovery_ticks: 0,
             flapping: Flapping::default(),
+            operations: Operations::default(),
             ticks: 0,
             answered: 0,
             long_probe: None,
@@ -110,9 +119,13 @@ impl StoreWatch {
         let last = self.last_tick.replace(now).unwrap_or(now);
         if now.since(last) < Self::PERIOD.saturating_mul(2) {
             self.silent_ticks = self.silent_ticks.saturating_add(1);
+            self.operations.tick(&self.sides);
         }
         self.recovery_ticks = self.recovery_ticks.saturating_sub(1);
-        if DOUBTFUL_TICKS <= self.silent_ticks || self.flapping.is_suspected() {
+        if DOUBTFUL_TICKS <= self.silent_ticks
+            || self.flapping.is_suspected()
+            || self.operations.fails_alone
+        {
             self.recovery_ticks = RECOVERY_TICKS;
         }
     }
@@ -131,7 +144,7 @@ impl StoreWatch {
         let number = *place.insert(self.ticks);
         let up = up.iter().copied().collect();
         let is_able = is_able && !self.is_out_of_reach();
-        let heartbeat = self.sides.heartbeat(number, own, &up, is_able);
+        let heartbeat = self.sides.heartbeat(number, own, &up, is_able, self.operations.progress());
         Some(Probe { number, own, up, heartbeat, timeout })
     }
 
@@ -152,8 +165,27 @@ impl StoreWatch {
         }
     }
 
-    /// Records that a probe, or a commit with writes, has succeeded after `latency`. A read does
-    /// not count, because a node that can only read cannot serve.
+    /// Takes the [overdue operations](crate::Shards::overdue_operations) of the node, before a
+    /// tick.
+    pub fn set_overdue(&mut self, count: usize) {
+        self.operations.overdue = count;
+    }
+
+    /// Records that an operation has failed because the store is full. It would fail on any node.
+    pub fn handle_full_store(&mut self) {
+        self.operations.failing_ticks = 0;
+    }
+
+    /// Records that a commit with writes has succeeded after `latency`. A read does not count,
+    /// because a node that can only read cannot serve.
+    pub fn handle_commit(&mut self, latency: Duration) {
+        self.handle_success(latency);
+        if latency < Self::PERIOD {
+            self.operations.commits = self.operations.commits.wrapping_add(1);
+        }
+    }
+
+    /// Records that a probe has succeeded after `latency`.
     pub fn handle_success(&mut self, latency: Duration) {
         if latency < LATENCY_MAX {
             self.silent_ticks = 0;
@@ -169,6 +201,8 @@ impl StoreWatch {
     pub fn obstacle(&self) -> Option<Obstacle> {
         if self.is_out_of_reach() {
             Some(Obstacle::OutOfReach)
+        } else if self.operations.fails_alone {
+            Some(Obstacle::FailsAlone)
         } else if self.may_own() {
             None
         } else if self.rivals().is_empty() {
@@ -180,7 +214,10 @@ impl StoreWatch {
 
     /// Returns how well the node can run shards.
     pub fn fitness(&self) -> Fitness {
-        if matches!(self.obstacle(), Some(Obstacle::OutOfReach | Obstacle::Outvoted)) {
+        if matches!(
+            self.obstacle(),
+            Some(Obstacle::OutOfReach | Obstacle::FailsAlone | Obstacle::Outvoted)
+        ) {
             Fitness::Unfit
         } else if 0 < self.recovery_ticks {
             Fitness::Doubtful
@@ -196,6 +233,50 @@ impl StoreWatch {
 
     fn is_out_of_reach(&self) -> bool {
         UNFIT_TICKS <= self.silent_ticks || self.flapping.is_certain()
+    }
+}
+
+/// Compares the real operations of this node with those of its peers.
+///
+/// Heartbeats are small and have their own connection, so they can pass while commits do not, for
+/// example with a wrong MTU. Moving shards only helps if the cause lies with this node. So the node
+/// gives up once several of its operations stay overdue, and the peers that have committed in that
+/// time outnumber those that are stuck too. One overdue operation proves nothing, because a locked
+/// row would follow its shard. An overloaded store is slow for all nodes.
+///
+/// The node keeps retrying those operations after its shards have moved, and is fit again when the
+/// store has answered them.
+#[derive(Debug, Default)]
+struct Operations {
+    commits: u64,
+    overdue: usize,
+    /// For how many ticks in a row several operations have been overdue.
+    failing_ticks: u32,
+    /// How many commits each peer had at the first of those ticks.
+    earlier_commits: Map<u64, u64>,
+    fails_alone: bool,
+}
+
+impl Operations {
+    fn tick(&mut self, sides: &Sides) {
+        self.fails_alone &= 0 < self.overdue;
+        self.failing_ticks =
+            if 1 < self.overdue { self.failing_ticks.saturating_add(1) } else { 0 };
+        if self.failing_ticks == 1 {
+            self.earlier_commits =
+                sides.peers().map(|(member, peer)| (member, peer.commits)).collect();
+        } else if DOUBTFUL_TICKS <= self.failing_ticks {
+            let stuck = sides.peers().filter(|(_, peer)| peer.is_stuck);
+            let succeeding = sides.peers().filter(|(member, peer)| {
+                !peer.is_stuck
+                    && self.earlier_commits.get(member).copied().unwrap_or(0) != peer.commits
+            });
+            self.fails_alone |= stuck.count() < succeeding.count();
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        Progress { commits: self.commits, is_stuck: 0 < self.overdue }
     }
 }
 

@@ -77,6 +77,10 @@ enum Step {
     Isolate(usize),
     AnnounceMembers,
     Break(bool),
+    StoreFull {
+        node: usize,
+        is_full: bool,
+    },
     /// Repairs one of the calls that the store has.
     Repair(u64),
     PauseShard {
@@ -227,6 +231,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..NODES).prop_map(Step::Isolate),
         4 => Just(Step::AnnounceMembers),
         3 => any::<bool>().prop_map(Step::Break),
+        2 => (0..NODES, any::<bool>())
+            .prop_map(|(node, is_full)| Step::StoreFull { node, is_full }),
         2 => pause.prop_map(|(key, is_paused)| Step::PauseShard { key, is_paused }),
     ];
     let release = (0..NODES, 0..SHARDS, duration());
@@ -528,6 +534,7 @@ proptest! {
                 Step::Isolate(node) => world.isolate(node),
                 Step::AnnounceMembers => world.announce_members(),
                 Step::Break(is_broken) => world.is_broken = is_broken,
+                Step::StoreFull { node, is_full } => world.input(node, Input::StoreFull(is_full)),
                 Step::PauseShard { key, is_paused } => {
                     world.begin_control(key, Control::SetPaused(is_paused));
                     methods.push(Method::Other(Action::Exists));
@@ -540,6 +547,7 @@ proptest! {
                 }
             }
         }
+        (0..NODES).for_each(|node| world.input(node, Input::StoreFull(false)));
         recover(&mut world, &leaving);
         check_calls(&world, &methods);
         let report = world.report();

@@ -295,3 +295,36 @@ fn read_does_not_wait_for_the_slow_commits_of_other_shards() {
     }
     assert_eq!((world.call(keys[3], &read()), world.millis()), (reply(&[]), 4));
 }
+
+#[test]
+fn full_store_refuses_only_what_adds_data() {
+    let mut world = World::simple();
+    let fill = Do::Fill { id: 0, rows: 3, bytes: 100 };
+    world.call(0, &code([Do::Push(1), fill.clone(), Do::Pad(100)]));
+    let has_grown = |world: &World| {
+        world.operations.iter().any(|(_, operation)| {
+            let Operation::Commit(commits) = operation else { return false };
+            commits.iter().any(|commit| commit.grows)
+        })
+    };
+    assert!(has_grown(&world));
+    world.operations.clear();
+    world.input(0, Input::StoreFull(true));
+
+    let refusal = Response::RolledBack(RollbackCause::StoreFull);
+    let tell = Do::Tell { kind: 0, key: 1, code: read(), on_reply: None };
+    for step in [Do::Pad(200), fill, Do::Arm(0, 10, read()), tell] {
+        assert_eq!(world.call(0, &code([step])), refusal);
+    }
+    assert_eq!(world.call(1, &push(1)), refusal);
+    let send = world.sending(&read(), None);
+    assert_eq!(world.ask(0, send), refusal);
+
+    for allowed in [read(), code([Do::Pad(50)]), code([Do::Drop { id: 0 }]), code([Do::Delete])] {
+        assert!(matches!(world.call(0, &allowed), Response::Reply(_)), "{allowed:?}");
+    }
+    world.pass(5_000);
+    assert!(!has_grown(&world));
+    world.input(0, Input::StoreFull(false));
+    assert_eq!(world.call(1, &push(1)), reply(&[1]));
+}

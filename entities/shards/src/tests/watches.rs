@@ -160,3 +160,39 @@ fn short_probes_pass_one_that_hangs() {
     watch.handle_probe(short, Some(Vec::new()));
     assert!(watch.may_own() && poll(&mut watch).is_some());
 }
+
+#[test]
+fn node_is_unfit_only_if_its_operations_fail_where_others_succeed() {
+    let quick = Some(Duration::ZERO);
+    for (case, overdue, latency_of_peers, is_full, expected) in [
+        ("a wrong MTU", [2, 0, 0], quick, false, Unfit),
+        ("a locked row", [1, 0, 0], quick, false, Fit),
+        ("a full store", [9, 0, 0], quick, true, Fit),
+        ("an overload", [2, 0, 0], Some(Duration::from_millis(900)), false, Fit),
+        ("trouble on most nodes", [2, 2, 0], quick, false, Fit),
+        ("idle peers", [2, 0, 0], None, false, Fit),
+    ] {
+        let mut watches = Watches::formed(&[1, 2, 3]);
+        let mut fitness_after = |periods, overdue: [usize; 3], latency: Option<Duration>| {
+            for _ in 0..periods {
+                for (watch, count) in watches.by_member.values_mut().zip(overdue) {
+                    watch.set_overdue(count);
+                    if let Some(latency) = latency {
+                        watch.handle_commit(latency);
+                    }
+                    if is_full {
+                        watch.handle_full_store();
+                    }
+                }
+                watches.owners_after(1, &[&[1, 2, 3]]);
+            }
+            watches.by_member[&1].fitness()
+        };
+        fitness_after(2, [0; 3], quick);
+        fitness_after(2, [0; 3], None);
+        assert_eq!(fitness_after(3, overdue, latency_of_peers), expected, "{case}");
+        assert_eq!(fitness_after(20, overdue, latency_of_peers), expected, "{case}");
+        assert_eq!(fitness_after(20, [1, 0, 0], None), expected, "{case}");
+        assert_eq!(fitness_after(6, [0; 3], None), Fit, "{case}");
+    }
+}

@@ -39,6 +39,7 @@ fn command() -> Command {
             online("add", "Gives a replica to a running node").arg(required("NODE")),
             online("remove", "Takes the replica from a node").arg(required("NODE")),
             online("backup", "Writes a backup while the service runs").arg(required("BACKUP")),
+            online("erase", "Removes deleted data from the files of all replicas"),
             Command::new("restore")
                 .about("Puts a backup into the empty directory of one node of a new store")
                 .args([required("BACKUP"), required("DIRECTORY")]),
@@ -141,6 +142,7 @@ async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
     match name {
         "add" => raft.add_replica(text(arguments, "NODE")).await?,
         "remove" => raft.remove_replica(text(arguments, "NODE")).await?,
+        "erase" => raft.erase().await?,
         "backup" => {
             return Ok(format!("wrote {} rows\n", raft.backup(text(arguments, "BACKUP")).await?));
         }
@@ -152,8 +154,8 @@ async fn operate(name: &str, arguments: &ArgMatches, raft: &Raft) -> Outcome {
         let loss = if replica.has_reverted { ", has lost confirmed entries" } else { "" };
         writeln!(
             report,
-            "{}: {:?}, {} entries behind{loss}",
-            replica.node, replica.state, replica.lag
+            "{}: {:?}, {} entries behind, holds {}{loss}",
+            replica.node, replica.state, replica.lag, replica.usage
         )?;
     }
     Ok(report)

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use ordu::NodeId;
+use ordu::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::{Volume, damage};
@@ -24,6 +24,10 @@ pub(crate) struct Label {
     pub(crate) tree: Option<u64>,
     /// Whether the replica has committed entries that contradict a leader.
     pub(crate) has_diverged: bool,
+    /// The files hold no data that was deleted up to this position of the log.
+    pub(crate) erased: u64,
+    /// When the current period of erasure began; `None` until the replica has run.
+    pub(crate) erased_at: Option<WallTime>,
 }
 
 /// What the jobs of a disk work on.

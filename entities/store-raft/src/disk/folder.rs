@@ -10,8 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use lsm_tree::file::retry_transient_io;
+use std::time::Duration;
 
 use crate::disk::tree::{LsmTree, Shared};
 use crate::engine::{File, Tree, Volume};
@@ -38,6 +37,9 @@ impl Folder {
         }
         let lock = private_file(&path.join(LOCK))?;
         lock.try_lock().map_err(lock_error)?;
+        // The last run may have failed to sync a rename. The new name must be durable before this
+        // run removes the files that only the old one refers to.
+        sync_directory(path)?;
         Ok(Self { path: path.to_owned(), shared: Arc::new(Shared::new(lock)) })
     }
 }
@@ -79,6 +81,8 @@ impl Volume for Folder {
     }
 
     fn open_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>> {
+        // The reason is that of `Folder::open`.
+        sync_directory(&self.path.join(name))?;
         Ok(Arc::new(LsmTree::open(self.path.join(name), &self.shared)?))
     }
 
@@ -97,6 +101,12 @@ impl Volume for Folder {
     #[cfg(not(unix))]
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+
+    fn capacity(&self) -> Option<u64> {
+        let free_before = self.free_bytes()?;
+        let used = size_of_files(&self.path).ok()?;
+        Some(used.saturating_add(free_before.min(self.free_bytes()?)))
     }
 
     fn find_set_aside(&self) -> Option<String> {
@@ -141,6 +151,29 @@ impl File for fs::File {
     fn sync(&mut self) -> io::Result<()> {
         self.sync_data()
     }
+}
+
+/// Fails if a file is removed meanwhile.
+fn size_of_files(path: &Path) -> io::Result<u64> {
+    let mut sum = 0;
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        sum += if metadata.is_dir() { size_of_files(&entry.path())? } else { metadata.len() };
+    }
+    Ok(sum)
+}
+
+fn retry_transient_io(mut operation: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    if cfg!(windows) {
+        for _ in 0..10 {
+            if operation().is_ok() {
+                return Ok(());
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    operation()
 }
 
 fn lock_error(error: TryLockError) -> io::Error {

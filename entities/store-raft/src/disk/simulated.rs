@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ordu::config::Runtime;
 use rpds::RedBlackTreeMapSync;
 
-use crate::engine::{Batch, File, Order, Pairs, Tree, View, Volume};
+use crate::engine::{Batch, Cursor, File, Order, Tree, Volume};
 use crate::locks::lock;
 use crate::runtime::sleep;
 
@@ -30,6 +31,7 @@ struct Device {
     delay: Duration,
     hangs: bool,
     has_set_aside: bool,
+    capacity: Option<u64>,
     /// How many further writes and syncs succeed; `None` for all.
     writes_left: Option<u32>,
 }
@@ -39,6 +41,9 @@ struct StoredFile {
     synced: Vec<u8>,
     /// The offset and the bytes of each write since the last sync, oldest first.
     unsynced: Vec<(usize, Vec<u8>)>,
+    /// The writes whose sync has failed. Reads still see them, as in the page cache of Linux, but
+    /// no later sync saves them.
+    dropped: Vec<(usize, Vec<u8>)>,
 }
 
 fn overwrite(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
@@ -63,7 +68,13 @@ impl SimulatedDisk {
         lock(&self.0).hangs = hangs;
     }
 
-    /// Sets whether all writes fail.
+    /// Sets the size of the disk in bytes, by which the store decides that it is full. Default: no
+    /// limit.
+    pub fn set_capacity(&self, bytes: u64) {
+        lock(&self.0).capacity = Some(bytes);
+    }
+
+    /// Sets whether all writes fail, as if another program had suddenly filled the disk.
     pub fn set_full(&self, is_full: bool) {
         self.fail_after(is_full.then_some(0));
     }
@@ -114,17 +125,23 @@ impl SimulatedDisk {
         self.tear(|| false);
     }
 
-    /// Like [`SimulatedDisk::crash`], but asks `keeps` for each 512 bytes that were not synced.
+    /// Like [`SimulatedDisk::crash`], but asks `keeps` for each 512 bytes that were not synced,
+    /// and for the new length of each file.
     pub(crate) fn tear(&self, mut keeps: impl FnMut() -> bool) {
         const SECTOR_BYTES: usize = 512;
         let device = &mut *lock(&self.0);
-        for StoredFile { synced, unsynced } in device.files.values_mut() {
+        for StoredFile { synced, unsynced, dropped } in device.files.values_mut() {
+            dropped.clear();
+            let length = synced.len();
             for (offset, bytes) in unsynced.drain(..) {
                 for (number, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
                     if keeps() {
                         overwrite(synced, offset + number * SECTOR_BYTES, sector);
                     }
                 }
+            }
+            if !keeps() {
+                synced.truncate(length);
             }
         }
         device.user += 1;
@@ -188,14 +205,14 @@ impl Volume for Attachment {
         let device = self.for_reading()?;
         let file = device.files.get(name).ok_or(ErrorKind::NotFound)?;
         let mut content = file.synced.clone();
-        for (offset, bytes) in &file.unsynced {
+        for (offset, bytes) in file.dropped.iter().chain(&file.unsynced) {
             overwrite(&mut content, *offset, bytes);
         }
         Ok(content)
     }
 
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let file = StoredFile { synced: bytes.to_vec(), unsynced: Vec::new() };
+        let file = StoredFile { synced: bytes.to_vec(), ..StoredFile::default() };
         self.for_writing()?.files.insert(name.into(), file);
         Ok(())
     }
@@ -213,7 +230,12 @@ impl Volume for Attachment {
     fn open_tree(&self, name: &str) -> io::Result<Arc<dyn Tree>> {
         let content = self.for_reading()?.trees.get(name).ok_or(ErrorKind::NotFound)?.clone();
         let content = Mutex::new(content);
-        Ok(Arc::new(ModelTree { attachment: self.clone(), name: name.into(), content }))
+        Ok(Arc::new(ModelTree {
+            attachment: self.clone(),
+            name: name.into(),
+            content,
+            steps: Arc::default(),
+        }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -224,7 +246,11 @@ impl Volume for Attachment {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        lock(&self.disk.0).writes_left.map(|_| 0)
+        Some(self.capacity()?.saturating_sub(self.disk.size() as u64))
+    }
+
+    fn capacity(&self) -> Option<u64> {
+        lock(&self.disk.0).capacity
     }
 
     fn find_set_aside(&self) -> Option<String> {
@@ -241,17 +267,12 @@ struct ModelFile {
     name: String,
 }
 
-impl ModelFile {
-    fn change(&self, change: impl FnOnce(&mut StoredFile)) -> io::Result<()> {
-        let mut device = self.attachment.for_writing()?;
-        change(device.files.get_mut(&self.name).expect("no open file is removed"));
-        Ok(())
-    }
-}
-
 impl File for ModelFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.change(|file| file.unsynced.push((offset as usize, bytes.to_vec())))
+        let mut device = self.attachment.for_writing()?;
+        let file = device.files.get_mut(&self.name).expect("no open file is removed");
+        file.unsynced.push((offset as usize, bytes.to_vec()));
+        Ok(())
     }
 
     fn pad(&mut self, range: Range<u64>) -> io::Result<()> {
@@ -259,11 +280,19 @@ impl File for ModelFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.change(|file| {
-            for (offset, bytes) in file.unsynced.drain(..) {
-                overwrite(&mut file.synced, offset, &bytes);
+        let result = self.attachment.for_writing().map(drop);
+        let mut device = self.attachment.for_reading()?;
+        let file = device.files.get_mut(&self.name).expect("no open file is removed");
+        if result.is_err() {
+            file.dropped.append(&mut file.unsynced);
+        }
+        for (offset, bytes) in file.unsynced.drain(..) {
+            overwrite(&mut file.synced, offset, &bytes);
+            if !file.dropped.is_empty() {
+                file.dropped.push((offset, bytes));
             }
-        })
+        }
+        result
     }
 }
 
@@ -271,12 +300,34 @@ struct ModelTree {
     attachment: Attachment,
     name: String,
     content: Mutex<Content>,
+    /// How many pairs its cursors have returned.
+    steps: Arc<AtomicU64>,
 }
 
 impl Tree for ModelTree {
-    fn view(&self) -> Arc<dyn View> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.attachment.for_reading().map(|_| lock(&self.content).get(key).cloned())
+    }
+
+    fn range(&self, mut keys: Range<Vec<u8>>, order: Order) -> Cursor {
         let content = lock(&self.content).clone();
-        Arc::new(ModelView { attachment: self.attachment.clone(), content })
+        let attachment = self.attachment.clone();
+        let steps = Arc::clone(&self.steps);
+        Box::new(std::iter::from_fn(move || {
+            let (key, value) = order.arrange(content.range(keys.clone())).next()?;
+            order.advance(&mut keys, key);
+            steps.fetch_add(1, Ordering::Relaxed);
+            Some(attachment.for_reading().map(|_| (key.clone(), value.clone())))
+        }))
+    }
+
+    fn bytes(&self) -> u64 {
+        content_size(&lock(&self.content)) as u64
+    }
+
+    /// A step is so slow that even the small ranges of simulations are worth remembering.
+    fn clock(&self) -> Duration {
+        Duration::from_micros(300 * self.steps.load(Ordering::Relaxed))
     }
 
     fn write(&self, batch: Batch<'_>) -> io::Result<()> {
@@ -299,33 +350,11 @@ impl Tree for ModelTree {
         Ok(())
     }
 
-    fn sweep(&self) -> io::Result<()> {
+    fn compact_fully(&self) -> io::Result<()> {
         self.attachment.for_writing().map(drop)
     }
 
     fn discard(&self) {
         drop(self.attachment.remove(&self.name));
-    }
-}
-
-struct ModelView {
-    attachment: Attachment,
-    content: Content,
-}
-
-impl View for ModelView {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.attachment.for_reading().map(|_| self.content.get(key).cloned())
-    }
-
-    fn range(&self, keys: Range<Vec<u8>>, order: Order) -> Pairs<'_, Vec<u8>> {
-        let read = |(key, value): (&Vec<u8>, &Vec<u8>)| {
-            self.attachment.for_reading().map(|_| (key.clone(), value.clone()))
-        };
-        order.arrange(self.content.range(keys).map(read))
-    }
-
-    fn bytes(&self) -> u64 {
-        content_size(&self.content) as u64
     }
 }

@@ -1,10 +1,8 @@
 //! A [`Tree`] on lsm-tree, the engine inside fjall. It needs no journal, because Raft has a log.
 //!
-//! lsm-tree verifies each block that it reads. This module checks the two parts that it trusts:
-//! the list of its files, and the length of the table of contents in each file.
-//!
-//! lsm-tree is pinned, because these checks know its files, and because this module reads and
-//! writes through its undocumented methods.
+//! This module uses only the documented API. lsm-tree verifies each block that it reads, but trusts
+//! two parts of its files: their list, and the length of each table of contents. This module checks
+//! those first. The checks depend on the disk format, which is stable within a major version.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -12,17 +10,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, Verdict};
 use lsm_tree::config::PartitioningPolicy;
-use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Config, InternalValue, SeqNo, SequenceNumberCounter, ValueType,
-};
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SeqNo, SequenceNumberCounter};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::engine::{Batch, Order, Pairs, Tree, View, damage};
+use crate::engine::{Batch, Cursor, Order, Tree, damage};
 use crate::locks::lock;
 
 /// The system caches the files too. So a miss costs only a copy and a checksum of 4 KiB.
@@ -32,14 +28,16 @@ const FILE_BYTES: u64 = 32 << 20;
 /// So many writes are merged at once. Fewer would rewrite the older files more often.
 const UNMERGED_WRITES: u8 = 12;
 
-/// A write waits for the merges at this number. The format allows 255.
+/// A write waits for the compactions at this number. The format allows 255.
 const UNMERGED_WRITES_MAX: usize = 128;
 
 /// lsm-tree panics at a longer key. No stored key is nearly as long.
 const BOUND_BYTES_MAX: usize = u16::MAX as usize;
 
-/// Each view holds its own files, so a merge need not keep any older value.
+/// A cursor holds its own files, and all other reads use the latest ones. So a compaction need not
+/// keep any older value.
 const KEEP_NOTHING: SeqNo = SeqNo::MAX;
+const LATEST: SeqNo = SeqNo::MAX;
 
 /// What the trees of a directory share.
 pub(super) struct Shared {
@@ -67,7 +65,7 @@ impl Shared {
     }
 }
 
-/// Fails a merge once it is set.
+/// Fails a compaction once it is set.
 #[derive(Clone, Default)]
 struct Interruption(Arc<AtomicBool>);
 
@@ -93,7 +91,7 @@ impl CompactionFilter for Interruption {
     }
 }
 
-/// The directory of a tree, which outlives the tree and its views.
+/// The directory of a tree, which outlives its open files.
 struct Home {
     path: PathBuf,
     shared: Arc<Shared>,
@@ -113,11 +111,10 @@ impl Drop for Home {
 
 pub(super) struct LsmTree {
     tree: AnyTree,
-    /// Numbers the writes.
-    sequence: SequenceNumberCounter,
-    /// Held during a merge.
+    opened_at: Instant,
+    /// Held during a compaction.
     merging: Mutex<()>,
-    home: Arc<Home>,
+    home: Home,
 }
 
 impl LsmTree {
@@ -132,8 +129,8 @@ impl LsmTree {
     /// Opens the tree if it exists.
     pub(super) fn create(path: PathBuf, shared: &Arc<Shared>) -> io::Result<Self> {
         let sequence = SequenceNumberCounter::default();
-        // The cache refuses large blocks. The newest files have their index and filter in memory.
-        let partitioning = PartitioningPolicy::new([false, true]);
+        // The cache refuses large blocks.
+        let partitioning = PartitioningPolicy::all(true);
         let config = Config::new(&path, sequence.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::clone(&shared.cache))
             .index_block_partitioning_policy(partitioning.clone())
@@ -142,7 +139,13 @@ impl LsmTree {
         let tree = config.open().map_err(convert)?;
         sequence.set(tree.get_highest_persisted_seqno().map_or(1, |last| last + 1));
         let home = Home { path, shared: Arc::clone(shared), is_discarded: false.into() };
-        Ok(Self { tree, sequence, merging: Mutex::default(), home: Arc::new(home) })
+        #[expect(clippy::disallowed_methods, reason = "simulations use a model of the tree")]
+        let opened_at = Instant::now();
+        Ok(Self { tree, opened_at, merging: Mutex::default(), home })
+    }
+
+    fn files_by_level(&self) -> Vec<usize> {
+        (0..).map_while(|level| self.tree.level_table_count(level)).collect()
     }
 
     fn merge(&self, work: impl FnOnce() -> lsm_tree::Result<()>) -> io::Result<()> {
@@ -155,48 +158,48 @@ impl LsmTree {
 }
 
 impl Tree for LsmTree {
-    /// The documented reads of lsm-tree wait for a lock, which each write and merge holds while it
-    /// syncs. So a view takes the current version, and reads from that.
-    fn view(&self) -> Arc<dyn View> {
-        let files = self.tree.current_version();
-        let version = self.tree.get_version_history_lock().latest_version();
-        let sequence = self.sequence.get();
-        let get = move |key: &[u8]| {
-            let hash = standard_bloom::Builder::get_hash(key);
-            let runs = files.iter_levels().flat_map(|level| level.iter());
-            for file in runs.filter_map(|run| run.get_for_key(key)) {
-                if let Some(item) = file.get(key, sequence, hash).map_err(convert)? {
-                    return Ok((!item.is_tombstone()).then(|| item.value.to_vec()));
-                }
-            }
-            Ok(None)
-        };
-        let range = move |keys: Range<Vec<u8>>, order: Order| {
-            let items =
-                lsm_tree::Tree::create_internal_range(version.clone(), &keys, sequence, None);
-            order.arrange(items.map(|item| {
-                let item = item.map_err(convert)?;
-                Ok((item.key.user_key.to_vec(), item.value.to_vec()))
-            }))
-        };
-        let bytes = self.tree.disk_space();
-        Arc::new(Version { get, range, bytes, _home: Arc::clone(&self.home) })
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.tree.get(key, LATEST).map_err(convert)?.map(|value| value.to_vec()))
     }
 
-    /// The documented writes of lsm-tree would first copy the whole batch into a table in memory.
+    fn range(&self, mut keys: Range<Vec<u8>>, order: Order) -> Cursor {
+        keys.start.truncate(BOUND_BYTES_MAX);
+        keys.end.truncate(BOUND_BYTES_MAX);
+        let interruption = self.home.shared.interruption.clone();
+        let pairs = self.tree.range(keys, LATEST, None).map(move |item| {
+            // A scan of all rows must not keep the directory locked.
+            if interruption.is_set() {
+                return Err(io::Error::other("it closes"));
+            }
+            let (key, value) = item.into_inner().map_err(convert)?;
+            Ok((key.to_vec(), value.to_vec()))
+        });
+        match order {
+            Order::Rising => Box::new(pairs),
+            Order::Falling => Box::new(pairs.rev()),
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.tree.disk_space()
+    }
+
+    fn clock(&self) -> Duration {
+        self.opened_at.elapsed()
+    }
+
     fn write(&self, batch: Batch<'_>) -> io::Result<()> {
         if UNMERGED_WRITES_MAX <= self.tree.l0_run_count() {
             self.compact()?;
         }
-        let sequence = self.sequence.next();
-        let items = batch.map(|pair| {
-            let (key, value) = pair?;
-            let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
-            Ok(InternalValue::from_components(key, value.unwrap_or_default(), sequence, kind))
-        });
-        let written = self.tree.flush_to_tables(items).map_err(convert)?;
-        let (files, _) = written.expect("a tree without blobs returns its new files");
-        self.tree.register_tables(&files, None, None, &[], KEEP_NOTHING).map_err(convert)
+        let mut ingestion = self.tree.ingestion().map_err(convert)?;
+        for pair in batch {
+            match pair? {
+                (key, Some(value)) => ingestion.write(key, value).map_err(convert)?,
+                (key, None) => ingestion.write_tombstone(key).map_err(convert)?,
+            }
+        }
+        ingestion.finish().map_err(convert)
     }
 
     fn compact(&self) -> io::Result<()> {
@@ -204,49 +207,21 @@ impl Tree for LsmTree {
         let strategy = Arc::new(strategy.with_table_target_size(FILE_BYTES));
         self.merge(|| {
             loop {
-                let before = self.tree.current_version().id();
+                let before = self.files_by_level();
                 self.tree.compact(Arc::clone(&strategy) as _, KEEP_NOTHING)?;
-                if self.tree.current_version().id() == before {
+                if self.files_by_level() == before {
                     return Ok(());
                 }
             }
         })
     }
 
-    fn sweep(&self) -> io::Result<()> {
+    fn compact_fully(&self) -> io::Result<()> {
         self.merge(|| self.tree.major_compact(FILE_BYTES, KEEP_NOTHING))
     }
 
     fn discard(&self) {
         self.home.is_discarded.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Holds closures, because lsm-tree does not export the types of its versions.
-struct Version<G, R> {
-    get: G,
-    range: R,
-    bytes: u64,
-    _home: Arc<Home>,
-}
-
-impl<G, R> View for Version<G, R>
-where
-    G: Fn(&[u8]) -> io::Result<Option<Vec<u8>>> + Send + Sync,
-    R: Fn(Range<Vec<u8>>, Order) -> Pairs<'static, Vec<u8>> + Send + Sync,
-{
-    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        (self.get)(key)
-    }
-
-    fn range(&self, mut keys: Range<Vec<u8>>, order: Order) -> Pairs<'_, Vec<u8>> {
-        keys.start.truncate(BOUND_BYTES_MAX);
-        keys.end.truncate(BOUND_BYTES_MAX);
-        (self.range)(keys, order)
-    }
-
-    fn bytes(&self) -> u64 {
-        self.bytes
     }
 }
 
@@ -293,6 +268,9 @@ fn check_table_of_contents(path: &Path) -> io::Result<()> {
     match read_header() {
         Ok([b'T', b'O', b'C', b'!', count @ ..]) if SECTIONS_MAX < u32::from_le_bytes(count) => {
             Err(damage("a file of the rows has an invalid table of contents"))
+        }
+        Err(error) if error.kind() != ErrorKind::UnexpectedEof && !is_invalid_seek(&error) => {
+            Err(error)
         }
         Ok(_) | Err(_) => Ok(()),
     }

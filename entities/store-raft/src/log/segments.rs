@@ -61,12 +61,25 @@ impl Segment {
 
 /// It is written after each sync of a segment, and synced later. So it never says too much. After a
 /// power loss, it can lack the last appends.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default)]
 struct Mark {
     /// The number of the segment.
     segment: u64,
     /// How many of its entries were synced.
     entries: u64,
+}
+
+impl Mark {
+    /// The file is overwritten in place. Its length must never change, because a power loss could
+    /// keep the new bytes with the old length. MessagePack gives each `u128` the same length.
+    fn encode(&self) -> Vec<u8> {
+        small_file(&((u128::from(self.segment) << u64::BITS) | u128::from(self.entries)))
+    }
+
+    fn read(volume: &dyn Volume) -> io::Result<Self> {
+        let both: u128 = read_small_file(volume, MARK)?;
+        Ok(Self { segment: (both >> u64::BITS) as u64, entries: both as u64 })
+    }
 }
 
 /// The sound frames with which the file of a segment begins.
@@ -130,22 +143,23 @@ impl Segments {
         let volume = directory.volume();
         let names = volume.names()?;
         if directory.label().identity.is_none() && !names.iter().any(|name| name == CATALOG) {
-            volume.replace(MARK, &small_file(&Mark::default()))?;
+            volume.replace(MARK, &Mark::default().encode())?;
             volume.replace(CATALOG, &small_file(&Catalog::default()))?;
         }
         let mut catalog: Catalog = read_small_file(volume, CATALOG)?;
-        let mark: Mark = read_small_file(volume, MARK)?;
+        let mark = Mark::read(volume)?;
         let listed = Vec::from_iter(catalog.segments.iter().map(Segment::name));
         if let Some(missing) = listed.iter().find(|name| !names.contains(name)) {
             return Err(damage(format!("it has no file {missing}")));
         }
-        if let Some(last) = catalog.segments.back_mut().filter(|_| catalog.is_open) {
-            recover(volume, last, &mark)?;
-        }
+        // Leftovers go before the first write, which may need their room.
         for name in &names {
             if name.starts_with(SEGMENT_PREFIX) && !listed.contains(name) {
                 volume.remove(name)?;
             }
+        }
+        if let Some(last) = catalog.segments.back_mut().filter(|_| catalog.is_open) {
+            recover(volume, last, &mark)?;
         }
         let mut log = Self { catalog, open: None, mark: volume.open_file(MARK)?, cache: None };
         log.close_segment(volume)?;
@@ -240,7 +254,7 @@ impl Segments {
         file.write_at(offset, &bytes)?;
         file.sync()?;
         let entries = segment.entries.end - segment.entries.start;
-        self.mark.write_at(0, &small_file(&Mark { segment: segment.number, entries }))
+        self.mark.write_at(0, &Mark { segment: segment.number, entries }.encode())
     }
 
     pub(crate) fn sync_mark(&mut self) -> io::Result<()> {

@@ -1,13 +1,13 @@
 //! What a machine has applied, and how a command changes it. It does no I/O.
 
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 
 use openraft::EntryPayload;
 use ordu::store::Commit;
 
-use crate::engine::View;
+use crate::engine::Tree;
 use crate::protocol::{Answer, Command, Entry, Head, Membership, weight};
-use crate::rows::{Changes, Layers, is_deletion};
+use crate::rows::{Changes, Layers};
 
 pub(super) struct State {
     head: Head,
@@ -16,15 +16,22 @@ pub(super) struct State {
     saved_head: Head,
     /// The weight of what was applied since the last checkpoint began.
     unsaved_bytes: u64,
-    /// Whether a deletion may have been applied since the last question.
-    has_deleted: bool,
+    /// Shared by the reads that have begun since the last checkpoint began.
+    readers: Arc<RwLock<()>>,
+}
+
+/// What a checkpoint must write.
+pub(super) struct Checkpoint {
+    pub(super) head: Head,
+    pub(super) changes: Changes,
+    /// The reads that lack some of these changes, and so must not find them in the tree.
+    pub(super) earlier_readers: Arc<RwLock<()>>,
 }
 
 impl State {
-    /// The log of an earlier run can have deletions.
-    pub(super) fn new(head: Head, saved: Arc<dyn View>) -> Self {
+    pub(super) fn new(head: Head, saved: Arc<dyn Tree>) -> Self {
         let rows = Layers::new(saved);
-        Self { saved_head: head.clone(), head, rows, unsaved_bytes: 0, has_deleted: true }
+        Self { saved_head: head.clone(), head, rows, unsaved_bytes: 0, readers: Arc::default() }
     }
 
     pub(super) fn head(&self) -> &Head {
@@ -44,8 +51,12 @@ impl State {
         self.unsaved_bytes.max(self.rows.recent.bytes())
     }
 
-    pub(super) fn take_deletion(&mut self) -> bool {
-        std::mem::take(&mut self.has_deleted)
+    pub(super) fn readers(&self) -> &Arc<RwLock<()>> {
+        &self.readers
+    }
+
+    pub(super) fn end_read(&mut self, reader: &Layers) {
+        self.rows.learn_from(reader);
     }
 
     pub(super) fn replace_head(&mut self, head: Head) {
@@ -53,20 +64,21 @@ impl State {
         self.unsaved_bytes += 1;
     }
 
-    /// Returns what the checkpoint must write; `None` if nothing has changed.
-    pub(super) fn begin_checkpoint(&mut self) -> Option<(Head, Changes)> {
+    /// Returns `None` if nothing has changed.
+    pub(super) fn begin_checkpoint(&mut self) -> Option<Checkpoint> {
         if std::mem::take(&mut self.unsaved_bytes) == 0 {
             return None;
         }
-        self.rows.saving = std::mem::take(&mut self.rows.recent);
-        Some((self.head.clone(), self.rows.saving.clone()))
+        Some(Checkpoint {
+            head: self.head.clone(),
+            changes: self.rows.begin_checkpoint(),
+            earlier_readers: std::mem::take(&mut self.readers),
+        })
     }
 
-    /// Returns the previous layers. Their drop can remove files, so it must not hold the lock.
-    pub(super) fn end_checkpoint(&mut self, head: Head, saved: Arc<dyn View>) -> Layers {
+    pub(super) fn end_checkpoint(&mut self, head: Head) {
         self.saved_head = head;
-        let rows = Layers { recent: self.rows.recent.clone(), ..Layers::new(saved) };
-        std::mem::replace(&mut self.rows, rows)
+        self.rows.end_checkpoint();
     }
 
     pub(super) fn apply(&mut self, entry: Entry) -> Answer {
@@ -99,6 +111,10 @@ impl State {
             Command::Remove(node) => {
                 head.wanted.remove(&node);
             }
+            Command::Erase => {
+                head.erasure = head.applied.map_or(0, |entry| entry.index);
+                return Answer::Position(head.erasure);
+            }
             Command::Prepare(proposed) => {
                 return Answer::Manifest(head.manifest.get_or_insert(proposed).clone());
             }
@@ -120,7 +136,6 @@ impl State {
             return fence.accepts(commit);
         }
         for (id, row) in &commit.writes {
-            self.has_deleted |= is_deletion(id, row.as_ref());
             self.rows.recent.write(id, row.clone(), self.head.shard_count());
         }
         true

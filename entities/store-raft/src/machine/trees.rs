@@ -21,8 +21,6 @@ fn name(number: u64) -> String {
 
 pub(super) struct Trees {
     current: Arc<dyn Tree>,
-    /// How many bytes in the files of the current tree were deleted since the last sweep began.
-    deleted_bytes: u64,
     staged: Option<Staged>,
     /// The highest number that a tree has had.
     last_number: u64,
@@ -51,49 +49,33 @@ impl Trees {
             Some(tree) => tree,
             None => {
                 let tree = volume.create_tree(&name(0))?;
-                write(&*tree, &Changes::default(), &Head::default(), 0)?;
+                write(&*tree, &Changes::default(), &Head::default())?;
                 directory.relabel(|label| label.tree = Some(0))?;
                 tree
             }
         };
-        let saved = current.view().get(HEAD)?.ok_or_else(|| damage("the rows have no head"))?;
-        let (head, deleted_bytes) = parse(&saved)?;
+        let saved = current.get(HEAD)?.ok_or_else(|| damage("the rows have no head"))?;
+        let head = parse(&saved)?;
         let last_number = number.unwrap_or(0);
-        Ok((Self { current, deleted_bytes, staged: None, last_number }, head))
+        Ok((Self { current, staged: None, last_number }, head))
     }
 
     pub(super) fn current(&self) -> &Arc<dyn Tree> {
         &self.current
     }
 
-    pub(super) fn deleted_bytes(&self) -> u64 {
-        self.deleted_bytes
+    pub(super) fn save(&self, head: &Head, changes: &Changes) -> io::Result<()> {
+        write(&*self.current, changes, head)
     }
 
-    pub(super) fn save(&mut self, head: &Head, changes: &Changes) -> io::Result<()> {
-        self.deleted_bytes = write(&*self.current, changes, head, self.deleted_bytes)?;
-        Ok(())
-    }
-
-    /// Notes that a sweep has `erased` so many bytes. A snapshot can have replaced its `tree`.
-    pub(super) fn end_sweep(
-        &mut self,
-        tree: &Arc<dyn Tree>,
-        erased: u64,
-        head: &Head,
-    ) -> io::Result<()> {
-        if erased == 0 || !Arc::ptr_eq(tree, &self.current) {
-            return Ok(());
-        }
-        assert!(erased <= self.deleted_bytes, "one sweep runs at a time");
-        self.deleted_bytes -= erased;
-        self.save(head, &Changes::default())
-    }
-
-    pub(super) fn begin_staging(&mut self, directory: &Directory) -> io::Result<()> {
+    pub(super) fn discard_staged(&mut self) {
         if let Some(abandoned) = self.staged.take() {
             abandoned.tree.discard();
         }
+    }
+
+    pub(super) fn begin_staging(&mut self, directory: &Directory) -> io::Result<()> {
+        self.discard_staged();
         self.last_number += 1;
         let number = self.last_number;
         let tree = directory.volume().create_tree(&name(number))?;
@@ -110,24 +92,20 @@ impl Trees {
         if staged.changes.bytes() < CHECKPOINT_BYTES {
             return Ok(None);
         }
-        write(&*staged.tree, &std::mem::take(&mut staged.changes), &Head::default(), 0)?;
+        write(&*staged.tree, &std::mem::take(&mut staged.changes), &Head::default())?;
         Ok(Some(&staged.tree))
     }
 
     /// Makes the staged tree the current one.
     pub(super) fn install(&mut self, directory: &Directory, head: &Head) -> io::Result<()> {
         let staged = self.staged.take().expect("a page precedes the end of a snapshot");
-        write(&*staged.tree, &staged.changes, head, 0)?;
+        write(&*staged.tree, &staged.changes, head)?;
         directory.relabel(|label| label.tree = Some(staged.number))?;
         std::mem::replace(&mut self.current, staged.tree).discard();
-        self.deleted_bytes = 0;
         Ok(())
     }
 }
 
-/// Writes `changes` and `head` at once. Returns the `deleted` bytes with those of the changes.
-fn write(tree: &dyn Tree, changes: &Changes, head: &Head, deleted: u64) -> io::Result<u64> {
-    let removals = changes.removals(&*tree.view())?;
-    let deleted = deleted + removals.deleted_bytes();
-    tree.write(changes.to_batch(removals, encode(&(head, deleted)))).map(|()| deleted)
+fn write(tree: &dyn Tree, changes: &Changes, head: &Head) -> io::Result<()> {
+    changes.save(tree, encode(head))
 }

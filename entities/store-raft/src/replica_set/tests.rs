@@ -19,7 +19,7 @@ fn any_replica() -> impl Strategy<Value = ReplicaProgress> {
             votes,
             is_present,
             matched,
-            is_fast: true,
+            disk: DiskReport::default(),
             has_reverted: false,
         },
     )
@@ -106,7 +106,7 @@ fn heal(set: &mut ReplicaSet) -> BTreeSet<u64> {
     for (id, node) in (100..).zip(Vec::from_iter(set.absent().cloned())) {
         let new_disk = ReplicaProgress {
             has_reverted: false,
-            is_fast: true,
+            disk: DiskReport::default(),
             node,
             votes: false,
             is_present: true,

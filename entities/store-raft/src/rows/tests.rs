@@ -7,12 +7,6 @@ use proptest::sample::select;
 
 use super::*;
 use crate::disk::SimulatedDisk;
-use crate::engine::Tree;
-
-fn save(changes: &Changes, tree: &dyn Tree) {
-    let removals = changes.removals(&*tree.view()).unwrap();
-    tree.write(changes.to_batch(removals, Vec::new())).unwrap();
-}
 
 /// Texts that are prefixes of each other, and that contain the bytes of an escape.
 fn any_text() -> impl Strategy<Value = Blob> {
@@ -29,8 +23,10 @@ fn any_id() -> impl Strategy<Value = RowId> {
 #[derive(Clone, Debug)]
 enum Step {
     Write(RowId, Option<Row>),
-    /// Begins a checkpoint, after it has ended the previous one.
+    /// Takes the next of the three steps of a checkpoint: begin, write, end.
     Checkpoint,
+    /// Ends the running read, whose gaps then count, and begins the next one.
+    Read(RowId, Blob, usize),
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
@@ -43,7 +39,9 @@ fn any_step() -> impl Strategy<Value = Step> {
     let write = (any_id(), prop::option::weighted(0.7, row));
     prop_oneof![
         8 => write.prop_map(|(id, row)| Step::Write(id, row)),
-        1 => Just(Step::Checkpoint),
+        3 => Just(Step::Checkpoint),
+        2 => (any_id(), any_text(), 1..8_usize)
+            .prop_map(|(id, end, limit)| Step::Read(id, end, limit)),
     ]
 }
 
@@ -90,15 +88,27 @@ fn check_indices(layers: &Layers, model: &BTreeMap<RowId, Row>, after: &RowId, l
     }
 }
 
+fn check_all(layers: &Layers, model: &BTreeMap<RowId, Row>, id: &RowId, end: &Blob, limit: usize) {
+    let found = layers.get(&keys::row(&id.kind, &id.key, &id.row)).unwrap();
+    assert_eq!(found.as_ref(), model.get(id));
+    let following = model.clone().into_iter().filter(|(other, _)| id < other).take(limit);
+    assert_eq!(layers.export(Some(id), limit).unwrap(), Vec::from_iter(following));
+    check_range(layers, model, id, end, limit);
+    check_indices(layers, model, id, limit);
+}
+
 proptest! {
     #[test]
     fn layers_read_like_one_map(
-        steps in vec(any_step(), 0..80),
+        steps in vec(any_step(), 0..160),
         probes in vec((any_id(), any_text(), 1..8_usize), 4),
     ) {
         let tree = SimulatedDisk::new().attach().create_tree("rows").unwrap();
-        let mut layers = Layers::new(tree.view());
+        let mut layers = Layers::new(Arc::clone(&tree));
         let mut model = BTreeMap::new();
+        let mut checkpoint_steps = 0;
+        let mut reader = None::<(Layers, BTreeMap<_, _>)>;
+        let mut is_reader_earlier = false;
         for step in steps {
             match step {
                 Step::Write(id, row) => {
@@ -109,43 +119,62 @@ proptest! {
                     };
                 }
                 Step::Checkpoint => {
-                    save(&layers.saving, &*tree);
-                    layers = Layers { saving: layers.recent, ..Layers::new(tree.view()) };
+                    match checkpoint_steps % 3 {
+                        0 => {
+                            layers.begin_checkpoint();
+                            is_reader_earlier = true;
+                        }
+                        1 => {
+                            reader.take_if(|_| is_reader_earlier);
+                            layers.saving.save(&*tree, Vec::new()).unwrap();
+                        }
+                        _ => layers.end_checkpoint(),
+                    }
+                    checkpoint_steps += 1;
+                }
+                Step::Read(id, end, limit) => {
+                    if let Some((rows, expected)) = &reader {
+                        check_all(rows, expected, &id, &end, limit);
+                        layers.learn_from(rows);
+                    }
+                    reader = Some((layers.clone(), model.clone()));
+                    is_reader_earlier = false;
                 }
             }
         }
         prop_assert_eq!(layers.export(None, usize::MAX).unwrap(), Vec::from_iter(model.clone()));
         for (id, end, limit) in probes {
-            let found = layers.get(&keys::row(&id.kind, &id.key, &id.row)).unwrap();
-            prop_assert_eq!(found.as_ref(), model.get(&id));
-            let following = model.clone().into_iter().filter(|(other, _)| id < *other).take(limit);
-            prop_assert_eq!(layers.export(Some(&id), limit).unwrap(), Vec::from_iter(following));
-            check_range(&layers, &model, &id, &end, limit);
-            check_indices(&layers, &model, &id, limit);
+            check_all(&layers, &model, &id, &end, limit);
         }
     }
 }
 
-/// The old state of an entity must leave the disk, also if a new entity has its key by now.
 #[test]
-fn deletion_counts_the_old_bytes_and_an_update_does_not() {
-    let id = Shard::new("k", 0, 1).record_id(Key::new("a"));
-    let record = |is_listed| Some(Row { bytes: [7; 100].into(), due: None, is_listed });
-    let deleted_by = |old, writes: &[Option<Row>]| {
-        let tree = SimulatedDisk::new().attach().create_tree("rows").unwrap();
-        let mut changes = Changes::default();
-        changes.write(&id, old, 1);
-        save(&changes, &*tree);
-        let mut changes = Changes::default();
-        for row in writes {
-            changes.write(&id, row.clone(), 1);
+fn only_the_first_read_passes_a_drained_backlog() {
+    let tree = SimulatedDisk::new().attach().create_tree("rows").unwrap();
+    let mut layers = Layers::new(Arc::clone(&tree));
+    let write = |layers: &mut Layers, numbers: Range<u8>, row: Option<Row>| {
+        for number in numbers {
+            let id = Shard::new("k", 0, 1).row_id(Key::new("a"), [number].into());
+            layers.recent.write(&id, row.clone(), 1);
         }
-        changes.removals(&*tree.view()).unwrap().deleted_bytes()
     };
-    assert_eq!(deleted_by(record(true), &[record(true)]), 0);
-    assert_eq!(deleted_by(record(false), &[record(false)]), 0);
-    assert_eq!(deleted_by(None, &[None]), 0);
-    assert!(100 < deleted_by(record(true), &[None]));
-    assert!(100 < deleted_by(record(true), &[record(false)]));
-    assert!(100 < deleted_by(record(true), &[record(false), record(true)]));
+    let checkpoint = |layers: &mut Layers| {
+        layers.begin_checkpoint().save(&*tree, Vec::new()).unwrap();
+        layers.end_checkpoint();
+    };
+    let message = Some(Row::plain("message".into()));
+    write(&mut layers, 0..200, message.clone());
+    checkpoint(&mut layers);
+    write(&mut layers, 0..200, None);
+    let reader = layers.clone();
+    assert_eq!(reader.export(None, 999).unwrap(), []);
+    layers.learn_from(&reader);
+
+    let before = tree.clock();
+    write(&mut layers, 100..150, message);
+    assert_eq!(layers.export(None, 999).unwrap().len(), 50);
+    assert_eq!(tree.clock(), before);
+    checkpoint(&mut layers);
+    assert_eq!(layers.export(None, 999).unwrap().len(), 50);
 }

@@ -20,7 +20,7 @@ use crate::replica::{Replica, ReplicaSetup};
 use crate::runtime::Scope;
 use crate::wire::Wire;
 
-fn log_id(index: u64) -> LogId {
+pub(super) fn log_id(index: u64) -> LogId {
     LogId::new(Vote::new(1.into(), 1).leader_id, index)
 }
 

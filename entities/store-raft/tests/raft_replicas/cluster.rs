@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::config::{BoxFuture, Runtime};
@@ -79,7 +79,6 @@ struct Clock {
     began: Instant,
     /// The wall time at `began`, in milliseconds.
     wall_ms: u64,
-    skipped: Mutex<Duration>,
     /// `None` draws the same numbers in each run of a test.
     random: Option<TokioNet>,
 }
@@ -90,7 +89,7 @@ impl Runtime for Clock {
     }
 
     fn now(&self) -> Time {
-        Time::ZERO + self.began.elapsed() + *self.skipped.lock().unwrap()
+        Time::ZERO + self.began.elapsed()
     }
 
     fn wall(&self) -> WallTime {
@@ -124,18 +123,8 @@ impl Network {
     }
 
     fn new(hours: u64, random: Option<TokioNet>) -> Self {
-        let clock = Clock {
-            began: Instant::now(),
-            wall_ms: hours * 3_600_000,
-            skipped: Mutex::default(),
-            random,
-        };
+        let clock = Clock { began: Instant::now(), wall_ms: hours * 3_600_000, random };
         Self { hub: Hub::new(1), clock: Arc::new(clock) }
-    }
-
-    /// Moves the clock, as if all nodes were frozen for `duration`.
-    pub(crate) fn skip(&self, duration: Duration) {
-        *self.clock.skipped.lock().unwrap() += duration;
     }
 
     pub(crate) fn builder(&self, name: &str, seeds: &[&str], store: impl Store) -> NodeBuilder {
@@ -158,6 +147,7 @@ impl Network {
 pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) disks: [SimulatedDisk; 5],
+    erasure_period: Duration,
     named: usize,
     running: [Option<(Node, Raft)>; 5],
 }
@@ -167,6 +157,7 @@ impl Cluster {
         Self {
             network: Network::new(1, None),
             disks: Default::default(),
+            erasure_period: Duration::MAX,
             named,
             running: Default::default(),
         }
@@ -174,7 +165,12 @@ impl Cluster {
 
     /// Returns a store of three, with all counters at 1.
     pub(crate) async fn formed() -> Self {
-        let mut cluster = Self::new(3);
+        Self::erasing_every(Duration::MAX).await
+    }
+
+    /// Like [`Cluster::formed`].
+    pub(crate) async fn erasing_every(erasure_period: Duration) -> Self {
+        let mut cluster = Self { erasure_period, ..Self::new(3) };
         cluster.start_ready(&[0, 1, 2]).await;
         add(cluster.node(0), 1).await;
         cluster
@@ -182,6 +178,7 @@ impl Cluster {
 
     pub(crate) async fn start(&mut self, index: usize) {
         let raft = Raft::simulated(&self.disks[index]).replicas(NAMES[..self.named].to_vec());
+        let raft = raft.erase_every(self.erasure_period);
         let builder = self.network.builder(NAMES[index], &NAMES[..3], raft.clone());
         self.running[index] = Some((builder.entity::<Counter>(()).start().await.unwrap(), raft));
     }

@@ -199,6 +199,11 @@ async fn check_backup(path: &Path, content: &Content, what: &str) {
     backup.close().await;
 }
 
+fn set_aside(directory: &Path) -> Option<PathBuf> {
+    let mut entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    entries.find(|path| path.join("store").exists())
+}
+
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Outcome {
     NoticedWhileRunning,
@@ -248,7 +253,9 @@ async fn trial(template: &Template, seed: u64) -> Outcome {
     // Each of these has confirmed all writes. So it must have them, or report the damage.
     for name in ["c", "d", &victim_name] {
         let path = root.join(format!("recovered {name}"));
-        match Backup::recover(&[root.join(name)], &path).await {
+        // A refill may have been under way, so look at the files that it has replaced.
+        let directory = set_aside(&root.join(name)).unwrap_or(root.join(name));
+        match Backup::recover(&[directory], &path).await {
             Ok(_) => check_backup(&path, &content, &what).await,
             Err(error) => {
                 let is_damage = error.kind() == StoreErrorKind::Damaged;
@@ -261,7 +268,7 @@ async fn trial(template: &Template, seed: u64) -> Outcome {
 }
 
 /// The leader loses half of each file with rows.
-async fn damaged_leader_steps_out(template: &Template) {
+async fn damaged_leader_is_refilled(template: &Template) {
     let root = TempDir::new().unwrap();
     let network = Network::at(1);
     let (mut nodes, content) = template.start(&network, root.path()).await;
@@ -271,21 +278,30 @@ async fn damaged_leader_steps_out(template: &Template) {
     }
     assert!(check(&nodes[1].1, &content, "the cut").await.is_err(), "one replica is no majority");
     let health = degradation(&nodes[0].0).await;
-    assert!(
-        health.starts_with("this replica has stopped") && health.contains("damaged"),
-        "{health}"
-    );
+    assert!(health.contains("it is damaged"), "{health}");
 
     nodes.push(start(&network, root.path(), "c").await);
     persist(async || check(&nodes[0].1, &content, "the cut").await).await;
     add(&nodes[0].0, 4).await;
+    // If it has reopened its files in the meantime, the erasure finds the damage again.
+    let directory = root.path().join(nodes[0].0.id().as_str());
+    let erase = async || nodes[1].1.erase().await;
+    let old_files = persist(async || {
+        let error = erase().await.expect_err("the damaged files keep their data");
+        set_aside(&directory).ok_or(error)
+    })
+    .await;
+    persist(async || nodes[1].1.add_replica(nodes[0].0.id().as_str()).await).await;
+    assert!(erase().await.is_err());
+    fs::remove_dir_all(old_files).unwrap();
+    persist(erase).await;
     stop(root.path(), &nodes).await;
 }
 
 #[tokio::test]
 async fn damage_spreads_no_wrong_value() {
     let template = Template::new().await;
-    damaged_leader_steps_out(&template).await;
+    damaged_leader_is_refilled(&template).await;
     let first = setting("ORDU_SEED_BASE", 0);
     let seeds = stream::iter(first..first + setting("ORDU_DAMAGES", 4));
     let mut trials = seeds.map(|seed| trial(&template, seed)).buffer_unordered(2);
@@ -294,4 +310,28 @@ async fn damage_spreads_no_wrong_value() {
         *counts.entry(outcome).or_default() += 1;
     }
     eprintln!("{counts:?}");
+}
+
+#[tokio::test]
+async fn only_replica_serves_its_sound_rows_after_an_erasure_has_found_damage() {
+    let root = TempDir::new().unwrap();
+    let raft = Raft::new(&root);
+    let _node = Network::at(1).builder("a", &[], raft.clone()).start().await.unwrap();
+    let mut writer = Writer::open(&raft).await;
+    let row = Some(Row::plain([7; 100_000].into()));
+    writer.commit(vec![(id(0, ""), row.clone()), (id(1, ""), row)]).await;
+    persist(async || raft.erase().await).await;
+    let table = tables(root.path()).pop().unwrap();
+    let mut file = fs::File::options().write(true).open(table).unwrap();
+    file.seek(SeekFrom::Start(150_000)).and_then(|_| file.write_all(b"damage")).unwrap();
+
+    let is_explained = |error: &StoreError| error.to_string().contains("keep damaged files");
+    persist(async || {
+        let error = raft.erase().await.unwrap_err();
+        if is_explained(&error) { Ok(()) } else { Err(error) }
+    })
+    .await;
+    assert!(raft.problem().unwrap().contains("serves its sound rows"));
+    let read = [Read::record(shard(), id(0, "").key)];
+    assert_eq!(persist(async || raft.read(&read).await).await[0].rows.len(), 1);
 }

@@ -1,4 +1,4 @@
-//! Deleted bytes leave the disks, without any further write.
+//! Deleted bytes leave the disks on request, and once in each period.
 
 use std::fs;
 use std::path::Path;
@@ -7,9 +7,8 @@ use std::time::Duration;
 use ordu::store::{Row, RowId};
 use ordu_store_raft::{Raft, SimulatedDisk};
 use tempfile::TempDir;
-use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Network, add, degradation, pass};
+use crate::cluster::{Cluster, NAMES, Network, add, degradation, pass};
 use crate::raw::{Writer, export, files, id, persist, size, tables};
 
 const SECRET: &[u8] = b"a secret of 20 bytes";
@@ -36,18 +35,6 @@ fn total_size(directory: &Path) -> u64 {
     files(directory).iter().map(|file| size(file)).sum()
 }
 
-/// Lets time pass quickly until `is_done`.
-async fn skip_until(network: &Network, what: &str, is_done: impl Fn() -> bool) {
-    for _ in 0..600 {
-        if is_done() {
-            return;
-        }
-        network.skip(Duration::from_secs(7));
-        sleep(Duration::from_millis(150)).await;
-    }
-    panic!("{what} does not happen");
-}
-
 #[tokio::test]
 async fn files_shrink_and_lose_the_deleted_bytes() {
     let directory = TempDir::new().unwrap();
@@ -57,27 +44,32 @@ async fn files_shrink_and_lose_the_deleted_bytes() {
     let _node = network.builder("a", &[], raft.clone()).start().await.unwrap();
     let mut writer = Writer::open(&raft).await;
     let record = |bytes: &[u8], is_listed| Some(Row { bytes: bytes.into(), due: None, is_listed });
+    let erase = || persist(async || raft.erase().await);
     let is_saved = || tables(directory).iter().any(|table| has_secret(table));
 
     writer.commit(vec![(id(0, ""), record(&[1; 200_000], true))]).await;
     write_secrets(&mut writer, Some(450)).await;
-    skip_until(&network, "a checkpoint", is_saved).await;
+    erase().await;
+    assert!(is_saved());
     assert!(18_000_000 < total_size(directory));
     write_secrets(&mut writer, None).await;
-    skip_until(&network, "the shrinking", || total_size(directory) < 250_000).await;
-    skip_until(&network, "the erasure of the rows", || !has_secret(directory)).await;
+    erase().await;
+    assert!(total_size(directory) < 250_000);
+    assert!(!has_secret(directory));
 
     // The state of this entity is a tiny part of the store, and its record stays.
     writer.commit(vec![(id(2, ""), record(SECRET, true)), (id(3, ""), None)]).await;
-    skip_until(&network, "a checkpoint", is_saved).await;
+    erase().await;
+    assert!(is_saved());
     writer.commit(vec![(id(2, ""), record(b"deleted", false))]).await;
-    skip_until(&network, "the erasure of the record", || !has_secret(directory)).await;
+    erase().await;
+    assert!(!has_secret(directory));
     assert_eq!(persist(async || export(&raft).await).await.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_replicas_shrink_within_a_minute() {
-    let mut cluster = Cluster::formed().await;
+async fn all_replicas_shrink_within_the_period_and_not_before() {
+    let mut cluster = Cluster::erasing_every(Duration::from_secs(60)).await;
     let sizes =
         |cluster: &Cluster| Vec::from_iter(cluster.disks[..3].iter().map(SimulatedDisk::size));
     let raft = cluster.raft(0).clone();
@@ -86,29 +78,32 @@ async fn all_replicas_shrink_within_a_minute() {
     assert!(sizes(&cluster).iter().all(|size| 2_000_000 < *size));
 
     write_secrets(&mut writer, None).await;
-    // A restart does not forget the deletion.
-    pass(10).await;
+    // A restart does not begin a new period.
+    pass(40).await;
     cluster.crash(2).await;
     cluster.start_ready(&[2]).await;
-    pass(45).await;
+    assert!(sizes(&cluster).iter().all(|size| 2_000_000 < *size));
+    pass(22).await;
     assert!(sizes(&cluster).iter().all(|size| *size < 300_000), "{:?}", sizes(&cluster));
     add(cluster.node(2), 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_keeps_its_log_for_a_missing_replica() {
+async fn missing_replica_fails_an_erasure_and_makes_up_for_it() {
     let mut cluster = Cluster::formed().await;
     let [leader, _, missing] = cluster.roles().await;
-    cluster.crash(missing).await;
     let raft = cluster.raft(leader).clone();
     let mut writer = Writer::open(&raft).await;
     write_secrets(&mut writer, Some(50)).await;
     write_secrets(&mut writer, None).await;
-    pass(60).await;
-    assert!(2_000_000 < cluster.disks[leader].size());
+    pass(1).await;
+    cluster.crash(missing).await;
+    let error = raft.erase().await.unwrap_err().to_string();
+    assert!(error.contains(&format!("of {} still have the data", NAMES[missing])), "{error}");
+    assert!(cluster.disks[leader].size() < 300_000 && 2_000_000 < cluster.disks[missing].size());
 
     cluster.start_ready(&[missing]).await;
-    pass(45).await;
+    pass(5).await;
     assert!(cluster.disks.iter().all(|disk| disk.size() < 300_000));
     assert_eq!(degradation(cluster.node(leader)).await, "");
 }

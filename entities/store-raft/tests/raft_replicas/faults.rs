@@ -238,16 +238,14 @@ async fn node_that_has_used_the_store_of_another_founds_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replica_with_a_failed_disk_stays_stopped_until_its_node_restarts() {
+async fn replica_with_a_failed_disk_returns_without_a_restart() {
     let mut cluster = Cluster::formed().await;
     let [leader, follower, _] = cluster.roles().await;
     cluster.disks[leader].crash();
     add(cluster.node(leader), 2).await;
-    pass(30).await;
-    assert!(degradation(cluster.node(leader)).await.starts_with("this replica has stopped"));
+    pass(5).await;
+    assert_eq!(degradation(cluster.node(leader)).await, "");
 
-    cluster.crash(leader).await;
-    cluster.start_ready(&[leader]).await;
     cluster.crash(follower).await;
     add(cluster.node(leader), 3).await;
 }

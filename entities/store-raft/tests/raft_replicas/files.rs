@@ -235,6 +235,7 @@ async fn program_operates_a_running_store() {
     add(&a, 1).await;
     let online = async |command| run(&format!("{command} --seed {}", a.local_addr())).await;
     assert!(online("add b").await.unwrap().contains("b: Voting"));
+    assert!(online("erase").await.unwrap().contains("holds 0 MiB"));
     assert!(online("remove a").await.unwrap().starts_with("b leads"));
     assert!(online("remove a").await.unwrap_err().contains("a has no replica"));
     assert!(online("backup file").await.unwrap().starts_with("wrote "));
@@ -281,6 +282,8 @@ async fn no_flipped_bit_of_a_backup_changes_its_rows() {
     let expected = raw::export(&backup).await.unwrap();
     backup.close().await;
 
+    // An open removes the outdated lists of files.
+    Backup::open(&sound).await.unwrap().close().await;
     let newest = tables(&sound).pop().unwrap();
     let mut victims = files(&sound);
     victims.retain(|file| *file == newest || !tables(&sound).contains(file));

@@ -12,7 +12,7 @@ use ordu_store_raft::Raft;
 use tempfile::TempDir;
 
 use crate::cluster::Network;
-use crate::raw::{Random, Writer, Writes, closed, export, id, persist, setting};
+use crate::raw::{Random, Writer, Writes, closed, export, id, persist, setting, size};
 
 /// Makes the test the writing process, and names its directory.
 const DIRECTORY: &str = "ORDU_KILLED_DIRECTORY";
@@ -84,4 +84,21 @@ async fn killed_process_loses_no_answered_commit() {
         node.abort().await;
         closed(directory.path()).await;
     }
+}
+
+/// A file system can save the new content of a file, and lose its new length.
+#[tokio::test]
+async fn lone_replica_starts_if_its_log_mark_has_lost_its_growth() {
+    let directory = TempDir::new().unwrap();
+    let mark = directory.path().join("store/log-mark");
+    let (node, raft, _) = start(directory.path()).await;
+    let length = size(&mark);
+    let mut writer = Writer::open(&raft).await;
+    for number in 0..130 {
+        writer.commit(vec![(id(0, [number]), Some(Row::plain("row".into())))]).await;
+    }
+    node.abort().await;
+    closed(directory.path()).await;
+    std::fs::File::options().write(true).open(&mark).unwrap().set_len(length).unwrap();
+    assert_eq!(start(directory.path()).await.2.len(), 130);
 }

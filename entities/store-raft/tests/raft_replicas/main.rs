@@ -11,3 +11,4 @@ mod kills;
 mod losses;
 mod raw;
 mod sickness;
+mod space;

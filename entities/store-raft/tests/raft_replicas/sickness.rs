@@ -60,14 +60,14 @@ async fn slow_leader_hands_over_and_does_not_return() {
 #[tokio::test(start_paused = true)]
 async fn lead_does_not_circle_among_slow_disks_and_their_election_ends() {
     for count in [2, 3] {
-        let mut cluster = Cluster::formed().await;
+        // The erasures make the replicas shorten their logs.
+        let mut cluster = Cluster::erasing_every(Duration::from_secs(20)).await;
         let roles @ [leader, follower, _] = cluster.roles().await;
         for index in &roles[..count] {
             cluster.disks[*index].set_delay(SLOW);
         }
         let raft = cluster.raft(follower).clone();
         let mut writer = Writer::open(&raft).await;
-        // The removals make the replicas shorten their logs.
         for _ in 0..20 {
             writer.commit(vec![(id(0, "row"), None)]).await;
             assert_eq!(cluster.leader_seen_by(follower).await, leader);

@@ -13,7 +13,7 @@ mod turn_workers;
 
 use std::any::Any;
 use std::mem;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -71,6 +71,8 @@ pub(super) struct ShardDriver {
     store_workers: Mutex<StoreWorkers>,
     /// Wakes an idle store worker.
     has_store_work: Notify,
+    /// What the machine was last told about the room in the store.
+    is_store_full: AtomicBool,
     /// The store's delay at its last answer, and how long the last turn has waited for a thread.
     store_delay: LatestDelay,
     turn_delay: LatestDelay,
@@ -169,6 +171,7 @@ impl ShardDriver {
             combiner: Combiner::default(),
             has_work: Notify::new(),
             has_store_work: Notify::new(),
+            is_store_full: AtomicBool::new(false),
             store_delay: LatestDelay::default(),
             turn_delay: LatestDelay::default(),
             turn_workers: TurnWorkers::new(),
@@ -187,6 +190,18 @@ impl ShardDriver {
     /// Returns `None` if the node has no store, or has stopped.
     pub(super) fn of(node: &Node) -> Option<Arc<Self>> {
         (node.entity_store().local_shards()? as Arc<dyn Any + Send + Sync>).downcast().ok()
+    }
+
+    pub(super) fn overdue_operations(&self, now: Time) -> usize {
+        self.read(|machine| machine.overdue_operations(now))
+    }
+
+    /// Tells the machine if the store has become full, or has room again.
+    pub(super) fn follow_store_room(self: &Arc<Self>) {
+        let is_full = self.node.entity_store().embedded().is_some_and(|store| store.is_full());
+        if self.is_store_full.load(Ordering::Relaxed) != is_full {
+            self.handle(Input::StoreFull(is_full));
+        }
     }
 
     pub(super) fn kind(&self, name: &str) -> Option<&Arc<EntityKind>> {
@@ -445,6 +460,9 @@ impl DriverState {
         if let Input::Stored { attempt, .. } = &input {
             driver.store_delay.set(machine.store_delay(now.time()));
             commit = self.commits.remove(attempt);
+        }
+        if let Input::StoreFull(is_full) = input {
+            driver.is_store_full.store(is_full, Ordering::Relaxed);
         }
         catch(|| machine.handle(now, input))?;
         while let Some(output) = self.machine.as_mut().and_then(Shards::poll_output) {

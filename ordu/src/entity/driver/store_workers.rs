@@ -95,6 +95,7 @@ async fn work(driver: Arc<ShardDriver>) {
         }
         if let Some(attempt) = take_attempt(&driver) {
             let result = store_calls::run(&driver.node, &*driver.store, &attempt).await;
+            driver.follow_store_room();
             // The answer often makes room for the next batch, which must not start a new worker.
             lock(&driver.store_workers).idle += 1;
             let answer = Input::Stored { attempt: attempt.id, result };

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ordu_core::internal::Sort as _;
 use ordu_core::{NodeId, Time, WallTime};
-use ordu_shards::{Admission, CallIds, CallState, CallView, ENTITY_BYTES_MAX, Report};
+use ordu_shards::{Admission, CallIds, CallState, CallView, ENTITY_BYTES_MAX, Obstacle, Report};
 use tokio::sync::SetOnce;
 
 use crate::entity::node_state::awaited_reads::AwaitedReads;
@@ -216,7 +216,11 @@ impl EntityStore {
     /// Returns why this node cannot run its shards, with the words of the store if it has some.
     fn obstacle(&self, now: Time) -> Option<String> {
         let obstacle = self.standing.obstacle().filter(|_| self.has_entities)?;
-        Some(self.store_trouble(now).unwrap_or_else(|| obstacle.to_string()))
+        Some(match self.store_trouble(now) {
+            Some(trouble) if obstacle == Obstacle::FailsAlone => format!("{trouble}; {obstacle}"),
+            Some(trouble) => trouble,
+            None => obstacle.to_string(),
+        })
     }
 
     /// Returns why the release keeps this node from being ready.
@@ -253,7 +257,8 @@ impl EntityStore {
         now: Time,
         wall: WallTime,
     ) -> impl Iterator<Item = Problem> {
-        let trouble = self.store_trouble(now).or_else(|| self.standing.store_mismatch());
+        let trouble = self.store_trouble(now).map(|trouble| self.obstacle(now).unwrap_or(trouble));
+        let trouble = trouble.or_else(|| self.standing.store_mismatch());
         let trouble = trouble.or_else(|| self.obstacle(now)).or(self.standing.trial_failure());
         let report = self.report();
         let stuck = self.with_stranded(report.stuck, wall);

@@ -53,8 +53,8 @@ impl Standing {
         result
     }
 
-    pub(crate) fn record_success(&self, latency: Duration) {
-        lock(&self.findings).watch.handle_success(latency);
+    pub(crate) fn record_commit(&self, latency: Duration) {
+        lock(&self.findings).watch.handle_commit(latency);
     }
 
     /// Records that a shard belongs to another store than this node. Returns the advice.

@@ -25,7 +25,11 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
     let mut announced = Vec::new();
     node.lifecycle().joined().await;
     while !standing.has_left() {
-        standing.with_watch(|watch| watch.tick(runtime.now()));
+        let overdue = driver.overdue_operations(runtime.now());
+        standing.with_watch(|watch| {
+            watch.set_overdue(overdue);
+            watch.tick(runtime.now());
+        });
         let has_store = store.id().is_some();
         if has_store {
             begin_probe(node, driver);
@@ -55,7 +59,8 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
 
 /// Returns whether a moving shard should not wait for its turns, which cannot commit here.
 pub(crate) fn must_hurry(node: &Node) -> bool {
-    node.entity_store().standing().obstacle() == Some(Obstacle::OutOfReach) && has_fit_heir(node)
+    let obstacle = node.entity_store().standing().obstacle();
+    matches!(obstacle, Some(Obstacle::OutOfReach | Obstacle::FailsAlone)) && has_fit_heir(node)
 }
 
 fn begin_probe(node: &Node, driver: &Arc<ShardDriver>) {
@@ -76,7 +81,9 @@ async fn send(node: Node, driver: Arc<ShardDriver>, probe: Probe) {
     let heartbeat = ShardDriver::store(&driver).heartbeat(probe.heartbeat());
     let notes = store_calls::limited(&node, deadline, heartbeat).await;
     if notes.is_ok() {
-        store.standing().record_success(node.runtime().now().since(began));
+        let latency = node.runtime().now().since(began);
+        store.standing().with_watch(|watch| watch.handle_success(latency));
+        driver.follow_store_room();
     }
     store.gauges().set_check_failure(notes.as_ref().err().map(ToString::to_string));
     store.standing().with_watch(|watch| watch.handle_probe(probe, notes.ok()));

@@ -37,6 +37,10 @@ pub trait Embedded: Send + Sync + 'static {
     /// Returns what an operator must mend, although calls may still succeed.
     fn problem(&self) -> Option<String>;
 
+    /// Returns whether the latest answer of the store has said that it is full. The node asks after
+    /// each operation, and rolls back the turns that would add data while this is `true`.
+    fn is_full(&self) -> bool;
+
     /// Hands over the duties of a leaving node, after its shards have moved.
     async fn hand_over(&self);
 }

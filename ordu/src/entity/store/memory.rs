@@ -44,6 +44,9 @@ pub enum Fault {
     Refuse,
     /// Like `Refuse` if the operation writes. A read succeeds at once.
     ReadOnly,
+    /// A commit that writes more than so many bytes never arrives, as on a network with a wrong
+    /// MTU. All other operations succeed at once.
+    DropAbove(usize),
     /// The operation fails at once, and takes effect after this time.
     LoseAnswer(Duration),
 }
@@ -51,7 +54,7 @@ pub enum Fault {
 #[derive(Clone, Copy, PartialEq)]
 enum Access {
     Read,
-    Write,
+    Write { bytes: usize },
 }
 
 #[derive(Clone, Default)]
@@ -107,10 +110,17 @@ impl MemoryStore {
         let Some(FaultSource { runtime, next }) = &self.faults else {
             return Ok(operation(&mut lock(&self.content)));
         };
-        let applies = |fault: &Fault| *fault != Fault::ReadOnly || access == Access::Write;
+        let applies = |fault: &Fault| match (*fault, access) {
+            (Fault::ReadOnly | Fault::DropAbove(_), Access::Read) => false,
+            (Fault::DropAbove(limit), Access::Write { bytes }) => limit < bytes,
+            _ => true,
+        };
         let Some(fault) = next().filter(applies) else {
             return Ok(operation(&mut lock(&self.content)));
         };
+        if let Fault::DropAbove(_) = fault {
+            return std::future::pending().await;
+        }
         let (Fault::Delay(delay) | Fault::LoseAnswer(delay)) = fault else {
             return Err(StoreError::new("the test has refused the operation"));
         };
@@ -236,7 +246,10 @@ fn lowest_key() -> Key {
 impl Store for MemoryStore {
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
         let proposed = proposed.clone();
-        self.run(Access::Write, |content| content.manifest.get_or_insert(proposed).clone()).await
+        self.run(Access::Write { bytes: 0 }, |content| {
+            content.manifest.get_or_insert(proposed).clone()
+        })
+        .await
     }
 
     async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
@@ -246,7 +259,7 @@ impl Store for MemoryStore {
             "a batch opens each shard once"
         );
         let shards = shards.to_vec();
-        self.run(Access::Write, move |content| content.open(shards, step)).await
+        self.run(Access::Write { bytes: 0 }, move |content| content.open(shards, step)).await
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
@@ -262,7 +275,9 @@ impl Store for MemoryStore {
         // A delayed operation can outlive this call, so it needs a copy.
         let commits = commits.to_vec();
         let only_checks = commits.iter().all(|commit| commit.writes.is_empty());
-        let access = if only_checks { Access::Read } else { Access::Write };
+        let rows = commits.iter().flat_map(|commit| &commit.writes).flat_map(|(_, row)| row);
+        let bytes = rows.map(|row| row.bytes.len()).sum();
+        let access = if only_checks { Access::Read } else { Access::Write { bytes } };
         self.run(access, move |content| content.commit_all(&commits)).await
     }
 
@@ -307,7 +322,7 @@ impl Store for MemoryStore {
 
     async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
         let heartbeat = heartbeat.clone();
-        self.run(Access::Write, |content| content.heartbeat(heartbeat)).await
+        self.run(Access::Write { bytes: 0 }, |content| content.heartbeat(heartbeat)).await
     }
 }
 

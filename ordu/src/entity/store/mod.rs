@@ -66,7 +66,8 @@ pub trait Store: Send + Sync + 'static {
     /// that write to each other's shards must not deadlock.
     ///
     /// A store that can lose commits under running nodes also refuses a new commit if an
-    /// [expected](Commit::expected) row is missing.
+    /// [expected](Commit::expected) row is missing. A store that [is full](Embedded::is_full) may
+    /// refuse one that [grows](Commit::grows).
     ///
     /// An idle node checks all its epochs by commits without writes. Such a commit should write
     /// nothing, and wait for no lock.

@@ -229,10 +229,7 @@ async fn entry_that_the_store_has_lost_is_an_error() {
     let shard = Shard::new("room", 0, 1);
     let epoch = rig.store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
     let writes = vec![(rig.rows().await.remove(2).0, None)];
-    rig.store
-        .commit(&[Commit { shard, epoch, sequence: 1, writes, expected: Vec::new() }])
-        .await
-        .unwrap();
+    rig.store.commit(&[Commit::new(shard, epoch, 1, writes)]).await.unwrap();
 
     let mut follower = room.messages();
     expect(&mut follower, [1]).await;

@@ -53,6 +53,8 @@ enum Step {
 
 fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
+        // The count in the mark then needs more than one byte.
+        1 => Just(Step::Append(vec![0; 130])),
         6 => vec(prop_oneof![Just(100), 0..1_500_usize], 1..4).prop_map(Step::Append),
         1 => Just(Step::Vote),
         1 => (0..4_usize).prop_map(Step::Truncate),
@@ -96,12 +98,12 @@ proptest! {
     /// Each run ends after some writes, and the disk keeps any of the sectors that were not synced.
     #[test]
     fn power_loss_keeps_each_finished_step(
-        runs in vec((vec(any_step(), 1..12), 0..40_u32, any::<u64>()), 1..6),
+        runs in vec((vec(any_step(), 1..12), 0..40_u32, any::<(u64, bool)>()), 1..6),
     ) {
         let disk = SimulatedDisk::new();
         let mut content = Content::default();
         let mut term = 0;
-        for (steps, writes, mut kept) in runs {
+        for (steps, writes, (mut kept, reopens)) in runs {
             let volume = disk.attach();
             let mut before = content.clone();
             disk.fail_after(Some(writes));
@@ -116,13 +118,16 @@ proptest! {
             };
             let failure = { run }().err().map(|error| error.kind());
             prop_assert!(failure.is_none_or(|kind| kind == io::ErrorKind::StorageFull));
+            disk.fail_after(None);
+            // What a replica finds after an error must also survive the next power loss.
+            let reopened = reopens.then(|| Content::of(&volume).unwrap());
             disk.tear(|| {
                 kept = kept.rotate_right(1);
                 kept & 1 == 1
             });
-            disk.fail_after(None);
 
             let found = Content::of(&disk.attach()).unwrap();
+            prop_assert!(reopened.is_none_or(|reopened| reopened == found));
             let is_part_of_append = found.entries.starts_with(&before.entries)
                 && content.entries.starts_with(&found.entries)
                 && Content { entries: Vec::new(), ..found.clone() }
@@ -186,6 +191,6 @@ fn each_damage_to_each_file_is_noticed() {
 fn golden_catalog_and_mark_keep_their_bytes() {
     let mut samples = Samples::default();
     samples.add_variants::<Catalog>("catalog", small_file);
-    samples.add_variants::<Mark>("mark", small_file);
+    samples.add("mark", &Mark { segment: 1, entries: 2 }.encode());
     samples.assert_golden("format-1/log.txt");
 }

@@ -1,0 +1,75 @@
+//! Estimates whether a turn adds data to the store.
+//!
+//! A full store must stay usable, or nobody could make room in it. So it only refuses the turns
+//! that write more than they remove. For example, a turn may still increment a counter, remove an
+//! entry of a map, or replace the message that it handles by a smaller one. It may not append to a
+//! log. The shard does not know the old values of rows, so each written entry counts as a new one.
+
+use ordu_core::internal::counted_bytes;
+
+use crate::epoch::orders::{CALL_BYTES, bytes_of};
+use crate::epoch::{Purpose, Running};
+use crate::interface::{Change, Finished, Order, Shell};
+use crate::records::entity_record::EntityRecord;
+use crate::rows::WRITE_BYTES;
+use crate::stored_calls::message::Argument;
+use crate::stored_calls::row::{CallRow, Role};
+use crate::stored_calls::timer::Repeat;
+
+/// `message` is the first one in the entity's inbox.
+pub(super) fn adds_data<S: Shell>(
+    record: &EntityRecord,
+    Running { key, purpose, .. }: &Running<S>,
+    message: Option<&CallRow>,
+    finished: &Finished<S>,
+) -> bool {
+    let (mut added, mut removed) = match &finished.change {
+        Change::Delete => return false,
+        Change::State(state) => (counted_bytes(state), record.size()),
+        Change::None => (0, 0),
+    };
+    match purpose {
+        // Hooks also run for reads, which must still work. So they may change the state and set
+        // timers, which do not pile up with each wake.
+        Purpose::Start { .. } | Purpose::Stop => {
+            let is_new_call = |order: &Order| matches!(order, Order::Send(_) | Order::StartJob(_));
+            return finished.orders.iter().any(is_new_call)
+                || finished.rows.writes.iter().any(|(_, value)| value.is_some());
+        }
+        Purpose::Call(call) if call.idempotency_key.is_some() => added += WRITE_BYTES,
+        Purpose::Call(_) => (),
+        // The credit lets a timer set itself again.
+        Purpose::Timer(timer, _) => {
+            if matches!(timer.role, Role::Timer { repeat: Repeat::Never, .. }) {
+                removed += WRITE_BYTES + key.bytes().len() + stored_bytes(timer);
+            }
+        }
+        Purpose::Message => {
+            let message = message.expect("the message stays in the inbox during its turn");
+            removed += key.bytes().len() + stored_bytes(message);
+            if let Some(Argument::Encoded(argument)) = &message.envelope().argument {
+                removed += argument.len();
+            }
+        }
+    }
+    removed += WRITE_BYTES * finished.rows.garbage.len();
+    for (row, value) in &finished.rows.writes {
+        match value {
+            Some(value) => added += WRITE_BYTES + row.len() + value.len(),
+            None => removed += WRITE_BYTES + row.len(),
+        }
+    }
+    for order in &finished.orders {
+        match order {
+            Order::Send(_) | Order::SetTimer(_) | Order::StartJob(_) => {
+                added += bytes_of(order, key)
+            }
+            Order::CancelTimer(_) | Order::CancelJob(_) => (),
+        }
+    }
+    removed < added
+}
+
+fn stored_bytes(row: &CallRow) -> usize {
+    CALL_BYTES + row.call.message.len()
+}

@@ -1,0 +1,109 @@
+//! Remembers the ranges of the tree that have nothing to read, but are slow to pass.
+//!
+//! An LSM tree removes a row by writing a tombstone, and a range read steps over each of them until
+//! a compaction drops it. After a backlog of 300,000 messages, each look into the empty inbox would
+//! take 100 ms, and a quiet store may not compact for days. So a read that has taken long to reach
+//! its next row records that **gap**, and later reads skip it. A checkpoint cuts the keys that it
+//! writes out of the gaps. They are only a cache, so a restart finds each one again.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::rows::Changes;
+use crate::rows::keys::successor;
+
+/// A gap that is quicker to pass is not remembered. This is about a thousand tombstones.
+pub(super) const COST_MIN: Duration = Duration::from_micros(500);
+
+const GAPS_MAX: usize = 1_024;
+
+/// A checkpoint cuts a gap at so many keys, and forgets the part from there up to its last key.
+const CUTS_MAX: usize = 16;
+
+/// A range in which each key of the tree is removed, or hidden by a change in memory.
+#[derive(Clone)]
+pub(super) struct Gap {
+    pub(super) keys: Range<Vec<u8>>,
+    /// How long it took to pass. Within [`Gaps`], this includes their floor at that time.
+    pub(super) cost: Duration,
+}
+
+impl Gap {
+    /// Returns the parts that are still gaps once the tree has `changes`.
+    pub(super) fn without(&self, changes: &Changes) -> Vec<Self> {
+        let mut written = changes.written(self.keys.clone());
+        let mut parts = Vec::new();
+        let mut start = self.keys.start.clone();
+        for key in written.by_ref().take(CUTS_MAX) {
+            parts.push(start..key.to_vec());
+            start = successor(key.to_vec());
+        }
+        if let Some(last) = written.next_back() {
+            start = successor(last.to_vec());
+        }
+        parts.push(start..self.keys.end.clone());
+        parts.retain(|keys| !keys.is_empty());
+        parts.into_iter().map(|keys| Self { keys, cost: self.cost }).collect()
+    }
+}
+
+/// A clone costs nothing.
+#[derive(Clone, Default)]
+pub(super) struct Gaps {
+    /// No two of them touch.
+    sorted: Arc<Vec<Arc<Gap>>>,
+    /// The cost of the last gap that was evicted. New gaps add it to their own, so that old ones
+    /// cannot stay for ever (GreedyDual; Young, Algorithmica 1994).
+    floor: Duration,
+}
+
+impl Gaps {
+    pub(super) fn insert(&mut self, Gap { mut keys, mut cost }: Gap) {
+        cost += self.floor;
+        let touched = self.touching(&keys);
+        let sorted = Arc::make_mut(&mut self.sorted);
+        for old in sorted.drain(touched.clone()) {
+            keys.start = keys.start.min(old.keys.start.clone());
+            keys.end = keys.end.max(old.keys.end.clone());
+            cost = cost.max(old.cost);
+        }
+        sorted.insert(touched.start, Arc::new(Gap { keys, cost }));
+        self.evict();
+    }
+
+    /// Follows a checkpoint that has written `changes`.
+    pub(super) fn cut(&mut self, changes: &Changes) {
+        let parts = self.sorted.iter().flat_map(|gap| gap.without(changes));
+        self.sorted = Arc::new(parts.map(Arc::new).collect());
+        self.evict();
+    }
+
+    /// Returns the parts of `keys` that a read must look at, in rising order. None is empty.
+    pub(super) fn outside(&self, keys: Range<Vec<u8>>) -> Vec<Range<Vec<u8>>> {
+        let touched = self.touching(&keys);
+        let mut parts = Vec::new();
+        let mut start = keys.start;
+        for gap in &self.sorted[touched] {
+            parts.push(start..gap.keys.start.clone());
+            start = gap.keys.end.clone();
+        }
+        parts.push(start..keys.end);
+        parts.retain(|part| !part.is_empty());
+        parts
+    }
+
+    /// Returns the positions of the gaps that overlap `keys`, or border on them.
+    fn touching(&self, keys: &Range<Vec<u8>>) -> Range<usize> {
+        let first = self.sorted.partition_point(|gap| gap.keys.end < keys.start);
+        first..self.sorted.partition_point(|gap| gap.keys.start <= keys.end)
+    }
+
+    fn evict(&mut self) {
+        if let Some(last_evicted) = self.sorted.len().checked_sub(GAPS_MAX + 1) {
+            let mut costs = Vec::from_iter(self.sorted.iter().map(|gap| gap.cost));
+            self.floor = *costs.select_nth_unstable(last_evicted).1;
+            Arc::make_mut(&mut self.sorted).retain(|gap| self.floor < gap.cost);
+        }
+    }
+}
