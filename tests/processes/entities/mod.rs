@@ -8,13 +8,17 @@ mod alarm_node;
 mod bank;
 mod clocks;
 mod deadly;
+mod depot_node;
+mod disk_faults;
 mod lagging_standby;
 mod links;
 mod node;
 mod proxy;
 mod replicas;
+mod shortages;
 mod standing;
 mod synchronous_standby;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -171,6 +175,10 @@ impl Run<'_> {
         let test = format!("entities::node::{}", self.program);
         let mut command = self.network.test_on(host, &test);
         NodeProcess::start(command.stderr(log.unwrap()), &setup).unwrap()
+    }
+
+    fn pid(&self, host: usize) -> u32 {
+        self.nodes.lock().unwrap()[host].process.id()
     }
 
     fn stagger(&self, hosts: &[usize]) {

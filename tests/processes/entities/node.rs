@@ -102,6 +102,12 @@ fn run_alarms() {
     super::alarm_node::run();
 }
 
+/// Like [`run_lists`].
+#[test]
+fn run_depot() {
+    super::depot_node::run();
+}
+
 fn new_load<E: Serialize + 'static>(host: usize, runtime: &Runtime, file: &Path) -> Arc<Load<E>> {
     let file = File::options().create(true).append(true).open(file).unwrap();
     let sink = move |entry| {
@@ -125,6 +131,8 @@ where
     let books = history.with_file_name("books");
     let bank = adds_bank.then(|| new_load::<books::Event>(host, &runtime, &books));
     let raft = Raft::new(&url).replicas((0..ips.len()).map(|host| host.to_string()));
+    // Frequent erasures let the faults also meet checkpoints, compactions and snapshots.
+    let raft = raft.erase_every(Duration::from_secs(5));
     let node = loop {
         let builder = builder(&host.to_string(), &seeds)
             .may_create_cluster(true)

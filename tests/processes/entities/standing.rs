@@ -152,10 +152,6 @@ fn check(
 }
 
 impl Run<'_> {
-    fn pid(&self, host: usize) -> u32 {
-        self.nodes.lock().unwrap()[host].process.id()
-    }
-
     /// Returns how often any shard was opened on PostgreSQL.
     fn opens(&self) -> Option<String> {
         self.server.map(|server| server.sql("SELECT sum(epoch) FROM ordu_shards"))

@@ -91,6 +91,12 @@ impl Network {
         self.nft(host, &format!("add rule ip faults input {rule}"));
     }
 
+    /// Drops the packets above `bytes` that `host` receives on `port`, as a wrong MTU does.
+    pub(crate) fn drop_large(&self, host: usize, port: u16, bytes: usize) {
+        let rule = format!("tcp dport {port} meta length > {bytes} counter drop");
+        self.nft(host, &format!("add rule ip faults input {rule}"));
+    }
+
     /// Returns the number of packets that the current faults have dropped.
     pub(crate) fn dropped(&self) -> u64 {
         let of_host = |host| {
@@ -166,7 +172,7 @@ fn command(line: &str) -> Command {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn run(line: &str) -> String {
+pub(crate) fn run(line: &str) -> String {
     let output = command(line).output().unwrap_or_else(|error| panic!("{line}: {error}"));
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
