@@ -139,7 +139,6 @@ impl LsmTree {
         let tree = config.open().map_err(convert)?;
         sequence.set(tree.get_highest_persisted_seqno().map_or(1, |last| last + 1));
         let home = Home { path, shared: Arc::clone(shared), is_discarded: false.into() };
-        #[expect(clippy::disallowed_methods, reason = "simulations use a model of the tree")]
         let opened_at = Instant::now();
         Ok(Self { tree, opened_at, merging: Mutex::default(), home })
     }
