@@ -78,6 +78,10 @@ pub(crate) trait Tree: Send + Sync {
     /// Reads and rewrites all files, without the values that were removed or replaced.
     fn compact_fully(&self) -> io::Result<()>;
 
+    /// Returns whether a file that a compaction has replaced is still on the disk. The answer is
+    /// only valid while nothing writes or compacts, and while no cursor holds such a file.
+    fn has_leftovers(&self) -> io::Result<bool>;
+
     /// Removes the files once the tree is dropped.
     fn discard(&self);
 }

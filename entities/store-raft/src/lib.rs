@@ -200,7 +200,7 @@ impl Raft {
     /// their checksums. It waits for a running backup to end. Earlier backups stay as they are, and
     /// so do the blocks that the file system has freed.
     ///
-    /// The collections and replies of a deleted entity go in the background, within about a minute.
+    /// The collections and replies of a deleted entity go in the background, within a few minutes.
     /// So wait for that time between the deletion and this call.
     ///
     /// # Errors

@@ -37,7 +37,7 @@ pub(crate) struct Machine {
 struct Shared {
     /// No thread holds this lock while it waits for the disk.
     state: Mutex<State>,
-    /// Only [`Worker::Write`] takes this lock.
+    /// Only the threads of the disk take this lock.
     trees: Mutex<Trees>,
     sizes: Mutex<Sizes>,
     /// Each [`Export`] holds a clone.
@@ -180,7 +180,7 @@ impl Machine {
     }
 
     /// Returns whether a backup or a snapshot may keep old files on the disk.
-    pub(crate) fn has_exports(&self) -> bool {
+    fn has_exports(&self) -> bool {
         1 < Arc::strong_count(&self.shared.exports)
     }
 

@@ -198,7 +198,7 @@ impl Maintenance<'_> {
         while !machine.compact_fully().await? {
             sleep(self.runtime, 10 * SLOW_PERIOD).await;
         }
-        while machine.has_exports() {
+        while !machine.check_removals().await? {
             sleep(self.runtime, PERIOD).await;
         }
         Ok(())

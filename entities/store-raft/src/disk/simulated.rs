@@ -354,6 +354,10 @@ impl Tree for ModelTree {
         self.attachment.for_writing().map(drop)
     }
 
+    fn has_leftovers(&self) -> io::Result<bool> {
+        Ok(false)
+    }
+
     fn discard(&self) {
         drop(self.attachment.remove(&self.name));
     }

@@ -219,6 +219,16 @@ impl Tree for LsmTree {
         self.merge(|| self.tree.major_compact(FILE_BYTES, KEEP_NOTHING))
     }
 
+    fn has_leftovers(&self) -> io::Result<bool> {
+        let mut files = fs::read_dir(self.home.path.join("tables"))?;
+        let count = files.try_fold(0, |count, file| {
+            // Other programs can add their own files, such as `.DS_Store`.
+            let is_table = file?.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);
+            io::Result::Ok(count + usize::from(is_table))
+        })?;
+        Ok(self.tree.table_count() < count)
+    }
+
     fn discard(&self) {
         self.home.is_discarded.store(true, Ordering::Relaxed);
     }

@@ -135,6 +135,27 @@ impl Machine {
         self.disk.run(Worker::Compact, compact).await
     }
 
+    /// Fails if a replaced file has stayed on the disk, because lsm-tree only logs a failed removal.
+    /// The replica then reopens, which removes that file. Returns `false` if it cannot tell yet,
+    /// because a backup or a snapshot may still read such files.
+    pub(crate) async fn check_removals(&self) -> Result<bool, StoreError> {
+        let machine = self.clone();
+        let check = move |_: &Directory| {
+            // This thread runs the compactions, and this lock keeps checkpoints and exports out.
+            let trees = lock(&machine.shared.trees);
+            if machine.has_exports() {
+                return Ok(false);
+            }
+            let earlier_readers = lock(&machine.shared.state).take_readers();
+            drop(earlier_readers.write());
+            if trees.current().has_leftovers()? {
+                return Err(io::Error::other("an old file of the rows could not be removed"));
+            }
+            Ok(true)
+        };
+        self.disk.run(Worker::Compact, check).await
+    }
+
     fn rewrite(&self, tree: &dyn Tree) -> io::Result<()> {
         tree.compact_fully()?;
         let bytes = self.measure_tree();

@@ -55,6 +55,12 @@ impl State {
         &self.readers
     }
 
+    /// Returns the lock that the running reads share. The caller must wait for them before the next
+    /// checkpoint writes.
+    pub(super) fn take_readers(&mut self) -> Arc<RwLock<()>> {
+        std::mem::take(&mut self.readers)
+    }
+
     pub(super) fn end_read(&mut self, reader: &Layers) {
         self.rows.learn_from(reader);
     }
@@ -72,7 +78,7 @@ impl State {
         Some(Checkpoint {
             head: self.head.clone(),
             changes: self.rows.begin_checkpoint(),
-            earlier_readers: std::mem::take(&mut self.readers),
+            earlier_readers: self.take_readers(),
         })
     }
 

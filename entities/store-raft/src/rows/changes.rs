@@ -20,8 +20,9 @@ pub(crate) struct Changes {
     rows: RedBlackTreeMapSync<Blob, Change>,
     /// The keys of the removed rows. They stand apart, so that a range read need not pass them.
     removed: RedBlackTreeSetSync<Blob>,
-    /// The keys of the existing rows in both indices.
-    index: RedBlackTreeSetSync<Blob>,
+    /// The keys of the existing rows in the index by due time. The index of listed records has the
+    /// order of `rows`, so it is derived from them.
+    due: RedBlackTreeSetSync<Blob>,
     /// The sum of the [sizes](change_bytes) of all changes.
     bytes: usize,
 }
@@ -31,8 +32,13 @@ struct Change {
     row: Row,
     /// Its key in the index by due time.
     due_key: Option<Blob>,
-    /// Whether it is a record that is not listed, like that of a deleted entity.
-    is_unlisted: bool,
+    is_record: bool,
+}
+
+impl Change {
+    fn is_listed(&self) -> bool {
+        self.is_record && self.row.is_listed
+    }
 }
 
 /// Estimates the memory of a change. An index and a checkpoint can hold further copies of the key.
@@ -45,13 +51,10 @@ impl Changes {
     pub(crate) fn write(&mut self, id: &RowId, row: Option<Row>, shards: u32) {
         let key = Blob::from(keys::row(&id.kind, &id.key, &id.row));
         let due_key = |due| keys::due(&id.kind, id.key.shard(shards), due, &id.key, &id.row).into();
-        let new = row.map(|row| Change {
-            due_key: row.due.map(due_key),
-            is_unlisted: id.is_record() && !row.is_listed,
-            row,
-        });
+        let new =
+            row.map(|row| Change { due_key: row.due.map(due_key), is_record: id.is_record(), row });
         let old = self.rows.get_mut(&key);
-        update_index(&mut self.index, id.is_record().then_some(&key), old.as_deref(), new.as_ref());
+        update_due_index(&mut self.due, old.as_deref(), new.as_ref());
         self.bytes += change_bytes(&key, new.as_ref());
         if old.is_some() || (self.removed.contains(&key) && self.removed.remove_mut(&key)) {
             self.bytes -= change_bytes(&key, old.as_deref());
@@ -93,14 +96,21 @@ impl Changes {
         order.arrange(changes.map(|(key, change)| (key.to_vec(), change.row.clone())))
     }
 
-    pub(super) fn index(&self, keys: Range<Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
-        self.index.range(blobs(keys)).map(|key| key.to_vec())
+    /// Returns the keys of both indices within `keys`, which must all belong to one of them.
+    pub(super) fn index(&self, keys: Range<Vec<u8>>) -> impl DoubleEndedIterator<Item = Vec<u8>> {
+        let records = keys::records_listed_in(&keys).map(|records| self.listed(records));
+        self.due.range(blobs(keys)).map(|key| key.to_vec()).chain(records.into_iter().flatten())
+    }
+
+    /// Returns the index keys of the listed records among `rows`.
+    fn listed(&self, rows: Range<Vec<u8>>) -> impl DoubleEndedIterator<Item = Vec<u8>> {
+        let records = self.rows.range(blobs(rows)).filter(|(_, change)| change.is_listed());
+        records.map(|(key, _)| keys::listed(key))
     }
 
     /// Returns the keys of rows and of both indices that these changes write within `keys`.
-    pub(super) fn written(&self, keys: Range<Vec<u8>>) -> impl DoubleEndedIterator<Item = &Blob> {
-        let keys = blobs(keys);
-        self.index.range(keys.clone()).chain(self.rows.range(keys).map(|(key, _)| key))
+    pub(super) fn written(&self, keys: Range<Vec<u8>>) -> impl DoubleEndedIterator<Item = Vec<u8>> {
+        self.index(keys.clone()).chain(self.rows.range(blobs(keys)).map(|(key, _)| key.to_vec()))
     }
 
     /// Writes these changes and `head` into `tree`, atomically and durably.
@@ -114,7 +124,7 @@ impl Changes {
         let mut removals = Vec::new();
         let written = self.rows.iter().map(|(key, change)| (key, Some(change)));
         for (key, change) in written.chain(self.removed.iter().map(|key| (key, None))) {
-            if change.is_none_or(|change| change.is_unlisted) {
+            if change.is_none_or(|change| change.is_record && !change.is_listed()) {
                 let Some(old) = tree.get(key)? else { continue };
                 if keys::parse_value(&old)?.is_listed && keys::parse_id(key)?.is_record() {
                     removals.push(keys::listed(key));
@@ -140,7 +150,8 @@ impl Changes {
 
     /// Each write is made on demand.
     fn to_batch(&self, removals: Vec<Vec<u8>>, head: Vec<u8>) -> Batch<'_> {
-        let index = self.index.iter().map(|key| (key.to_vec(), Vec::new()));
+        let index = self.due.iter().map(|key| key.to_vec()).chain(self.listed(keys::all_rows()));
+        let index = index.map(|key| (key, Vec::new()));
         let rows = self.rows.iter().map(|(key, change)| (key.to_vec(), keys::value(&change.row)));
         let timers = self.rows.iter().filter_map(|(key, change)| {
             change.due_key.as_ref().map(|due_key| (keys::timer(key), due_key.to_vec()))
@@ -152,10 +163,8 @@ impl Changes {
     }
 }
 
-/// `record` is the key of the changed row, if that is a record.
-fn update_index(
+fn update_due_index(
     index: &mut RedBlackTreeSetSync<Blob>,
-    record: Option<&Blob>,
     old: Option<&Change>,
     new: Option<&Change>,
 ) {
@@ -166,18 +175,6 @@ fn update_index(
         }
         if let Some(due_key) = due_key {
             index.insert_mut(due_key.clone());
-        }
-    }
-    let [was_listed, is_listed] =
-        [old, new].map(|change| change.is_some_and(|change| change.row.is_listed));
-    if let Some(record) = record
-        && was_listed != is_listed
-    {
-        let listed = Blob::from(keys::listed(record));
-        if is_listed {
-            index.insert_mut(listed);
-        } else {
-            index.remove_mut(&listed);
         }
     }
 }

@@ -36,11 +36,11 @@ impl Gap {
         let mut parts = Vec::new();
         let mut start = self.keys.start.clone();
         for key in written.by_ref().take(CUTS_MAX) {
-            parts.push(start..key.to_vec());
-            start = successor(key.to_vec());
+            parts.push(start..key.clone());
+            start = successor(key);
         }
         if let Some(last) = written.next_back() {
-            start = successor(last.to_vec());
+            start = successor(last);
         }
         parts.push(start..self.keys.end.clone());
         parts.retain(|keys| !keys.is_empty());
@@ -104,6 +104,26 @@ impl Gaps {
             let mut costs = Vec::from_iter(self.sorted.iter().map(|gap| gap.cost));
             self.floor = *costs.select_nth_unstable(last_evicted).1;
             Arc::make_mut(&mut self.sorted).retain(|gap| self.floor < gap.cost);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_cache_keeps_a_costly_gap_until_newer_ones_outweigh_it() {
+        let keys = |number: usize| {
+            let start = number.to_be_bytes().to_vec();
+            start.clone()..successor(start)
+        };
+        let mut gaps = Gaps::default();
+        gaps.insert(Gap { keys: keys(0), cost: 3 * COST_MIN });
+        for number in 1..4 * GAPS_MAX {
+            gaps.insert(Gap { keys: keys(number), cost: COST_MIN });
+            assert!(gaps.sorted.len() <= GAPS_MAX);
+            assert_eq!(gaps.outside(keys(0)).is_empty(), number < 3 * GAPS_MAX);
         }
     }
 }

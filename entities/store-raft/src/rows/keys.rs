@@ -9,6 +9,7 @@
 //! | `t` | kind, entity, row | the key of that row in the index by due time |
 
 use std::io;
+use std::ops::Range;
 
 use ordu::WallTime;
 use ordu::store::{Due, DueRow, Key, Row, RowId};
@@ -95,7 +96,7 @@ pub(super) fn row(kind: &str, key: &Key, row: &[u8]) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn all_rows() -> std::ops::Range<Vec<u8>> {
+pub(super) fn all_rows() -> Range<Vec<u8>> {
     vec![ROW]..vec![ROW + 1]
 }
 
@@ -114,7 +115,13 @@ pub(super) fn listed(row_key: &[u8]) -> Vec<u8> {
     [&[LISTED], &row_key[1..]].concat()
 }
 
-pub(super) fn all_listed(kind: &str) -> std::ops::Range<Vec<u8>> {
+/// Returns the range of rows whose records `keys` lists, if that is a range of this index.
+pub(super) fn records_listed_in(keys: &Range<Vec<u8>>) -> Option<Range<Vec<u8>>> {
+    let row = |key: &[u8]| Some([&[ROW], key.strip_prefix(&[LISTED])?].concat());
+    Some(row(&keys.start)?..row(&keys.end)?)
+}
+
+pub(super) fn all_listed(kind: &str) -> Range<Vec<u8>> {
     let start = prefix(LISTED, kind);
     let mut end = start.clone();
     *end.last_mut().expect("a text ends with zeros") = 1;

@@ -64,6 +64,12 @@ async fn files_shrink_and_lose_the_deleted_bytes() {
     writer.commit(vec![(id(2, ""), record(b"deleted", false))]).await;
     erase().await;
     assert!(!has_secret(directory));
+
+    // A failed removal leaves a file that the tree no longer knows.
+    let leftover = tables(directory)[0].with_file_name("99999");
+    fs::write(leftover, SECRET).unwrap();
+    erase().await;
+    assert!(!has_secret(directory));
     assert_eq!(persist(async || export(&raft).await).await.len(), 2);
 }
 
