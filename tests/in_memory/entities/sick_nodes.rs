@@ -125,22 +125,22 @@ async fn assert_counts(node: &Node, expected: u64) {
     assert_eq!(counts, vec![Ok(expected); 32]);
 }
 
-/// No outage lasts long enough to count alone.
+/// No outage lasts long enough to make a node unfit, so its retries must bridge all of them.
 #[tokio::test(start_paused = true)]
-async fn flapping_way_to_the_store_moves_shards_unless_all_nodes_have_it() {
+async fn flapping_way_to_the_store_fails_no_call() {
     let down = Some(Fault::Refuse);
-    for (faults, shards) in [([down, None, None], [0, 3, 3]), ([down; 3], [2; 3])] {
+    for faults in [[down, None, None], [down; 3]] {
         let app = MeterApp::new().await;
-        for round in 0..10 {
-            app.set_faults(faults);
-            sleep(Duration::from_millis(1_500)).await;
-            app.set_faults([None; 3]);
-            sleep(Duration::from_millis(500)).await;
-            if 0 < round {
-                assert_eq!(app.shards(), shards);
-                assert_eq!(app.readiness().await, faults.map(|fault| fault.is_none()));
+        let flap = async {
+            for _ in 0..10 {
+                app.set_faults(faults);
+                sleep(Duration::from_millis(1_500)).await;
+                app.set_faults([None; 3]);
+                sleep(Duration::from_millis(500)).await;
             }
-        }
+        };
+        let ((), failures) = tokio::join!(flap, failures_of_steady_calls(&app.nodes[1], 200));
+        assert_eq!(failures, 0);
         pass(2).await;
         assert_eq!(app.readiness().await, [true; 3]);
     }

@@ -22,16 +22,10 @@ use crate::store::Heartbeat;
 /// A slower answer does not count, because a call can need three of them.
 const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 
-/// After so many ticks without an answer, the node is doubtful, and then unfit.
+/// After so many ticks without an answer, the node is doubtful, and then unfit. Its recovery takes
+/// as long as its way to unfit.
 const DOUBTFUL_TICKS: u32 = 3;
 const UNFIT_TICKS: u32 = 5;
-
-/// For so many ticks, a node stays doubtful after an answer.
-const RECOVERY_TICKS: u32 = 5;
-
-/// A way flaps after so many failed probes, until so many succeed in a row.
-const FLAPPING_FAILURES: u32 = 4;
-const STEADY_PROBES: u32 = 3;
 
 /// One probe waits for a slow store. After some ticks, short ones pass a connection that hangs.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24);
@@ -51,7 +45,6 @@ pub struct StoreWatch {
     last_tick: Option<Time>,
     silent_ticks: u32,
     recovery_ticks: u32,
-    flapping: Flapping,
     operations: Operations,
     /// A probe has the number of its tick.
     ticks: u64,
@@ -78,7 +71,7 @@ pub enum Obstacle {
     /// No probe has an answer yet, or the store has notes of nodes that may still run.
     #[error("this node still checks whether other nodes use it")]
     Unchecked,
-    /// No write has succeeded quickly for 2 s, or the way to the store flaps.
+    /// No write has succeeded quickly for 2 s.
     #[error("the writes of this node have failed lately, or have taken over 1.5 s")]
     OutOfReach,
     /// The heartbeats of this node pass, but its commits or reads fail while other nodes commit.
@@ -103,7 +96,6 @@ impl StoreWatch {
             last_tick: None,
             silent_ticks: 0,
             recovery_ticks: 0,
-            flapping: Flapping::default(),
             operations: Operations::default(),
             ticks: 0,
             answered: 0,
@@ -122,11 +114,8 @@ impl StoreWatch {
             self.operations.tick(&self.sides);
         }
         self.recovery_ticks = self.recovery_ticks.saturating_sub(1);
-        if DOUBTFUL_TICKS <= self.silent_ticks
-            || self.flapping.is_suspected()
-            || self.operations.fails_alone
-        {
-            self.recovery_ticks = RECOVERY_TICKS;
+        if DOUBTFUL_TICKS <= self.silent_ticks || self.operations.fails_alone {
+            self.recovery_ticks = UNFIT_TICKS;
         }
     }
 
@@ -151,13 +140,9 @@ impl StoreWatch {
     /// Ends `probe` with the notes that the store has returned, or with `None` after a failure.
     pub fn handle_probe(&mut self, probe: Probe, notes: Option<Vec<(u64, Blob)>>) {
         self.long_probe.take_if(|number| *number == probe.number);
-        let is_short = self.short_probe.take_if(|number| *number == probe.number).is_some();
+        self.short_probe.take_if(|number| *number == probe.number);
         if probe.number < self.answered {
             return;
-        }
-        // A short probe also fails on a store that is steady, but slow.
-        if notes.is_some() || !is_short {
-            self.flapping.record(notes.is_some());
         }
         if let Some(notes) = notes {
             self.answered = probe.number;
@@ -232,7 +217,7 @@ impl StoreWatch {
     }
 
     fn is_out_of_reach(&self) -> bool {
-        UNFIT_TICKS <= self.silent_ticks || self.flapping.is_certain()
+        UNFIT_TICKS <= self.silent_ticks
     }
 }
 
@@ -277,39 +262,6 @@ impl Operations {
 
     fn progress(&self) -> Progress {
         Progress { commits: self.commits, is_stuck: 0 < self.overdue }
-    }
-}
-
-/// Notices probes that fail again and again, although some succeed between them. It counts since
-/// the last [`STEADY_PROBES`] successes in a row.
-#[derive(Debug, Default)]
-struct Flapping {
-    failures: u32,
-    successes_in_a_row: u32,
-    /// Whether a failure has followed a failure and a success.
-    has_relapsed: bool,
-}
-
-impl Flapping {
-    fn record(&mut self, is_success: bool) {
-        if is_success {
-            self.successes_in_a_row = self.successes_in_a_row.saturating_add(1);
-        } else {
-            self.has_relapsed |= 0 < self.failures && 0 < self.successes_in_a_row;
-            self.failures = self.failures.saturating_add(1);
-            self.successes_in_a_row = 0;
-        }
-        if STEADY_PROBES <= self.successes_in_a_row {
-            *self = Self::default();
-        }
-    }
-
-    fn is_suspected(&self) -> bool {
-        self.has_relapsed
-    }
-
-    fn is_certain(&self) -> bool {
-        self.has_relapsed && FLAPPING_FAILURES <= self.failures
     }
 }
 
