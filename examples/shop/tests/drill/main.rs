@@ -40,7 +40,8 @@ fn carts_survive_restarts_kills_and_a_crash_of_the_database() {
     let shop = Shop::new(PROGRAM.into(), Some(database.url()));
     shop.watch_through_kills();
     shop.roll("rolling restart");
-    shop.act("unannounced restart", 50, |node| shop.restart(Terminate, &[node]));
+    let restarts = env::var("ORDU_DRILL_RESTARTS").map_or(50, |text| text.parse().unwrap());
+    shop.act("unannounced restart", restarts, |node| shop.restart(Terminate, &[node]));
     shop.act("kill", 3, |node| shop.restart(Kill, &[node]));
     shop.act("freeze", 1, |node| shop.freeze(node));
     shop.act("kill all", 1, |_| shop.restart(Kill, &ALL));
