@@ -328,3 +328,15 @@ fn full_store_refuses_only_what_adds_data() {
     world.input(0, Input::StoreFull(false));
     assert_eq!(world.call(1, &push(1)), reply(&[1]));
 }
+
+#[test]
+fn full_store_wakes_an_entity_unless_its_start_hook_adds_rows() {
+    let mut world = World::simple();
+    world.call(0, &code([Do::Push(1), Do::Sleep]));
+    world.input(0, Input::StoreFull(true));
+
+    world.start_hook = code([Do::Fill { id: 0, rows: 3, bytes: 100 }]);
+    assert!(matches!(world.call(0, &read()), Response::RolledBack(_)));
+    world.start_hook = code([Do::Pad(100), Do::Arm(0, 1_000, read())]);
+    assert_eq!(world.call(0, &read()), reply(&[1]));
+}

@@ -135,9 +135,9 @@ impl Machine {
         self.disk.run(Worker::Compact, compact).await
     }
 
-    /// Fails if a replaced file has stayed on the disk, because lsm-tree only logs a failed removal.
-    /// The replica then reopens, which removes that file. Returns `false` if it cannot tell yet,
-    /// because a backup or a snapshot may still read such files.
+    /// Fails if a replaced file has stayed on the disk, because lsm-tree only logs a failed
+    /// removal. The replica then reopens, which removes that file. Returns `false` if it cannot
+    /// tell yet, because a backup or a snapshot may still read such files.
     pub(crate) async fn check_removals(&self) -> Result<bool, StoreError> {
         let machine = self.clone();
         let check = move |_: &Directory| {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use ordu_core::internal::Set;
 use ordu_core::{Blob, Name, Time};
 use ordu_shards::{
-    Action, Arrival, CallId, CallView, Config, EntityError, EntityName, Input, KindConfig, Next,
-    Output, Queue, Repair, Request, Retries, ShardId, Shards, Shell, UnknownCause,
+    Action, Arrival, CallId, CallRole, CallView, Config, EntityError, EntityName, Input,
+    KindConfig, Next, Output, Queue, Repair, Request, Retries, ShardId, Shards, Shell,
+    UnknownCause,
 };
 
 use crate::entity::cluster::placement::has_kind;
@@ -150,7 +151,9 @@ async fn first_call(
     let first = queries
         .into_iter()
         .zip(pages)
-        .find_map(|(query, mut page)| Some((query.shard, page.pop()?)));
+        .filter_map(|(query, mut page)| Some((query.shard, page.pop()?)))
+        // A later release may keep other rows in these queues.
+        .find(|(_, due)| CallRole::of(&due.row).is_some());
     let Some((shard, first)) = first else { return Ok(None) };
     let id = shard.row_id(first.key.clone(), first.row.clone());
     let read = Read { shard, key: first.key, rows: Selection::One(first.row) };

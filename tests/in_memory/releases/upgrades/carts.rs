@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ordu::store::{Commit, Due, Key, Manifest, Row, Shard, Store};
 use ordu::{RollbackCause, Turn};
 use serde::{Deserialize, Serialize};
 
@@ -176,10 +177,22 @@ struct RenamedCart;
 #[ordu::entity(kind = "basket")]
 impl RenamedCart {}
 
+/// A later release could write such a row. It must not hide the stranded calls of other kinds.
+async fn add_due_row_that_is_no_call(store: &dyn Store) {
+    let manifest = store.prepare(&Manifest { cluster: String::new(), shards: 1, id: 0 }).await;
+    let shard = Shard::new("archive", 0, manifest.unwrap().shards);
+    let epoch = store.open(std::slice::from_ref(&shard), 1).await.unwrap()[0];
+    let id = shard.row_id(Key::from_parts(0, "7".into()), [0xfe].into());
+    let row = Row { due: Some(Due { queue: 1, ..Due::default() }), ..Row::plain("?".into()) };
+    let commit = Commit::new(shard, epoch, 1, vec![(id, Some(row))]);
+    assert_eq!(store.commit(&[commit]).await, Ok(vec![true]));
+}
+
 #[tokio::test(start_paused = true)]
 async fn health_names_a_timer_whose_method_or_kind_is_gone() {
     let mut deploys = Deploys::new();
     deploys.next::<OldCart>().await.entity::<OldCart>("7").postpone().await.unwrap();
+    add_due_row_that_is_no_call(&deploys.store).await;
     let stuck = async |node: ordu::Node| {
         pass(70).await;
         let problems = node.health().await.problems;

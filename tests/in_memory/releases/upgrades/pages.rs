@@ -109,7 +109,7 @@ third!(ThirdSinceSecond, oldest = 2);
 /// One node after the other, on one store.
 pub(super) struct Deploys {
     rig: Rig,
-    store: MemoryStore,
+    pub(super) store: MemoryStore,
     running: Option<Node>,
 }
 
