@@ -56,7 +56,8 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         .entity::<Customer>(())
         .entity_with::<Order>(Box::new(payments), orders);
     let own_disk = Raft::new(setting("SHOP_DATA", &format!("shop-data/{name}")))
-        .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim));
+        .replicas(setting("SHOP_REPLICAS", "a").split(',').map(str::trim))
+        .erase_every(Duration::from_secs(setting("SHOP_ERASE_SECONDS", "604800").parse()?));
     let builder = match env::var("DATABASE_URL") {
         Ok(url) => builder.store(Postgres::new(url)),
         Err(_) => builder.store(own_disk),

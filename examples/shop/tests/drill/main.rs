@@ -302,6 +302,9 @@ impl Shop {
                 .env("SHOP_REPLICAS", "n0,n1,n2")
                 // Otherwise the idempotency keys would pile up for a day.
                 .env("SHOP_KEY_SECONDS", (2 * TIMEOUT_S).to_string())
+                // Otherwise the log and the changes in memory would need half an hour to reach
+                // their bounds.
+                .env("SHOP_ERASE_SECONDS", "20")
                 .env("SHOP_NODE", format!("n{node}"))
                 .env("SHOP_HTTP", self.address(node))
                 .env("SHOP_PAYMENTS", format!("http://{}", self.address(PAYMENTS)))
