@@ -194,7 +194,8 @@ fn sick_leader_with_one_link_blocks_no_majority() {
 fn flip_bit(store: &Path) -> bool {
     const HEADER_BYTES: usize = 12;
     let mark = fs::read(store.join("log-mark")).unwrap();
-    let (segment, entries): (u64, u64) = rmp_serde::from_slice(&mark[HEADER_BYTES + 1..]).unwrap();
+    let both: u128 = rmp_serde::from_slice(&mark[HEADER_BYTES + 1..]).unwrap();
+    let (segment, entries) = (both >> u64::BITS, both as u64);
     let path = store.join(format!("segment-{segment}"));
     if entries == 0 || !path.exists() {
         return false;
@@ -217,7 +218,9 @@ fn sick_replica_with_a_flipped_bit_is_refilled() {
             kill(run, behind);
             pass(2);
             kill(run, damaged);
+            let deadline = now() + RECOVERY;
             while !flip_bit(&run.disk(damaged).join("store")) {
+                assert!(now() < deadline, "the log stays empty");
                 start(run, damaged);
                 pass(4);
                 kill(run, damaged);
