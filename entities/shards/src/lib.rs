@@ -48,6 +48,7 @@
 //!
 //! All shards share one store. So a message is a row of its receiver, and needs no outbox, no
 //! acknowledgement, and no memory of duplicates that could expire. DBOS sends in the same way.
+//! A partitioned store may insert the row after the commit, but then does so once and in order.
 //!
 //! 6. **The commit of the sending turn inserts the row, and that of the handling turn removes it.**
 //!    The sender's epoch fences the first, and the receiver's epoch the second. The store refuses

@@ -2,7 +2,7 @@
 //!
 //! The state of the machine has five levels:
 //!
-//! * **The node** has `Shards`: the `StoreClient` with its five `RequestQueue`s, the `Outboxes`,
+//! * **The node** has `Shards`: a `StoreClient` for each of the `Servers`, the `Outboxes`,
 //!   the `Attempts` of jobs, and the budgets of memory.
 //! * **A kind** has a `KindState`: the settings, the idle entities, and the `Permits` for timers
 //!   and for jobs.
@@ -25,13 +25,14 @@ use ordu_core::internal::{Map, Random, Set, Sort as _, hash64};
 use ordu_core::wire::encode;
 
 use crate::calls::protocol::Response;
-use crate::commits::store_client::{Completion, EpochId, StoreClient};
+use crate::commits::servers::Servers;
+use crate::commits::store_client::{Completion, EpochId};
 use crate::epoch::{HOUSEKEEPING_PERIOD, ShardEpoch};
 use crate::interface::event::{KindReport, Loss, MailboxView, Presence, Report, Totals};
 use crate::interface::{Config, Control, Input, JobStep, Outcome, Output, ShardId, Shell, TurnId};
 use crate::owned_shard::OwnedShard;
 use crate::ownership::release::Release;
-use crate::store::{Commit, Key, Shard};
+use crate::store::{Key, RowId, Shard};
 use crate::stored_calls::message::is_message;
 use crate::stored_calls::suspects::Failover;
 use crate::turns::context::{Context, Outputs, Tickets};
@@ -72,7 +73,7 @@ pub struct Shards<S: Shell> {
     budget: MailboxBudget,
     inbox_bytes: usize,
     totals: Totals,
-    store: StoreClient,
+    store: Servers,
     tickets: Tickets,
     outputs: Outputs<S>,
 }
@@ -96,7 +97,7 @@ impl<S: Shell> Shards<S> {
             budget: MailboxBudget::new(&config),
             inbox_bytes: config.max_inbox_bytes,
             totals: Totals::default(),
-            store: StoreClient::new(hash64(&encode(&(seed, now.wall()))), &config),
+            store: Servers::new(hash64(&encode(&(seed, now.wall()))), &config),
             tickets: Tickets::default(),
             outputs: Outputs::new(),
             config,
@@ -157,14 +158,23 @@ impl<S: Shell> Shards<S> {
                 }
             }
             Input::Stored { attempt, result: Ok(answer) } => {
-                for (id, completion) in self.store.handle_answer(now.time(), attempt, answer) {
+                let client = self.store.clients_mut().find(|client| client.has_sent(attempt));
+                let answered =
+                    client.map(|client| client.handle_answer(now.time(), attempt, answer));
+                for (id, completion) in answered.unwrap_or_default() {
                     self.complete(id, completion);
                 }
             }
             Input::Stored { attempt, result: Err(failure) } => {
-                self.store.handle_failure(now.time(), attempt, &failure);
+                for client in self.store.clients_mut() {
+                    client.handle_failure(now.time(), attempt, &failure);
+                }
             }
-            Input::StoreFull(is_full) => self.store.set_full(is_full),
+            Input::StoreFull(is_full) => {
+                self.store.clients_mut().for_each(|client| client.set_full(is_full));
+            }
+            Input::Servers(servers) => self.store.assign(&servers, &self.config),
+            Input::Delivered { rows, shards } => self.hint_receivers(rows.iter(), shards),
             Input::Flush => self.flush(),
             Input::Tick => self.tick(),
             Input::Stop => self.stop(),
@@ -198,9 +208,9 @@ impl<S: Shell> Shards<S> {
         self.store.trouble(now)
     }
 
-    /// Returns how many operations of one type have failed or hung for over a second, for
-    /// [`StoreWatch::set_overdue`](crate::StoreWatch::set_overdue).
-    pub fn overdue_operations(&self, now: Time) -> usize {
+    /// Returns for each server how many operations of one type have failed or hung for over a
+    /// second, for [`StoreWatch::set_overdue`](crate::StoreWatch::set_overdue).
+    pub fn overdue_operations(&self, now: Time) -> Vec<(u32, usize)> {
         self.store.overdue(now)
     }
 
@@ -308,7 +318,12 @@ impl<S: Shell> Shards<S> {
             && !commit.writes.is_empty()
         {
             self.outputs.push(Output::Confirmed(commit.shard.clone(), commit.id()));
-            self.hint_receivers(commit);
+            let count = commit.shard.count();
+            let is_partitioned = self.store.is_partitioned();
+            let written = commit.writes.iter().filter(|(_, row)| row.is_some()).map(|(id, _)| id);
+            let has_arrived =
+                |id: &&RowId| !is_partitioned || id.key.shard(count) == commit.shard.number();
+            self.hint_receivers(written.filter(has_arrived), count);
         }
         if current(&self.owned, id).is_some() {
             return self.with_epoch(id.shard, |epoch, cx| epoch.handle_completion(cx, completion));
@@ -331,12 +346,11 @@ impl<S: Shell> Shards<S> {
         }
     }
 
-    /// Tells the receivers of the messages in `commit` to read, and nothing more (rule 8).
-    fn hint_receivers(&mut self, commit: &Commit) {
-        let count = commit.shard.count();
+    /// Tells the receivers of the messages among `rows` to read, and nothing more (rule 8).
+    fn hint_receivers<'a>(&mut self, rows: impl Iterator<Item = &'a RowId>, count: u32) {
         let mut receivers = Map::<(&str, u32), Vec<Key>>::new();
-        for (id, row) in &commit.writes {
-            if row.is_some() && is_message(&id.row) {
+        for id in rows {
+            if is_message(&id.row) {
                 receivers.get_or_default((&id.kind, id.key.shard(count))).push(id.key.clone());
             }
         }
@@ -352,18 +366,20 @@ impl<S: Shell> Shards<S> {
     }
 
     fn flush(&mut self) {
-        self.store.retain_epochs(|id| current(&self.owned, id).is_some());
-        self.store
-            .promote_checks(|id| current(&self.owned, id).is_none_or(ShardEpoch::only_checks));
-        let mut seal = |id: EpochId| {
-            let epoch = self.owned.get_mut(&id.shard)?.epoch_mut();
-            (epoch.id() == id).then(|| epoch.take_commit())
-        };
         let now = self.now.time();
-        while !self.is_stopped
-            && let Some(attempt) = self.store.poll_attempt(now, self.tickets.next(), &mut seal)
-        {
-            self.outputs.push(Output::Store(attempt));
+        for client in self.store.clients_mut() {
+            client.retain_epochs(|id| current(&self.owned, id).is_some());
+            client
+                .promote_checks(|id| current(&self.owned, id).is_none_or(ShardEpoch::only_checks));
+            let mut seal = |id: EpochId| {
+                let epoch = self.owned.get_mut(&id.shard)?.epoch_mut();
+                (epoch.id() == id).then(|| epoch.take_commit())
+            };
+            while !self.is_stopped
+                && let Some(attempt) = client.poll_attempt(now, self.tickets.next(), &mut seal)
+            {
+                self.outputs.push(Output::Store(attempt));
+            }
         }
     }
 
@@ -379,11 +395,12 @@ impl<S: Shell> Shards<S> {
             self.next_housekeeping = now + HOUSEKEEPING_PERIOD;
             // This visit also finds the timers that a jump of the wall clock has made due.
             self.with_all_epochs(ShardEpoch::keep_house);
-            self.store.retain_reads(|id, query| {
+            let is_wanted = |id, query: &_| {
                 // A node that has given all shards away learns from these when reads work again.
                 self.owned.is_empty()
                     || current(&self.owned, id).is_some_and(|epoch| epoch.waits_for(query))
-            });
+            };
+            self.store.clients_mut().for_each(|client| client.retain_reads(is_wanted));
             let is_current = |id| current(&self.owned, id).is_some();
             for id in
                 self.outputs.attempts_mut().take_checks(self.config.bounds.job_checks, is_current)
@@ -538,7 +555,8 @@ impl<S: Shell> Shards<S> {
             budget: &mut self.budget,
             inbox_bytes: &mut self.inbox_bytes,
             totals: &mut self.totals,
-            store: &mut self.store,
+            is_partitioned: self.store.is_partitioned(),
+            store: self.store.client_of(owned.epoch().shard()),
             tickets: &mut self.tickets,
             outputs: &mut self.outputs,
         };

@@ -33,6 +33,8 @@ pub const DEFAULT_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(2).unwrap();
 pub struct Attempt {
     /// Identifies the attempt in [`Input::Stored`](crate::Input::Stored).
     pub id: u64,
+    /// The [server](crate::Input::Servers) from whose queue it comes.
+    pub server: u32,
     /// What the store must do.
     pub operation: Operation,
     /// When the first attempt began.

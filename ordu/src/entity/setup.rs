@@ -13,12 +13,13 @@ use tokio::sync::SetOnce;
 
 use crate::builder::NodeBuilder;
 use crate::encoding::EncodingError;
-use crate::entity::admin::copy::is_unfinished_copy;
+use crate::entity::admin::copy::seems_unfinished_copy;
 use crate::entity::api::Entity;
 use crate::entity::api::config::EntityConfig;
+use crate::entity::cluster::by_server::ByServer;
 use crate::entity::cluster::peers::NodePeers;
 use crate::entity::cluster::{placement, stranded};
-use crate::entity::driver::ShardDriver;
+use crate::entity::driver::{ShardDriver, partitions};
 use crate::entity::execution::kind::EntityKind;
 use crate::entity::node_state::EntityStore;
 use crate::entity::ownership::{heartbeats, shard, trial};
@@ -60,8 +61,9 @@ impl NodeBuilder {
     /// [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait for a
     /// store that runs [inside the nodes](crate::store::Embedded).
     pub fn store(mut self, store: impl Store) -> Self {
-        self.entities().store = Some(Arc::new(store));
-        self
+        let store: Arc<dyn Store> = Arc::new(store);
+        self.entities().store = Some(Arc::clone(&store));
+        if store.partitioned().is_some() { self.placement_strategy(ByServer(store)) } else { self }
     }
 
     /// Sets the number of shards of each kind of entity, from 1 to 1,024. The store keeps it from
@@ -169,7 +171,7 @@ impl EntitySetup {
     async fn admit(&self, store: &dyn Store, proposed: &Manifest) -> Result<(), StoreError> {
         let found = store.prepare(proposed).await?;
         found.admit(proposed)?;
-        if is_unfinished_copy(store, found.shards).await? {
+        if seems_unfinished_copy(store, found.shards).await? {
             return Err(StoreError::new("a copy into it has not finished; repeat that copy"));
         }
         self.store_id.set(found.id).ok();
@@ -208,7 +210,9 @@ impl EntitySetup {
         node.runtime().spawn(Box::pin(async move {
             let stranded = stranded::watch(&own, &**driver.store());
             let heartbeats = (!kinds.is_empty()).then(|| heartbeats::run(&own, &driver, &kinds));
-            own.until_stopped(join3(driver.run(), stranded, OptionFuture::from(heartbeats))).await;
+            let background =
+                join3(partitions::run(&driver), stranded, OptionFuture::from(heartbeats));
+            own.until_stopped(join(driver.run(), background)).await;
             // A node that has panicked has not done this yet.
             driver.handle(Input::Stop);
         }));

@@ -34,7 +34,9 @@ pub(super) async fn run(
     };
     let records = written_records(attempt);
     if 0 < records {
-        node.entity_store().standing().record_commit(node.runtime().now().since(began));
+        node.entity_store()
+            .standing()
+            .record_commit(attempt.server, node.runtime().now().since(began));
         let latency = node.runtime().now().since(attempt.since);
         node.entity_store().gauges().count_commit(latency, records);
     }

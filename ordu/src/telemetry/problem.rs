@@ -333,6 +333,7 @@ pub enum Problem {
     #[error("this voter has restarted, and grants no leases yet; wait a few seconds")]
     Abstaining,
     /// The [embedded store](crate::store::Embedded) lacks a replica, or this node's disk fails.
+    /// Or a store with several servers lacks one of them.
     #[error("the store is degraded: {reason}")]
     StoreDegraded {
         /// What is missing, and what to do.
@@ -346,7 +347,8 @@ pub enum Problem {
         .shards.len(), .shards[..shards.len().min(8)].join(", ")
     )]
     WritesLost {
-        /// The names of the halted shards on this node. The text has the first 8.
+        /// The names of the halted shards on this node. The text has the first 8. On a store with
+        /// several servers, the list also has the pairs of partitions whose messages have halted.
         shards: Vec<String>,
     },
     /// Timers, messages or jobs on this node keep failing, are paused because they kill their

@@ -20,7 +20,7 @@ use ordu::NodeBuilder;
 use ordu::internal::{StagedCommit, has_committed, with_shard_bounds};
 use ordu::store::{
     Commit, CommitId, DueQuery, DueRow, Embedded, Heartbeat, Key, Manifest, MemoryStore, Page,
-    Read, Row, RowId, Shard, Store, StoreError,
+    Partitioned, Read, Row, RowId, Shard, Store, StoreError,
 };
 use ordu_core::Blob;
 use ordu_shards::internal::Bounds;
@@ -267,6 +267,10 @@ impl Store for MirroredStore {
 
     fn embedded(&self) -> Option<Arc<dyn Embedded>> {
         self.inner.embedded()
+    }
+
+    fn partitioned(&self) -> Option<&dyn Partitioned> {
+        self.inner.partitioned()
     }
 }
 

@@ -4,6 +4,7 @@ mod admission;
 mod call_cost;
 mod handles;
 mod rows;
+mod servers;
 mod shards;
 mod sick_nodes;
 mod slow_turns;

@@ -77,6 +77,10 @@ where
             entries: Mutex::default(),
             log,
         });
+        if deployment.shards() == 3 {
+            // Messages between shards then arrive after their commits.
+            deployment.memory.replace(MemoryStore::with_servers(2));
+        }
         let storage: Arc<dyn Storage> = match &deployment.disks {
             Some(disks) => disks.clone(),
             None => Arc::new(deployment.memory.clone()),

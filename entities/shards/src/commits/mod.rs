@@ -4,4 +4,5 @@
 pub(crate) mod commit_queue;
 pub(crate) mod pinned_rows;
 pub(crate) mod request_queue;
+pub(crate) mod servers;
 pub(crate) mod store_client;

@@ -1,4 +1,4 @@
-//! The queues from the shards of a node to one store.
+//! The queues from the shards of a node to one server of the store.
 //!
 //! A [`StoreClient`] owns all that depends on the speed and the health of its server: batches, the
 //! limit on operations in flight, timeouts, backoff and the measured delay.
@@ -93,6 +93,7 @@ pub(crate) enum Reader {
 }
 
 pub(crate) struct StoreClient {
+    server: u32,
     opens: RequestQueue<Pending<Open>>,
     reads: RequestQueue<Pending<Query>>,
     commits: RequestQueue<Pending<Outbound>>,
@@ -136,9 +137,10 @@ impl Outbound {
 }
 
 impl StoreClient {
-    pub(crate) fn new(seed: u64, config: &Config) -> Self {
+    pub(crate) fn new(server: u32, seed: u64, config: &Config) -> Self {
         let mut jitter = Random::new(!seed);
         Self {
+            server,
             opens: RequestQueue::new(config, &mut jitter),
             reads: RequestQueue::new(config, &mut jitter),
             commits: RequestQueue::new(config, &mut jitter),
@@ -149,6 +151,10 @@ impl StoreClient {
             random: Random::new(seed),
             is_full: false,
         }
+    }
+
+    pub(crate) fn server(&self) -> u32 {
+        self.server
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -236,10 +242,24 @@ impl StoreClient {
         let commits = self.commits.send(now, id, || seal_next(&mut self.announced));
         let commits =
             commits.or_else(|| self.checks.send(now, id, || seal_next(&mut self.announced_checks)));
-        attempt(id, commits, |outbound| outbound.commit().clone(), Operation::Commit)
-            .or_else(|| attempt(id, self.opens.send(now, id, || None), Clone::clone, open))
-            .or_else(|| attempt(id, self.reads.send(now, id, || None), read, Operation::Read))
-            .or_else(|| attempt(id, self.due.send(now, id, || None), due, Operation::Due))
+        attempt(id, self.server, commits, |outbound| outbound.commit().clone(), Operation::Commit)
+            .or_else(|| {
+                attempt(id, self.server, self.opens.send(now, id, || None), Clone::clone, open)
+            })
+            .or_else(|| {
+                attempt(id, self.server, self.reads.send(now, id, || None), read, Operation::Read)
+            })
+            .or_else(|| {
+                attempt(id, self.server, self.due.send(now, id, || None), due, Operation::Due)
+            })
+    }
+
+    pub(crate) fn has_sent(&self, id: u64) -> bool {
+        self.commits.has_sent(id)
+            || self.reads.has_sent(id)
+            || self.checks.has_sent(id)
+            || self.due.has_sent(id)
+            || self.opens.has_sent(id)
     }
 
     pub(crate) fn handle_answer(
@@ -292,11 +312,11 @@ impl StoreClient {
     }
 
     /// Returns how long the oldest commit, check or read has been waiting for its answer.
-    pub(crate) fn delay(&self, now: Time) -> Duration {
+    pub(crate) fn delay(&self, now: Time) -> Option<Duration> {
         let commits = self.commits.heads().chain(self.checks.heads()).map(|head| head.since);
         let reads = self.reads.heads().map(|head| head.since);
         let announced = self.announced.front().map(|(_, since)| *since);
-        now.since(commits.chain(reads).chain(announced).fold(now, Time::min))
+        commits.chain(reads).chain(announced).min().map(|since| now.since(since))
     }
 
     /// Takes the maximum, because one locked row can hold up an operation of each type.
@@ -324,6 +344,7 @@ impl StoreClient {
 
 fn attempt<R, C>(
     id: u64,
+    server: u32,
     batch: Option<Outgoing<'_, Pending<R>>>,
     copy: fn(&R) -> C,
     operation: impl FnOnce(Vec<C>) -> Operation,
@@ -334,7 +355,7 @@ fn attempt<R, C>(
         pending.attempts += 1;
         copies.push(copy(&pending.request));
     }
-    Some(Attempt { id, operation: operation(copies), since, deadline })
+    Some(Attempt { id, server, operation: operation(copies), since, deadline })
 }
 
 fn complete<R, A>(

@@ -116,7 +116,9 @@ impl<S: Shell> ShardEpoch<S> {
 
     /// A timer that could not run does not count, because it would take the permit of other shards.
     pub(crate) fn has_due_timer(&self, cx: &mut Context<'_, S>) -> bool {
-        self.due_timers.has_ready() && self.admits(cx, Some(Routine::Timer), false)
+        self.due_timers.has_ready()
+            && (!cx.is_partitioned || cx.kind.timers().is_modest(self.due_timers.firing()))
+            && self.admits(cx, Some(Routine::Timer), false)
     }
 
     pub(crate) fn fire_timer(&mut self, cx: &mut Context<'_, S>) {
@@ -128,6 +130,7 @@ impl<S: Shell> ShardEpoch<S> {
 
     pub(crate) fn has_due_job(&self, cx: &mut Context<'_, S>) -> bool {
         self.jobs.has_due(cx.wall)
+            && (!cx.is_partitioned || cx.kind.jobs().is_modest(self.starting_jobs))
             && cx.outputs.attempts().may_begin()
             && self.admits(cx, None, true)
     }

@@ -18,7 +18,7 @@ use crate::interface::event::Event;
 use crate::rollback::RollbackCause;
 use crate::rows::{Generation, RowChanges, Rows};
 use crate::store::{
-    Answer, Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, RowRange, Selection, Shard,
+    Answer, Attempt, CommitId, DEFAULT_CONCURRENCY, Failure, Key, RowId, RowRange, Selection, Shard,
 };
 use crate::stored_calls::job::{AttemptId, JobRun, NewJob};
 use crate::stored_calls::message::{Delivery, Message};
@@ -221,6 +221,18 @@ pub enum Input<S: Shell> {
     Leave,
     /// Tells whether the store is full. While it is, turns that add data are rolled back.
     StoreFull(bool),
+    /// Names the server of each shard number, for a store whose partitions lie on several servers.
+    /// Each server gets its own batches, timeouts and retries. Without this input, all is on server
+    /// 0.
+    Servers(Vec<u32>),
+    /// Such a store has delivered these rows from other partitions, some time after their commits.
+    /// Without this input, the receivers find their messages by polling.
+    Delivered {
+        /// The rows, which can belong to shards of other nodes.
+        rows: Vec<RowId>,
+        /// The number of shards of each kind.
+        shards: u32,
+    },
     /// A running turn wants to await a call. It must first wait for [`Output::CallsAllowed`].
     AskToCall(TurnId),
     /// A running turn wants rows of its [collections](crate::Collection). It gets

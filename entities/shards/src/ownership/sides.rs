@@ -35,10 +35,10 @@ struct Note {
     side: u64,
     /// The writers that it does not see up. These may still see it.
     missed: Vec<u64>,
-    progress: Progress,
+    progress: Map<u32, Progress>,
 }
 
-/// How the real operations of a node fare.
+/// How the real operations of a node fare on one server of the store.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
     /// Counts the commits that the store has answered promptly.
@@ -103,7 +103,7 @@ impl Sides {
         own: u64,
         up: &Set<u64>,
         is_able: bool,
-        progress: Progress,
+        progress: Map<u32, Progress>,
     ) -> Heartbeat {
         let mut note = Note {
             node: self.node.clone(),
@@ -186,11 +186,13 @@ impl Sides {
     }
 
     /// Returns the progress of the other members on this side, by their latest notes.
-    pub(crate) fn peers(&self) -> impl Iterator<Item = (u64, Progress)> {
+    pub(crate) fn peers(&self, server: u32) -> impl Iterator<Item = (u64, Progress)> {
         self.writers
             .iter()
             .filter(|(_, writer)| writer.relation == Relation::Up && writer.note.node != self.node)
-            .map(|(member, writer)| (*member, writer.note.progress))
+            .filter_map(move |(member, writer)| {
+                Some((*member, *writer.note.progress.get(&server)?))
+            })
     }
 
     pub(crate) fn rivals(&self) -> &[NodeId] {

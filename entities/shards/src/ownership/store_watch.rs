@@ -45,7 +45,8 @@ pub struct StoreWatch {
     last_tick: Option<Time>,
     silent_ticks: u32,
     recovery_ticks: u32,
-    operations: Operations,
+    /// By the server of the store.
+    operations: Map<u32, Operations>,
     /// A probe has the number of its tick.
     ticks: u64,
     /// The number of the last probe with an answer.
@@ -96,7 +97,7 @@ impl StoreWatch {
             last_tick: None,
             silent_ticks: 0,
             recovery_ticks: 0,
-            operations: Operations::default(),
+            operations: Map::new(),
             ticks: 0,
             answered: 0,
             long_probe: None,
@@ -111,10 +112,12 @@ impl StoreWatch {
         let last = self.last_tick.replace(now).unwrap_or(now);
         if now.since(last) < Self::PERIOD.saturating_mul(2) {
             self.silent_ticks = self.silent_ticks.saturating_add(1);
-            self.operations.tick(&self.sides);
+            for (server, operations) in self.operations.iter_mut() {
+                operations.tick(&self.sides, *server);
+            }
         }
         self.recovery_ticks = self.recovery_ticks.saturating_sub(1);
-        if DOUBTFUL_TICKS <= self.silent_ticks || self.operations.fails_alone {
+        if DOUBTFUL_TICKS <= self.silent_ticks || self.fails_alone() {
             self.recovery_ticks = UNFIT_TICKS;
         }
     }
@@ -133,7 +136,8 @@ impl StoreWatch {
         let number = *place.insert(self.ticks);
         let up = up.iter().copied().collect();
         let is_able = is_able && !self.is_out_of_reach();
-        let heartbeat = self.sides.heartbeat(number, own, &up, is_able, self.operations.progress());
+        let progress = self.operations.iter().map(|(server, own)| (*server, own.progress()));
+        let heartbeat = self.sides.heartbeat(number, own, &up, is_able, progress.collect());
         Some(Probe { number, own, up, heartbeat, timeout })
     }
 
@@ -152,21 +156,22 @@ impl StoreWatch {
 
     /// Takes the [overdue operations](crate::Shards::overdue_operations) of the node, before a
     /// tick.
-    pub fn set_overdue(&mut self, count: usize) {
-        self.operations.overdue = count;
+    pub fn set_overdue(&mut self, server: u32, count: usize) {
+        self.operations.get_or_default(server).overdue = count;
     }
 
     /// Records that an operation has failed because the store is full. It would fail on any node.
     pub fn handle_full_store(&mut self) {
-        self.operations.failing_ticks = 0;
+        self.operations.values_mut().for_each(|operations| operations.failing_ticks = 0);
     }
 
     /// Records that a commit with writes has succeeded after `latency`. A read does not count,
     /// because a node that can only read cannot serve.
-    pub fn handle_commit(&mut self, latency: Duration) {
+    pub fn handle_commit(&mut self, server: u32, latency: Duration) {
         self.handle_success(latency);
         if latency < Self::PERIOD {
-            self.operations.commits = self.operations.commits.wrapping_add(1);
+            let commits = &mut self.operations.get_or_default(server).commits;
+            *commits = commits.wrapping_add(1);
         }
     }
 
@@ -186,7 +191,7 @@ impl StoreWatch {
     pub fn obstacle(&self) -> Option<Obstacle> {
         if self.is_out_of_reach() {
             Some(Obstacle::OutOfReach)
-        } else if self.operations.fails_alone {
+        } else if self.fails_alone() {
             Some(Obstacle::FailsAlone)
         } else if self.may_own() {
             None
@@ -216,12 +221,16 @@ impl StoreWatch {
         self.sides.rivals()
     }
 
+    fn fails_alone(&self) -> bool {
+        self.operations.values().any(|operations| operations.fails_alone)
+    }
+
     fn is_out_of_reach(&self) -> bool {
         UNFIT_TICKS <= self.silent_ticks
     }
 }
 
-/// Compares the real operations of this node with those of its peers.
+/// Compares the real operations of this node with those of its peers on the same server.
 ///
 /// Heartbeats are small and have their own connection, so they can pass while commits do not, for
 /// example with a wrong MTU. Moving shards only helps if the cause lies with this node. So the node
@@ -243,16 +252,16 @@ struct Operations {
 }
 
 impl Operations {
-    fn tick(&mut self, sides: &Sides) {
+    fn tick(&mut self, sides: &Sides, server: u32) {
         self.fails_alone &= 0 < self.overdue;
         self.failing_ticks =
             if 1 < self.overdue { self.failing_ticks.saturating_add(1) } else { 0 };
         if self.failing_ticks == 1 {
             self.earlier_commits =
-                sides.peers().map(|(member, peer)| (member, peer.commits)).collect();
+                sides.peers(server).map(|(member, peer)| (member, peer.commits)).collect();
         } else if DOUBTFUL_TICKS <= self.failing_ticks {
-            let stuck = sides.peers().filter(|(_, peer)| peer.is_stuck);
-            let succeeding = sides.peers().filter(|(member, peer)| {
+            let stuck = sides.peers(server).filter(|(_, peer)| peer.is_stuck);
+            let succeeding = sides.peers(server).filter(|(member, peer)| {
                 !peer.is_stuck
                     && self.earlier_commits.get(member).copied().unwrap_or(0) != peer.commits
             });

@@ -176,9 +176,11 @@ fn node_is_unfit_only_if_its_operations_fail_where_others_succeed() {
         let mut fitness_after = |periods, overdue: [usize; 3], latency: Option<Duration>| {
             for _ in 0..periods {
                 for (watch, count) in watches.by_member.values_mut().zip(overdue) {
-                    watch.set_overdue(count);
+                    watch.set_overdue(0, count);
+                    // The commits on another server prove nothing.
+                    watch.handle_commit(1, Duration::ZERO);
                     if let Some(latency) = latency {
-                        watch.handle_commit(latency);
+                        watch.handle_commit(0, latency);
                     }
                     if is_full {
                         watch.handle_full_store();

@@ -30,6 +30,8 @@ pub(crate) struct Context<'a, S: Shell> {
     pub(crate) inbox_bytes: &'a mut usize,
     pub(crate) totals: &'a mut Totals,
     pub(crate) store: &'a mut StoreClient,
+    /// Whether this shard can lose its server while other shards go on.
+    pub(crate) is_partitioned: bool,
     pub(crate) tickets: &'a mut Tickets,
     pub(crate) outputs: &'a mut Outputs<S>,
 }

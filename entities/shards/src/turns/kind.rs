@@ -108,6 +108,13 @@ impl Permits {
         0 < self.free
     }
 
+    /// Returns whether a shard that holds so many permits leaves enough for the others. Under this
+    /// rule, `k` shards that hang leave a share of `1 / (k + 1)` (Choudhury and Hahne, "Dynamic
+    /// Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
+    pub(crate) fn is_modest(&self, held: usize) -> bool {
+        held <= self.free
+    }
+
     pub(crate) fn take(&mut self) {
         self.free -= 1;
     }

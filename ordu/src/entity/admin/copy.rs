@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use ordu_core::internal::{Map, hash64};
 use ordu_core::{Blob, wire};
 use ordu_shards::ShardRecord;
@@ -110,7 +111,8 @@ pub async fn copy_store<F: Future<Output = ()>>(
     }
     let mut source = CopyEnd::new(from, old.shards, CopyError::Source, CopyError::SourceInUse);
     // The epoch gives each copy of a source its own id.
-    let epoch = from.open(&[mark_shard(old.shards)], 1).await.map_err(CopyError::Source)?[0];
+    let epoch =
+        from.open(&[Shard::new(MARK, 0, old.shards)], 1).await.map_err(CopyError::Source)?[0];
     let id = hash64(&wire::encode(&(old.id, epoch)));
     let shards = shards.unwrap_or(old.shards);
     let proposed = Manifest { cluster: old.cluster, shards, id };
@@ -121,6 +123,13 @@ pub async fn copy_store<F: Future<Output = ()>>(
     }
     let mut target = CopyEnd::new(to, shards, CopyError::Target, CopyError::TargetInUse);
     target.mark_and_clear().await?;
+    if let Some(partitioned) = from.partitioned() {
+        // The fences keep further messages out of the outboxes.
+        for kind in from.kinds().await.map_err(CopyError::Source)? {
+            source.fence(&kind).await?;
+        }
+        partitioned.flush().await.map_err(CopyError::Source)?;
+    }
     // Only an export tells the kinds, and the one that is copied must follow all fences.
     let mut after = None;
     while let Some(page) = source.next_page(&mut after).await? {
@@ -132,25 +141,41 @@ pub async fn copy_store<F: Future<Output = ()>>(
     sleep(WATCH).await;
     source.check_epochs().await?;
     target.check_epochs().await?;
-    target.write([(mark_row(shards), None)]).await?;
+    target.set_mark(false).await?;
     Ok(Copied { manifest, entities })
 }
 
 /// Returns whether `store` has only a part of the records of a [`copy_store`].
-pub(crate) async fn is_unfinished_copy(store: &dyn Store, shards: u32) -> Result<bool, StoreError> {
-    let shard = mark_shard(shards);
-    let key = shard.own_key();
-    Ok(store.read(&[Read::record(shard, key)]).await?.iter().any(|page| !page.rows.is_empty()))
+async fn is_unfinished_copy(store: &dyn Store, shards: u32) -> Result<bool, StoreError> {
+    has_mark(store, mark_shards(store, shards)).await
 }
 
-/// Returns the shard that has the mark as its own record.
-fn mark_shard(shards: u32) -> Shard {
-    Shard::new(MARK, 0, shards)
+/// Like [`is_unfinished_copy`], by the first server that answers, so that a sick one stops no
+/// start.
+pub(crate) async fn seems_unfinished_copy(
+    store: &dyn Store,
+    shards: u32,
+) -> Result<bool, StoreError> {
+    let servers = store.partitioned().map(|store| store.servers()).unwrap_or_default();
+    let mut by_server = Map::<_, Vec<_>>::new();
+    for shard in mark_shards(store, shards) {
+        by_server.get_or_default(servers.get(shard.number() as usize).copied()).push(shard);
+    }
+    let checks =
+        Vec::from_iter(by_server.into_iter().map(|(_, shards)| Box::pin(has_mark(store, shards))));
+    Ok(select_ok(checks).await?.0)
 }
 
-fn mark_row(shards: u32) -> RowId {
-    let shard = mark_shard(shards);
-    shard.record_id(shard.own_key())
+async fn has_mark(store: &dyn Store, shards: Vec<Shard>) -> Result<bool, StoreError> {
+    let reads =
+        Vec::from_iter(shards.iter().map(|shard| Read::record(shard.clone(), shard.own_key())));
+    Ok(store.read(&reads).await?.iter().any(|page| !page.rows.is_empty()))
+}
+
+/// Returns the shards that have the mark as their own record: one, or one in each partition.
+fn mark_shards(store: &dyn Store, shards: u32) -> Vec<Shard> {
+    let used = if store.partitioned().is_some() { shards } else { 1 };
+    (0..used).map(|number| Shard::new(MARK, number, shards)).collect()
 }
 
 /// Returns the number of entities. The own record of each new shard covers those of all old shards
@@ -222,9 +247,18 @@ impl<'a> CopyEnd<'a> {
         Self { store, shards, epochs: Map::new(), sequences: Map::new(), failed, in_use }
     }
 
-    fn shards_of(&self, kind: &str) -> impl Iterator<Item = Shard> {
-        let used = if kind == MARK { 1 } else { self.shards };
-        (0..used).map(move |number| Shard::new(kind, number, self.shards))
+    fn shards_of(&self, kind: &str) -> std::vec::IntoIter<Shard> {
+        let all = || (0..self.shards).map(|number| Shard::new(kind, number, self.shards)).collect();
+        let shards = if kind == MARK { mark_shards(self.store, self.shards) } else { all() };
+        shards.into_iter()
+    }
+
+    async fn set_mark(&mut self, is_unfinished: bool) -> Result<(), CopyError> {
+        let row = is_unfinished.then(|| Row::plain(Blob::default()));
+        let writes = Vec::from_iter(
+            self.shards_of(MARK).map(|shard| (shard.record_id(shard.own_key()), row.clone())),
+        );
+        self.write(writes).await
     }
 
     async fn next_page(
@@ -248,12 +282,12 @@ impl<'a> CopyEnd<'a> {
     /// Removes what an interrupted copy has left, because the source may have changed since.
     async fn mark_and_clear(&mut self) -> Result<(), CopyError> {
         self.fence(MARK).await?;
-        if !is_unfinished_copy(self.store, self.shards).await.map_err(self.failed)? {
-            if self.next_page(&mut None).await?.is_some() {
-                return Err(CopyError::TargetNotEmpty);
-            }
-            return self.write([(mark_row(self.shards), Some(Row::plain(Blob::default())))]).await;
+        if !is_unfinished_copy(self.store, self.shards).await.map_err(self.failed)?
+            && self.next_page(&mut None).await?.is_some()
+        {
+            return Err(CopyError::TargetNotEmpty);
         }
+        self.set_mark(true).await?;
         let mut after = None;
         while let Some(mut page) = self.next_page(&mut after).await? {
             page.retain(|(id, _)| &*id.kind != MARK);

@@ -60,6 +60,9 @@ impl KindDeletion {
     /// Fails if a member has got the kind, or if the store fails. That ends the deletion.
     pub async fn step(mut self) -> Result<Self> {
         let store = self.admin.store()?;
+        if let Some(partitioned) = store.partitioned().filter(|_| self.after.is_none()) {
+            self.admin.limited(partitioned.flush()).await?;
+        }
         let mut page = self.admin.limited(store.export(self.after.as_ref(), PAGE)).await?;
         let Some((last, _)) = page.last() else { return Ok(Self { is_done: true, ..self }) };
         self.after = Some(last.clone());

@@ -6,6 +6,7 @@
 mod combiner;
 mod events;
 mod job_task;
+pub(super) mod partitions;
 mod store_workers;
 mod turn_facts;
 mod turn_task;
@@ -192,7 +193,7 @@ impl ShardDriver {
         (node.entity_store().local_shards()? as Arc<dyn Any + Send + Sync>).downcast().ok()
     }
 
-    pub(super) fn overdue_operations(&self, now: Time) -> usize {
+    pub(super) fn overdue_operations(&self, now: Time) -> Vec<(u32, usize)> {
         self.read(|machine| machine.overdue_operations(now))
     }
 

@@ -264,6 +264,11 @@ impl EntityStore {
         let stuck = self.with_stranded(report.stuck, wall);
         let degradation =
             self.embedded().and_then(|store| store.problem().or_else(|| store.delay()));
+        let store = self.store();
+        let partitioned = store.as_deref().and_then(Store::partitioned);
+        let degradation = degradation.or_else(|| partitioned?.problem());
+        let mut halted = Vec::from_iter(report.halted.iter().map(ToString::to_string));
+        halted.extend(partitioned.into_iter().flat_map(|store| store.losses()));
         let problems = [
             trouble.map(|reason| Problem::StoreUnavailable { reason }),
             stuck.first().map(|first| Problem::CallsStuck {
@@ -276,9 +281,7 @@ impl EntityStore {
                     .as_ref()
                     .map_or_else(|| format!("the kind {kind:?}"), |key| format!("{kind} {key}")),
             }),
-            (!report.halted.is_empty()).then(|| Problem::WritesLost {
-                shards: report.halted.iter().map(ToString::to_string).collect(),
-            }),
+            (!halted.is_empty()).then_some(Problem::WritesLost { shards: halted }),
             report.largest.map(|entity| Problem::EntityNearLimit {
                 kind: entity.shard.kind().to_owned(),
                 key: entity.key.to_string(),

@@ -53,8 +53,8 @@ impl Standing {
         result
     }
 
-    pub(crate) fn record_commit(&self, latency: Duration) {
-        lock(&self.findings).watch.handle_commit(latency);
+    pub(crate) fn record_commit(&self, server: u32, latency: Duration) {
+        lock(&self.findings).watch.handle_commit(server, latency);
     }
 
     /// Records that a shard belongs to another store than this node. Returns the advice.

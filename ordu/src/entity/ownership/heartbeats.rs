@@ -27,7 +27,9 @@ pub(crate) async fn run(node: &Node, driver: &Arc<ShardDriver>, kinds: &[&'stati
     while !standing.has_left() {
         let overdue = driver.overdue_operations(runtime.now());
         standing.with_watch(|watch| {
-            watch.set_overdue(overdue);
+            for (server, count) in overdue {
+                watch.set_overdue(server, count);
+            }
             watch.tick(runtime.now());
         });
         let has_store = store.id().is_some();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ordu_core::{Blob, Name, Time};
-use ordu_shards::{Arrival, CallId, Input, Request, Response, ShardId};
+use ordu_shards::{Arrival, CallId, Control, Input, Request, Response, ShardId};
 use tokio::sync::Semaphore;
 
 use crate::entity::call::deadlock::VISITS_MAX;
@@ -65,6 +65,7 @@ impl LocalShard for RequestHandler {
                 caller.respond(Response::Reply(Blob::default()));
             }
             ShardRequest::Locate(key) => caller.respond(self.locate(&key)),
+            ShardRequest::Control(Control::AcceptLoss) => self.accept_losses(deadline, caller),
             ShardRequest::Control(control) => self.driver.handle_request(Input::Control {
                 id: self.id,
                 control,
@@ -93,6 +94,28 @@ impl RequestHandler {
             context,
         };
         self.driver.handle_request(Input::Request(self.id, arrival));
+    }
+
+    /// Resumes the messages that leave the partition of this shard, and then the shard itself.
+    fn accept_losses(&self, deadline: Time, caller: ShardCaller) {
+        let node = self.local.node().clone();
+        let driver = Arc::clone(&self.driver);
+        let id = self.id;
+        let partition = self.shard.number();
+        self.local.node().runtime().spawn(Box::pin(async move {
+            if let Some(store) = driver.store().partitioned()
+                && let Err(failure) =
+                    store_calls::limited(&node, deadline, store.accept_losses(partition)).await
+            {
+                return caller.respond(Response::StoreUnavailable(failure.to_string()));
+            }
+            driver.handle_request(Input::Control {
+                id,
+                control: Control::AcceptLoss,
+                caller,
+                deadline,
+            });
+        }));
     }
 
     fn locate(&self, name: &Name) -> Response {

@@ -73,6 +73,12 @@ async fn judge(node: &Node, store: &dyn Store, kind: &EntityKind) -> Option<Prob
         if let Ok(problem) = result {
             return problem;
         }
+        // The sample may lie on a sick server, which must not keep this node from serving the
+        // others.
+        if store.partitioned().is_some_and(|store| store.problem().is_some()) {
+            node.entity_store().standing().set_trial_failure(None);
+            return None;
+        }
         timeout = TIMEOUT_MAX.min(2 * timeout);
         runtime.sleep_until(runtime.now() + FAILURE_PAUSE).await;
     }

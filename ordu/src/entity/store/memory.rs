@@ -1,5 +1,7 @@
 //! The store for tests and simulations.
 
+mod partitions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -10,10 +12,12 @@ use async_trait::async_trait;
 use ordu_core::Blob;
 use ordu_core::internal::Map;
 use ordu_core::transport::Runtime;
+use tokio::sync::Notify;
 
+use crate::entity::store::memory::partitions::Partitions;
 use crate::entity::store::{
-    Commit, Due, DueQuery, DueRow, Fence, Heartbeat, Key, Manifest, Page, Read, Row, RowId,
-    Selection, Shard, Store, StoreError,
+    Commit, Due, DueQuery, DueRow, Fence, Heartbeat, Key, Manifest, Page, Partitioned, Read, Row,
+    RowId, Selection, Shard, Store, StoreError,
 };
 use crate::telemetry::observer::StagedCommit;
 use crate::util::locks::lock;
@@ -24,6 +28,8 @@ use crate::util::locks::lock;
 pub struct MemoryStore {
     content: Arc<Mutex<MemoryTables>>,
     faults: Option<FaultSource>,
+    /// Wakes the relays of a partitioned store.
+    has_parcels: Arc<Notify>,
 }
 
 #[derive(Clone)]
@@ -69,6 +75,7 @@ struct MemoryTables {
     /// The kind and the key of each listed record.
     listed: BTreeSet<(Arc<str>, Key)>,
     notes: Map<u64, Blob>,
+    partitions: Option<Partitions>,
 }
 
 impl MemoryStore {
@@ -84,15 +91,12 @@ impl MemoryStore {
         runtime: Arc<dyn Runtime>,
         next: impl Fn() -> Option<Fault> + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            content: Arc::clone(&self.content),
-            faults: Some(FaultSource { runtime, next: Arc::new(next) }),
-        }
+        Self { faults: Some(FaultSource { runtime, next: Arc::new(next) }), ..self.clone() }
     }
 
     /// Returns a separate store with the content of this moment, and without faults.
     pub fn backup(&self) -> Self {
-        Self { content: Arc::new(Mutex::new(lock(&self.content).clone())), faults: None }
+        Self { content: Arc::new(Mutex::new(lock(&self.content).clone())), ..Self::default() }
     }
 
     /// Gives this store and its clones the content of `backup`. To running nodes, that looks like
@@ -100,6 +104,7 @@ impl MemoryStore {
     pub fn restore(&self, backup: &Self) {
         let content = lock(&backup.content).clone();
         *lock(&self.content) = content;
+        self.has_parcels.notify_waiters();
     }
 
     async fn run<T: Send + 'static>(
@@ -142,7 +147,10 @@ impl MemoryStore {
 }
 
 impl MemoryTables {
-    fn commit_all(&mut self, commits: &[Commit]) -> Vec<bool> {
+    fn commit_all(&mut self, commits: &[Commit], has_parcels: &Notify) -> Vec<bool> {
+        if self.partitions.is_some() {
+            has_parcels.notify_waiters();
+        }
         commits.iter().map(|commit| self.commit(commit)).collect()
     }
 
@@ -177,7 +185,8 @@ impl MemoryTables {
         if !fence.advance(commit) {
             return fence.accepts(commit);
         }
-        for (id, row) in &commit.writes {
+        let local = self.partitions.as_mut().map(|partitions| partitions.post(commit));
+        for (id, row) in local.as_ref().unwrap_or(&commit.writes) {
             self.write(id.clone(), row.clone(), commit.shard.count());
         }
         self.sequences.insert((commit.shard.clone(), commit.epoch), commit.sequence);
@@ -258,19 +267,22 @@ impl Store for MemoryStore {
             shards.len(),
             "a batch opens each shard once"
         );
+        self.reach(shards).await;
         let shards = shards.to_vec();
         self.run(Access::Write { bytes: 0 }, move |content| content.open(shards, step)).await
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
+        self.reach(reads.iter().map(|read| &read.shard)).await;
         let reads = reads.to_vec();
         self.run(Access::Read, move |content| reads.iter().map(|read| content.read(read)).collect())
             .await
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+        self.reach(commits.iter().map(|commit| &commit.shard)).await;
         if self.faults.is_none() {
-            return Ok(lock(&self.content).commit_all(commits));
+            return Ok(lock(&self.content).commit_all(commits, &self.has_parcels));
         }
         // A delayed operation can outlive this call, so it needs a copy.
         let commits = commits.to_vec();
@@ -278,10 +290,12 @@ impl Store for MemoryStore {
         let rows = commits.iter().flat_map(|commit| &commit.writes).flat_map(|(_, row)| row);
         let bytes = rows.map(|row| row.bytes.len()).sum();
         let access = if only_checks { Access::Read } else { Access::Write { bytes } };
-        self.run(access, move |content| content.commit_all(&commits)).await
+        let has_parcels = Arc::clone(&self.has_parcels);
+        self.run(access, move |content| content.commit_all(&commits, &has_parcels)).await
     }
 
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
+        self.reach(queries.iter().map(|query| &query.shard)).await;
         let queries = queries.to_vec();
         self.run(Access::Read, move |content| {
             queries.iter().map(|query| content.due(query)).collect()
@@ -323,6 +337,10 @@ impl Store for MemoryStore {
     async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
         let heartbeat = heartbeat.clone();
         self.run(Access::Write { bytes: 0 }, |content| content.heartbeat(heartbeat)).await
+    }
+
+    fn partitioned(&self) -> Option<&dyn Partitioned> {
+        lock(&self.content).partitions.is_some().then_some(self)
     }
 }
 

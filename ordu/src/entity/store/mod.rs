@@ -8,6 +8,7 @@
 pub mod conformance;
 mod embedded;
 pub(crate) mod memory;
+mod partitioned;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::entity::store::embedded::{Embedded, PEER_BYTES_MAX, Peers};
 pub use crate::entity::store::memory::{Fault, MemoryStore};
+pub use crate::entity::store::partitioned::Partitioned;
 pub use crate::node::store_error::{StoreError, StoreErrorKind};
 
 /// Durable, ordered rows, which only the latest owner of a shard can write.
@@ -63,7 +65,8 @@ pub trait Store: Send + Sync + 'static {
     /// be repeated. A shard can occur several times, with different epochs.
     ///
     /// A commit can write rows of other shards, and only its own epoch counts for them. Two commits
-    /// that write to each other's shards must not deadlock.
+    /// that write to each other's shards must not deadlock. In a [`Partitioned`] store, those rows
+    /// may appear later.
     ///
     /// A store that can lose commits under running nodes also refuses a new commit if an
     /// [expected](Commit::expected) row is missing. A store that [is full](Embedded::is_full) may
@@ -117,6 +120,12 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the part that runs inside the node, for a store without a server. Default: `None`.
     fn embedded(&self) -> Option<Arc<dyn Embedded>> {
+        None
+    }
+
+    /// Returns the further duties of a store on several servers. A store that wraps another one
+    /// must pass this on. Default: `None`.
+    fn partitioned(&self) -> Option<&dyn Partitioned> {
         None
     }
 }

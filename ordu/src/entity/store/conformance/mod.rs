@@ -72,6 +72,7 @@ pub async fn check_expected_rows(store: &dyn Store) -> Result<(), StoreError> {
     for number in [1, 2] {
         assert_eq!(store.commit(&[take.clone(), send(number)]).await?, [false, true]);
         assert_eq!(read(store, &receiver).await?, (1, None), "a refused commit writes nothing");
+        flush(store).await?;
     }
     // The retry is accepted, although the first attempt has removed the rows.
     for _ in 0..2 {
@@ -82,12 +83,21 @@ pub async fn check_expected_rows(store: &dyn Store) -> Result<(), StoreError> {
 
     for number in 3..RACES {
         store.commit(&[send(number)]).await?;
+        flush(store).await?;
         let writes = vec![(message(number), None)];
         let take = [Commit { writes, expected: vec![0], ..put(&receiver, 1, number - 1) }];
         let accepted = try_join_all([store.commit(&take), store.commit(&take)]).await?;
         assert_eq!(accepted, [[true]; 2], "a retry can race with the first attempt");
     }
     Ok(())
+}
+
+/// Waits for the rows that commits have written to other partitions.
+async fn flush(store: &dyn Store) -> Checked {
+    match store.partitioned() {
+        Some(partitioned) => partitioned.flush().await,
+        None => Ok(()),
+    }
 }
 
 async fn one_manifest_wins(a: &dyn Store, b: &dyn Store) -> Checked {

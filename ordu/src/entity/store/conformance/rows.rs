@@ -6,7 +6,7 @@ use std::slice;
 use futures_util::future::{try_join, try_join_all};
 use ordu_core::Blob;
 
-use super::{BATCH_MAX, Checked, RACES, SHARDS, due_at, mark, open, pages, record, shard};
+use super::{BATCH_MAX, Checked, RACES, SHARDS, due_at, flush, mark, open, pages, record, shard};
 use crate::entity::store::{
     Commit, CommitId, Due, DueQuery, DueRow, Key, PAGE_BYTES, Page, ROW_KEY_BYTES_MAX, Read, Row,
     RowId, RowRange, Selection, Shard, Store,
@@ -24,6 +24,7 @@ pub(super) async fn check(a: &dyn Store, b: &dyn Store) -> Checked {
     only_the_epoch_of_the_writer_fences_foreign_rows(a, b).await?;
     commits_into_each_others_shards_do_not_deadlock(a, b).await?;
     any_row_can_be_due_in_its_own_shard(a, b).await?;
+    foreign_rows_arrive_in_the_order_of_their_commits(a, b).await?;
     query_finds_only_the_rows_of_its_queue(a, b).await?;
     scan_passes_over_rows_that_are_no_records(a, b).await
 }
@@ -239,6 +240,7 @@ async fn only_the_epoch_of_the_writer_fences_foreign_rows(a: &dyn Store, b: &dyn
     let refused = Commit { epoch: old, writes, ..send.clone() };
     let refused_too = Commit { epoch: epoch + 1, ..refused.clone() };
     assert_eq!(a.commit(&[refused, send.clone(), refused_too]).await?, [false, true, false]);
+    flush(b).await?;
     assert_eq!(receiver.verify(b, &all).await?[0].epoch, epoch + 1);
     assert_eq!(unopened.verify(b, &all).await?[0].epoch, 0, "a write opens no shard");
 
@@ -251,11 +253,36 @@ async fn only_the_epoch_of_the_writer_fences_foreign_rows(a: &dyn Store, b: &dyn
     // Neither a new owner of the receiver nor one of the sender lets the row return.
     open(b, &receiver.shard).await?;
     assert_eq!(a.commit(slice::from_ref(&send)).await?, [true]);
+    flush(a).await?;
     receiver.verify(b, &all).await?;
     open(b, &send.shard).await?;
     assert_eq!(a.commit(&[send]).await?, [false]);
     receiver.verify(b, &all).await?;
     Ok(())
+}
+
+/// Each commit removes the row of the one before it, so a late or repeated one would leave its row.
+async fn foreign_rows_arrive_in_the_order_of_their_commits(
+    a: &dyn Store,
+    b: &dyn Store,
+) -> Checked {
+    let sender = shard("ordered", 0);
+    let mut receiver = Entity::new("ordered", u32::MAX, "k");
+    let mut number = 0_u64;
+    for _ in 0..2 {
+        let epoch = open(a, &sender).await?;
+        for sequence in 1..=RACES {
+            let removal = receiver.remove(number.to_be_bytes());
+            number += 1;
+            let writes = vec![removal, receiver.put(number.to_be_bytes(), "x")];
+            assert_eq!(
+                a.commit(&[Commit::new(sender.clone(), epoch, sequence, writes)]).await?,
+                [true]
+            );
+        }
+    }
+    try_join(flush(a), flush(b)).await?;
+    receiver.verify(b, &[whole(false)]).await.map(drop)
 }
 
 /// Both commits write the same rows in opposite orders, and each removes what the other puts.
@@ -279,6 +306,7 @@ async fn commits_into_each_others_shards_do_not_deadlock(a: &dyn Store, b: &dyn 
         }
         let accepted = try_join_all([a.commit(&commits[0]), b.commit(&commits[1])]).await?;
         assert_eq!(accepted, [[true]; 2]);
+        try_join(flush(a), flush(b)).await?;
         for page in b.read(&reads).await? {
             let is_of_one_commit = page.rows.iter().all(|(_, bytes)| *bytes == page.rows[0].1);
             assert!(page.rows.len() == 25 && is_of_one_commit, "the later commit must win");
@@ -387,6 +415,7 @@ async fn write(store: &dyn Store, shard: &Shard, writes: Writes) -> Checked<u64>
     let epoch = open(store, shard).await?;
     let commit = Commit::new(shard.clone(), epoch, 1, writes);
     assert_eq!(store.commit(&[commit]).await?, [true]);
+    flush(store).await?;
     Ok(epoch)
 }
 
