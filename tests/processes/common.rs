@@ -1,5 +1,6 @@
 //! What the tests and their node programs share.
 
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -22,6 +23,11 @@ pub(crate) fn now() -> Duration {
 
 pub(crate) fn runtime(threads: usize) -> Runtime {
     Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap()
+}
+
+/// Outgoing connections use 127.0.0.1, so they cannot take this address while its node is down.
+pub(crate) fn free_address(host: usize) -> SocketAddr {
+    TcpListener::bind(format!("127.0.1.{}:0", host + 1)).unwrap().local_addr().unwrap()
 }
 
 const SECRET: &str = "known to everyone who reads this";

@@ -6,10 +6,14 @@
 //!
 //! On a direct connection, each call is prepared once. Behind a pooler, the statement has no name,
 //! so that any session can run it. The plans inside the procedure stay in the session either way.
+//!
+//! A Citus coordinator forwards a call to its worker only if all arguments are constants. So a
+//! forwarded call has literals in place of parameters.
 
 use std::fmt::Write;
 
 use ordu::store::StoreError;
+use postgres_protocol::escape::escape_literal;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Client, Error, Row};
 
@@ -17,8 +21,13 @@ use crate::pool::Pool;
 use crate::schema::Schema;
 use crate::session::Session;
 
+/// A backend that waits for a frozen worker must end when its client gives up, and must pass on the
+/// warning about a cancelled wait for a standby.
+const FORWARDING_SETTINGS: &str =
+    "SET client_connection_check_interval = 1000; SET client_min_messages = warning";
+
 /// A Rust type that stands for one type of parameter in PostgreSQL.
-pub(crate) trait Parameter: ToSql + Send + Sync {
+pub(crate) trait Parameter: Argument {
     const TYPE: Type;
     const ARRAY: Type;
 }
@@ -58,23 +67,77 @@ impl<T: Parameter> Parameter for Option<T> {
     const ARRAY: Type = T::ARRAY;
 }
 
+/// A value that can be bound, or written as a constant.
+pub(crate) trait Argument: ToSql + Send + Sync {
+    /// Returns the text form that PostgreSQL parses; `None` for null.
+    fn to_text(&self) -> Option<String>;
+}
+
+macro_rules! displayed_arguments {
+    ($($type:ty),*) => {$(
+        impl Argument for $type {
+            fn to_text(&self) -> Option<String> {
+                Some(self.to_string())
+            }
+        }
+    )*};
+}
+
+displayed_arguments!(bool, i16, i32, i64, &str);
+
+impl Argument for &[u8] {
+    fn to_text(&self) -> Option<String> {
+        let digits = self.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        let digits = digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]));
+        Some(r"\x".chars().chain(digits).collect())
+    }
+}
+
+impl<T: Argument> Argument for Option<T> {
+    fn to_text(&self) -> Option<String> {
+        self.as_ref()?.to_text()
+    }
+}
+
+impl<T: Argument> Argument for Vec<T> {
+    fn to_text(&self) -> Option<String> {
+        let element = |item: &T| match item.to_text() {
+            Some(text) => format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\"")),
+            None => "NULL".into(),
+        };
+        Some(format!("{{{}}}", Vec::from_iter(self.iter().map(element)).join(",")))
+    }
+}
+
 /// A procedure and its first arguments.
 pub(crate) struct Call<'a> {
     pool: &'a Pool,
     schema: &'a Schema,
     procedure: &'static str,
-    arguments: Vec<(Box<dyn ToSql + Send + Sync + 'a>, Type)>,
+    arguments: Vec<(Box<dyn Argument + 'a>, Type)>,
     is_urgent: bool,
+    is_forwarded: bool,
 }
 
 impl<'a> Call<'a> {
     pub(crate) fn new(pool: &'a Pool, schema: &'a Schema, procedure: &'static str) -> Self {
-        Self { pool, schema, procedure, arguments: Vec::new(), is_urgent: false }
+        Self {
+            pool,
+            schema,
+            procedure,
+            arguments: Vec::new(),
+            is_urgent: false,
+            is_forwarded: false,
+        }
     }
 
     /// Lets the call pass operations that hang and fill the pool.
     pub(crate) fn urgent(self) -> Self {
         Self { is_urgent: true, ..self }
+    }
+
+    pub(crate) fn forwarded(self, is_forwarded: bool) -> Self {
+        Self { is_forwarded, ..self }
     }
 
     pub(crate) fn value<T: Parameter + 'a>(mut self, value: T) -> Self {
@@ -114,6 +177,12 @@ impl<'a> Call<'a> {
     ) -> Result<Row, Error> {
         if let Session::Unknown = session {
             *session = Session::set_up(client, &self.schema.to_string()).await?;
+            if self.is_forwarded && matches!(session, Session::Own(_)) {
+                client.batch_execute(FORWARDING_SETTINGS).await?;
+            }
+        }
+        if self.is_forwarded {
+            return client.query_typed_one(&self.statement(outputs), &[]).await;
         }
         let mut values = Vec::<&(dyn ToSql + Sync)>::with_capacity(self.arguments.len());
         let mut types = Vec::with_capacity(self.arguments.len());
@@ -136,8 +205,15 @@ impl<'a> Call<'a> {
 
     fn statement(&self, outputs: usize) -> String {
         let mut statement = format!("CALL {}.{}(", self.schema, self.procedure);
-        for number in 1..=self.arguments.len() {
-            write!(statement, "${number},").expect("a string has room");
+        for (number, (value, sql_type)) in (1..).zip(&self.arguments) {
+            let written = if self.is_forwarded {
+                let constant =
+                    value.to_text().map_or_else(|| "NULL".into(), |text| escape_literal(&text));
+                write!(statement, "{constant}::pg_catalog.{},", sql_type.name())
+            } else {
+                write!(statement, "${number},")
+            };
+            written.expect("a string has room");
         }
         statement + &vec!["NULL"; outputs].join(",") + ")"
     }

@@ -2,18 +2,30 @@
 
 use std::error::Error as _;
 use std::future::poll_fn;
-use std::io;
 use std::pin::pin;
 use std::task::{Poll, ready};
+use std::{fmt, io};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use ordu::store::{StoreError, StoreErrorKind};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::{AsyncMessage, Client, Error, Socket};
 
 use crate::session::Session;
+
+/// The source of the error of a server that no longer has a partition.
+#[derive(Debug)]
+pub(crate) struct Moved;
+
+impl fmt::Display for Moved {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a partition has moved to another server")
+    }
+}
+
+impl std::error::Error for Moved {}
 
 pub(crate) struct Connection {
     client: Client,
@@ -74,8 +86,13 @@ impl Connection {
 
 /// The server reports success after this warning, although only the primary has the commit. The
 /// warning has no code of its own, and its text depends on the language of the server.
+/// A Citus coordinator passes it on without its origin, so each warning of a worker counts.
 fn is_cancelled_wait(notice: &DbError) -> bool {
-    notice.file() == Some("syncrep.c") || notice.routine() == Some("SyncRepWaitForLSN")
+    let is_from_worker = notice.routine() == Some("DefaultCitusNoticeReceiver")
+        && notice.parsed_severity() == Some(Severity::Warning);
+    is_from_worker
+        || notice.file() == Some("syncrep.c")
+        || notice.routine() == Some("SyncRepWaitForLSN")
 }
 
 pub(crate) fn is_from_tls(error: &Error) -> bool {
@@ -99,6 +116,12 @@ pub(crate) fn explain(error: Error) -> StoreError {
         // `ordu_begin` raises these two.
         "OR001" => "connect to a primary",
         "OR002" => "bring the first one back",
+        "OR003" => {
+            return StoreError::new(format!(
+                "{Moved}; if this lasts, check `metadatasynced` in pg_dist_node"
+            ))
+            .with_source(Moved);
+        }
         "25006" => "connect to a primary that allows writes",
         "28000" | "28P01" => "check the user and the password in the URL, and pg_hba.conf",
         "3D000" => "create the database, or correct the URL",

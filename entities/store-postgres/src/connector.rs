@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -23,21 +24,24 @@ use crate::url::{Parameters, invalid};
 const DEFAULT_PORT: u16 = 5432;
 
 pub(crate) type PasswordSource =
-    Box<dyn Fn() -> BoxFuture<'static, Result<String, StoreError>> + Send + Sync>;
+    Arc<dyn Fn() -> BoxFuture<'static, Result<String, StoreError>> + Send + Sync>;
 
+#[derive(Clone)]
 pub(crate) struct Connector {
     /// What all hosts have in common.
     config: Config,
     hosts: Vec<Host>,
     /// The index of the host of the latest connection.
-    latest: AtomicUsize,
+    latest: Arc<AtomicUsize>,
     is_random: bool,
     /// The limit for one address, with the login. That of `Config` would end before the login.
     timeout: Duration,
     tls: Tls,
     password: Option<PasswordSource>,
+    is_citus: bool,
 }
 
+#[derive(Clone)]
 struct Host {
     /// A name, an address, or the directory of a socket.
     name: String,
@@ -62,14 +66,27 @@ impl Connector {
         let connector = Self {
             config,
             hosts,
-            latest: AtomicUsize::new(0),
+            latest: Arc::default(),
             is_random: parameters.take_choice("load_balance_hosts", &orders)?.unwrap_or(false),
             timeout: parameters.take_positive("connect_timeout")?.map_or(Duration::MAX, seconds),
             tls: Tls::new(&mut parameters)?,
             password: None,
+            is_citus: parameters
+                .take_choice("citus", &[("off", false), ("on", true)])?
+                .unwrap_or(false),
         };
         parameters.finish()?;
         Ok(connector)
+    }
+
+    pub(crate) fn is_citus(&self) -> bool {
+        self.is_citus
+    }
+
+    /// Returns a connector for another server, with the same login and the same TLS settings.
+    pub(crate) fn for_host(&self, name: &str, port: u16) -> Self {
+        let hosts = vec![Host { name: name.into(), address: None, port }];
+        Self { hosts, latest: Arc::default(), ..self.clone() }
     }
 
     pub(crate) fn trust(&mut self, pem: &[u8]) -> Result<(), StoreError> {

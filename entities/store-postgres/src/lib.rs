@@ -11,6 +11,8 @@
 mod call;
 mod connection;
 mod connector;
+mod parcel;
+mod partitions;
 mod pool;
 mod procedures;
 mod race;
@@ -26,18 +28,19 @@ mod verifier;
 
 use std::fmt;
 use std::num::NonZeroUsize;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use futures_util::{FutureExt, TryFutureExt};
 use ordu::Blob;
 use ordu::store::{
-    Commit, DueQuery, DueRow, Heartbeat, Key, Manifest, Page, Read, Row, RowId, Shard, Store,
-    StoreError, StoreErrorKind,
+    Commit, DueQuery, DueRow, Heartbeat, Key, Manifest, Page, Partitioned, Read, Row, RowId, Shard,
+    Store, StoreError, StoreErrorKind,
 };
 use tokio_postgres::Client;
 
 use crate::connector::Connector;
+use crate::partitions::Partitions;
 use crate::pool::Pool;
 use crate::procedures::Procedures;
 use crate::schema::Schema;
@@ -52,6 +55,18 @@ pub struct Postgres {
     schema: OnceLock<Schema>,
     /// The store that `prepare` has found. The URL can lead to another one later.
     id: OnceLock<i64>,
+    layout: Layout,
+    /// Known once a partitioned store has its manifest.
+    partitions: OnceLock<Partitions>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Layout {
+    OneServer,
+    Citus,
+    /// The routines for Citus on a plain server, with the given steps.
+    #[cfg(all(test, unix))]
+    Emulated(&'static [&'static str]),
 }
 
 impl Postgres {
@@ -62,10 +77,21 @@ impl Postgres {
     /// Only `sslmode=verify-full` verifies both the issuer and the name of the server. It needs
     /// `sslrootcert`, which is a file or `system`.
     ///
+    /// One parameter is Ordu's own. With `citus=on`, the URL leads to the coordinator of a Citus
+    /// cluster, and the store spreads over its workers. A store keeps this choice from its first
+    /// use.
+    ///
     /// [to libpq]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     pub fn new(url: impl AsRef<str>) -> Self {
-        let pool = Connector::new(url.as_ref()).map(Pool::new);
-        Self { pool, schema: OnceLock::new(), id: OnceLock::new() }
+        let connector = Connector::new(url.as_ref());
+        let is_citus = connector.as_ref().is_ok_and(Connector::is_citus);
+        Self {
+            pool: connector.map(Pool::new),
+            schema: OnceLock::new(),
+            id: OnceLock::new(),
+            layout: if is_citus { Layout::Citus } else { Layout::OneServer },
+            partitions: OnceLock::new(),
+        }
     }
 
     /// Keeps the tables in this schema, which the first node creates if it is missing. The name is
@@ -89,7 +115,7 @@ impl Postgres {
 
     /// Sets how many connections this node keeps at most, at least 1. Its heartbeats can take two
     /// more. Commits, reads and epoch checks each use up to a third, so raise this on a machine
-    /// with many cores. Default: 6.
+    /// with many cores. On Citus, the number holds for each worker. Default: 6.
     #[must_use]
     pub fn max_connections(self, count: usize) -> Self {
         self.configure(|pool| pool.resize(count))
@@ -113,7 +139,7 @@ impl Postgres {
     {
         let explain = |error: E| StoreError::new(format!("cannot get its password: {error}"));
         if let Ok(pool) = &mut self.pool {
-            pool.connector_mut().set_password(Box::new(move || source().map_err(explain).boxed()));
+            pool.connector_mut().set_password(Arc::new(move || source().map_err(explain).boxed()));
         }
         self
     }
@@ -134,6 +160,16 @@ impl Postgres {
         Ok(self.schema.get_or_init(|| current))
     }
 
+    /// Returns `None` for a store on one server, and for one without a manifest.
+    async fn find_partitions(&self) -> Result<Option<&Partitions>, StoreError> {
+        if self.layout != Layout::OneServer && self.partitions.get().is_none() {
+            let found =
+                Partitions::discover(self.pool()?, self.find_schema().await?).boxed().await?;
+            return Ok(found.map(|found| self.partitions.get_or_init(|| found)));
+        }
+        Ok(self.partitions.get())
+    }
+
     async fn procedures(&self) -> Result<Procedures<'_>, StoreError> {
         Ok(Procedures::new(self.pool()?, self.find_schema().await?, self.id.get().copied()))
     }
@@ -143,10 +179,19 @@ impl Postgres {
 impl Store for Postgres {
     async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
         let schema = self.find_schema().await?;
-        let version =
-            self.pool()?.run(async |client, _| schema.migrate(client, schema::STEPS).await);
+        let steps = match self.layout {
+            Layout::OneServer => schema::STEPS,
+            Layout::Citus => {
+                partitions::version::check(self.pool()?).await?;
+                schema::CITUS_STEPS
+            }
+            #[cfg(all(test, unix))]
+            Layout::Emulated(steps) => steps,
+        };
+        let version = self.pool()?.run(async |client, _| schema.migrate(client, steps).await);
         let version = version.await?;
-        let known = schema::STEPS.len();
+        schema.check_layout(self.pool()?, self.layout != Layout::OneServer).await?;
+        let known = steps.len();
         if version != known {
             let reason = format!(
                 "its schema has version {version}, and this build knows only {known}; \
@@ -157,26 +202,36 @@ impl Store for Postgres {
         // The caller compares the manifest, so it gets that of another store too.
         let kept = Procedures::new(self.pool()?, schema, None).prepare(proposed).await?;
         self.id.get_or_init(|| kept.id.cast_signed());
+        self.find_partitions().await?;
         Ok(kept)
     }
 
     async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
-        self.procedures().await?.open(shards, step).await
+        match self.find_partitions().await? {
+            Some(partitions) => partitions.open(shards, step).await,
+            None => self.procedures().await?.open(shards, step).await,
+        }
     }
 
     async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
-        self.procedures().await?.read(reads).await
+        match self.find_partitions().await? {
+            Some(partitions) => partitions.read(reads).await,
+            None => self.procedures().await?.read(reads).await,
+        }
     }
 
     async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
-        if commits.iter().all(|commit| commit.writes.is_empty()) {
-            return self.procedures().await?.check(commits).await;
+        match self.find_partitions().await? {
+            Some(partitions) => partitions.commit(commits).await,
+            None => self.procedures().await?.commit(commits).await,
         }
-        self.procedures().await?.commit(commits).await
     }
 
     async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
-        self.procedures().await?.due(queries).await
+        match self.find_partitions().await? {
+            Some(partitions) => partitions.due(queries).await,
+            None => self.procedures().await?.due(queries).await,
+        }
     }
 
     async fn scan(
@@ -185,11 +240,22 @@ impl Store for Postgres {
         after: Option<&Key>,
         limit: usize,
     ) -> Result<Vec<Key>, StoreError> {
-        self.procedures().await?.scan(kind, after, limit).await
+        match self.find_partitions().await? {
+            Some(partitions) => partitions.scan(kind, after, limit).await,
+            None => self.procedures().await?.scan(kind, after, limit).await,
+        }
     }
 
     async fn heartbeat(&self, heartbeat: &Heartbeat) -> Result<Vec<(u64, Blob)>, StoreError> {
-        self.procedures().await?.heartbeat(heartbeat).await
+        let procedures = self.procedures().await?;
+        match self.partitions.get() {
+            Some(partitions) => partitions.heartbeat(procedures.heartbeat(heartbeat)).await,
+            None => procedures.heartbeat(heartbeat).await,
+        }
+    }
+
+    fn partitioned(&self) -> Option<&dyn Partitioned> {
+        (self.layout != Layout::OneServer).then_some(self)
     }
 
     fn concurrency(&self) -> NonZeroUsize {
@@ -199,7 +265,10 @@ impl Store for Postgres {
     }
 
     async fn kinds(&self) -> Result<Vec<String>, StoreError> {
-        self.procedures().await?.kinds().await
+        match self.find_partitions().await? {
+            Some(partitions) => partitions.kinds().await,
+            None => self.procedures().await?.kinds().await,
+        }
     }
 
     async fn export(
@@ -212,7 +281,11 @@ impl Store for Postgres {
         if self.id.get().is_none() && self.pool()?.run(version).await? == 0 {
             return Ok(Vec::new());
         }
-        self.procedures().await?.export(after, limit).await
+        match self.find_partitions().await? {
+            Some(partitions) => partitions.export(after, limit).await,
+            None if self.layout != Layout::OneServer => Ok(Vec::new()),
+            None => self.procedures().await?.export(after, limit).await,
+        }
     }
 }
 

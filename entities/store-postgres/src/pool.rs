@@ -46,6 +46,16 @@ impl Pool {
         }
     }
 
+    /// Returns an empty pool with the same settings. With an `address`, it leads to another server.
+    pub(crate) fn sibling(&self, address: Option<(&str, u16)>) -> Self {
+        let connector = match address {
+            Some((host, port)) => self.connector.for_host(host, port),
+            None => self.connector.clone(),
+        };
+        let permits = Semaphore::new(self.size.min(Semaphore::MAX_PERMITS));
+        Self { size: self.size, permits, ..Self::new(connector) }
+    }
+
     pub(crate) fn size(&self) -> usize {
         self.size
     }

@@ -1,4 +1,4 @@
-//! The arguments and the results of the procedures in `routines.sql`.
+//! The arguments and the results of the procedures in the folder `sql`.
 //!
 //! Each operation of the store is one call of a procedure.
 
@@ -9,6 +9,7 @@ use ordu::store::{
 use ordu::{Blob, WallTime};
 
 use crate::call::{Call, Outputs};
+use crate::parcel::Parcel;
 use crate::pool::Pool;
 use crate::schema::Schema;
 
@@ -20,19 +21,32 @@ pub(crate) struct Procedures<'a> {
     schema: &'a Schema,
     /// The id of the only store in which the procedures may run.
     store: Option<i64>,
+    /// `None` for a store on one server, and for the tables of the coordinator.
+    scope: Option<Scope<'a>>,
+}
+
+/// The partitions that a call touches, which all lie on one server.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope<'a> {
+    /// The distribution value of each shard number.
+    pub(crate) values: &'a [i64],
+    /// Not empty.
+    pub(crate) numbers: &'a [u32],
+    /// Whether the pool leads to the coordinator, which forwards the call.
+    pub(crate) is_forwarded: bool,
 }
 
 /// One write among those of several commits.
-struct Write<'a> {
+pub(crate) struct Write<'a> {
     /// The place of its commit among the arguments, from 1.
-    place: i32,
+    pub(crate) place: i32,
     /// The number of the shard of the row, which need not be that of the commit.
-    shard: u32,
-    id: &'a RowId,
+    pub(crate) shard: u32,
+    pub(crate) id: &'a RowId,
     /// `None` removes the row.
-    row: Option<&'a Row>,
+    pub(crate) row: Option<&'a Row>,
     /// Whether its commit is refused unless the row exists.
-    is_expected: bool,
+    pub(crate) is_expected: bool,
 }
 
 /// A [`Selection`] as `ordu_read` takes it.
@@ -46,11 +60,27 @@ struct Bounds<'a> {
 
 impl<'a> Procedures<'a> {
     pub(crate) fn new(pool: &'a Pool, schema: &'a Schema, store: Option<i64>) -> Self {
-        Self { pool, schema, store }
+        Self { pool, schema, store, scope: None }
     }
 
-    fn call(&self, procedure: &'static str) -> Call<'_> {
-        Call::new(self.pool, self.schema, procedure).value(self.store)
+    pub(crate) fn within(self, scope: Scope<'a>) -> Self {
+        Self { scope: Some(scope), ..self }
+    }
+
+    pub(crate) fn call(&self, procedure: &'static str) -> Call<'_> {
+        let mut call = Call::new(self.pool, self.schema, procedure);
+        if let Some(Scope { numbers, is_forwarded, .. }) = self.scope {
+            call = call
+                .forwarded(is_forwarded)
+                .value(self.shard(numbers[0]))
+                .array(numbers, |number| self.shard(*number));
+        }
+        call.value(self.store)
+    }
+
+    /// Returns what the column `shard` has for the shards with `number`.
+    pub(crate) fn shard(&self, number: u32) -> i64 {
+        self.scope.map_or(number.into(), |scope| scope.values[number as usize])
     }
 
     pub(crate) async fn prepare(&self, proposed: &Manifest) -> Result<Manifest, StoreError> {
@@ -72,49 +102,70 @@ impl<'a> Procedures<'a> {
         let call = self
             .call("ordu_open")
             .array(&order, |index| shards[*index].kind())
-            .array(&order, |index| signed(shards[*index].number()))
+            .array(&order, |index| self.shard(shards[*index].number()))
             .value(signed(step));
         Ok(in_given_order(&order, unsigned(&call.run(1).await?, "epochs")))
     }
 
     /// Answers for commits without writes.
-    pub(crate) async fn check(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+    async fn check(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
         let call = self
             .call("ordu_check")
             .array(commits, |commit| commit.shard.kind())
-            .array(commits, |commit| signed(commit.shard.number()))
+            .array(commits, |commit| self.shard(commit.shard.number()))
             .array(commits, |commit| signed(commit.epoch))
             .array(commits, |commit| signed(commit.sequence));
         Ok(call.run(1).await?.array("accepted"))
     }
 
     pub(crate) async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+        if commits.iter().all(|commit| commit.writes.is_empty()) {
+            return self.check(commits).await;
+        }
         let order = lock_order(commits, |commit| &commit.shard);
         let sorted = Vec::from_iter(order.iter().map(|index| &commits[*index]));
-        let writes = writes_in_lock_order(&sorted);
+        let mut writes = writes_in_lock_order(&sorted);
+        let mut parcels = Vec::new();
+        if self.scope.is_some() {
+            writes.retain(|write| write.shard == sorted[write.place as usize - 1].shard.number());
+            for (place, commit) in (1_i32..).zip(&sorted) {
+                parcels.extend(Parcel::all_of(commit).into_iter().map(|parcel| (place, parcel)));
+            }
+        }
         let run_ends = run_ends(&writes);
         let expected = (1..).zip(&writes).filter(|(_, write)| write.is_expected);
         let expected: Vec<i32> = expected.map(|(place, _)| place).collect();
         let call = self
             .call("ordu_commit")
             .array(&sorted, |commit| commit.shard.kind())
-            .array(&sorted, |commit| signed(commit.shard.number()))
+            .array(&sorted, |commit| self.shard(commit.shard.number()))
             .array(&sorted, |commit| signed(commit.epoch))
             .array(&sorted, |commit| signed(commit.sequence))
-            .array(&sorted, |commit| commit.writes.is_empty())
-            .array(&writes, |write| write.place)
-            .array(&writes, |write| &*write.id.kind)
-            .array(&writes, |write| signed(write.shard))
-            .array(&writes, |write| signed(write.id.key.hash()))
-            .array(&writes, |write| write.id.key.bytes().as_bytes())
-            .array(&writes, |write| write.id.row.as_bytes())
-            .array(&writes, |write| Some(write.row?.bytes.as_bytes()))
-            .array(&writes, |write| Some(i16::from(write.row?.due?.queue)))
-            .array(&writes, |write| Some(millis(write.row?.due?.at)))
-            .array(&writes, |write| Some(write.row?.is_listed))
-            .array(&run_ends, |end| *end)
-            .array(&expected, |place| *place);
+            .array(&sorted, |commit| commit.writes.is_empty());
+        let call = self.add_writes(call, &writes);
+        let call = match self.scope {
+            None => call.array(&run_ends, |end| *end).array(&expected, |place| *place),
+            Some(_) => call
+                .array(&expected, |place| *place)
+                .array(&parcels, |(place, _)| *place)
+                .array(&parcels, |(_, parcel)| self.shard(parcel.receiver))
+                .array(&parcels, |(_, parcel)| parcel.stamp.as_bytes())
+                .array(&parcels, |(_, parcel)| parcel.bytes.as_slice()),
+        };
         Ok(in_given_order(&order, call.run(1).await?.array("accepted")))
+    }
+
+    pub(crate) fn add_writes<'c>(&self, call: Call<'c>, writes: &'c [Write<'_>]) -> Call<'c> {
+        call.array(writes, |write| write.place)
+            .array(writes, |write| &*write.id.kind)
+            .array(writes, |write| self.shard(write.shard))
+            .array(writes, |write| signed(write.id.key.hash()))
+            .array(writes, |write| write.id.key.bytes().as_bytes())
+            .array(writes, |write| write.id.row.as_bytes())
+            .array(writes, |write| Some(write.row?.bytes.as_bytes()))
+            .array(writes, |write| Some(i16::from(write.row?.due?.queue)))
+            .array(writes, |write| Some(millis(write.row?.due?.at)))
+            .array(writes, |write| Some(write.row?.is_listed))
     }
 
     pub(crate) async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
@@ -137,7 +188,7 @@ impl<'a> Procedures<'a> {
             .value(signed(PAGE_BYTES))
             .value(reads.partition_point(|read| is_single(read)) as i32)
             .array(reads, |read| read.shard.kind())
-            .array(reads, |read| signed(read.shard.number()))
+            .array(reads, |read| self.shard(read.shard.number()))
             .array(reads, |read| signed(read.key.hash()))
             .array(reads, |read| read.key.bytes().as_bytes())
             .array(&bounds, |bounds| bounds.start)
@@ -165,7 +216,7 @@ impl<'a> Procedures<'a> {
         let call = self
             .call("ordu_due")
             .array(queries, |query| query.shard.kind())
-            .array(queries, |query| signed(query.shard.number()))
+            .array(queries, |query| self.shard(query.shard.number()))
             .array(queries, |query| i16::from(query.until.queue))
             .array(queries, |query| millis(query.until.at))
             .array(queries, |query| signed(query.limit))
@@ -271,7 +322,7 @@ fn lock_order<T>(items: &[T], shard: impl Fn(&T) -> &Shard) -> Vec<usize> {
 }
 
 /// Undoes `order`, which has the index of the item of each result.
-fn in_given_order<T>(order: &[usize], results: Vec<T>) -> Vec<T> {
+pub(crate) fn in_given_order<T>(order: &[usize], results: Vec<T>) -> Vec<T> {
     assert_eq!(results.len(), order.len(), "each item has one result");
     let mut given = Vec::from_iter(order.iter().zip(results));
     given.sort_by_key(|(index, _)| **index);
@@ -323,11 +374,11 @@ fn unsigned(outputs: &Outputs, name: &str) -> Vec<u64> {
 }
 
 /// Returns for each row the index of the item that has asked for it.
-fn indexes(outputs: &Outputs) -> impl Iterator<Item = usize> {
+pub(crate) fn indexes(outputs: &Outputs) -> impl Iterator<Item = usize> {
     outputs.array::<i32>("places").into_iter().map(|place| place as usize - 1)
 }
 
-fn blobs(outputs: &Outputs, name: &str) -> impl Iterator<Item = Blob> {
+pub(crate) fn blobs(outputs: &Outputs, name: &str) -> impl Iterator<Item = Blob> {
     outputs.array::<&[u8]>(name).into_iter().map(Blob::from)
 }
 

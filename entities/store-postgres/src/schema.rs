@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use ordu::store::StoreError;
+use ordu::store::{StoreError, StoreErrorKind};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
@@ -13,8 +13,20 @@ use crate::pool::Pool;
 
 /// The version of a schema is the number of its steps. Only append to this list, and let each step
 /// keep the calls of the previous build working, because its nodes still run.
-pub(crate) const STEPS: &[&str] =
-    &[concat!(include_str!("tables.sql"), include_str!("routines.sql"))];
+pub(crate) const STEPS: &[&str] = &[concat!(
+    include_str!("sql/tables.sql"),
+    include_str!("sql/common.sql"),
+    include_str!("sql/one_server.sql")
+)];
+
+/// Like [`STEPS`], for a store on Citus.
+pub(crate) const CITUS_STEPS: &[&str] = &[concat!(
+    include_str!("sql/tables.sql"),
+    include_str!("sql/common.sql"),
+    include_str!("sql/partitions.sql"),
+    include_str!("sql/outbox.sql"),
+    include_str!("sql/citus.sql")
+)];
 
 /// Stands before the name of each table and routine in a step, so `search_path` has no effect.
 const PLACEHOLDER: &str = "@schema@";
@@ -23,6 +35,7 @@ const PLACEHOLDER: &str = "@schema@";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The schema that has the tables and the routines. It displays as a quoted identifier.
+#[derive(Clone)]
 pub(crate) struct Schema(String);
 
 impl Schema {
@@ -51,6 +64,26 @@ impl Schema {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
             result => Ok(result?.and_then(|version| version.parse().ok()).unwrap_or(0)),
         }
+    }
+
+    /// Fails unless the existing tables have the layout that the URL asks for.
+    pub(crate) async fn check_layout(
+        &self,
+        pool: &Pool,
+        wants_partitions: bool,
+    ) -> Result<(), StoreError> {
+        let query =
+            format!("SELECT 1 FROM {self}.ordu_manifest AS m WHERE to_jsonb(m) ? 'partitions'");
+        let has_partitions =
+            pool.run(async |client, _| select(client, &query).await).await?.is_some();
+        let reason = match (has_partitions, wants_partitions) {
+            (true, false) => "it was created on Citus; add `citus=on` to the URL",
+            (false, true) => {
+                "it was created for one server; remove `citus=on`, or move it with `copy_store`"
+            }
+            (true, true) | (false, false) => return Ok(()),
+        };
+        Err(StoreError::with_kind(StoreErrorKind::Mismatch, reason))
     }
 
     /// Applies the missing `steps`, each in one transaction. Returns the version, which can be
@@ -97,7 +130,7 @@ impl fmt::Display for Schema {
 }
 
 /// Returns the first value that `query` finds.
-async fn select(client: &Client, query: &str) -> Result<Option<String>, Error> {
+pub(crate) async fn select(client: &Client, query: &str) -> Result<Option<String>, Error> {
     let first_value = |message: &SimpleQueryMessage| {
         let SimpleQueryMessage::Row(row) = message else { return None };
         row.get(0).map(String::from)
@@ -115,7 +148,8 @@ mod tests {
 
     #[test]
     fn each_table_and_routine_is_named_with_its_schema() {
-        for line in STEPS.concat().lines().filter(|line| !line.trim().starts_with("--")) {
+        let scripts = [STEPS, CITUS_STEPS].concat().concat().replace("CONSTRAINT \"ordu_", "");
+        for line in scripts.lines().filter(|line| !line.trim().starts_with("--")) {
             let rest = line.replace("@schema@.ordu_", "").replace("CREATE INDEX ordu_", "");
             assert!(!rest.contains("ordu_"), "{line}");
         }

@@ -19,6 +19,10 @@ const UNPRIVILEGED: u32 = 65534;
 const JANITOR: &str = r#"exec >/dev/null 2>&1; read _
     kill -9 $(cat pgbouncer.pid); "$0" stop -m immediate; rm -rf "$PWD""#;
 
+/// Citus puts views into the schema `public`, and would go with them when a test drops that schema.
+const CREATE_CITUS: &str = "CREATE EXTENSION citus; SET citus.enable_ddl_propagation = off; \
+    ALTER SCHEMA public RENAME TO citus_views";
+
 /// A throw-away PostgreSQL for tests. Dropping it stops the server and removes its files.
 ///
 /// All methods block, and panic if they fail.
@@ -31,6 +35,8 @@ pub struct TestServer {
     _reservation: UdpSocket,
     password: String,
     janitor: Option<Child>,
+    /// Empty unless this is the coordinator of Citus.
+    workers: Vec<Self>,
 }
 
 impl TestServer {
@@ -42,14 +48,68 @@ impl TestServer {
     pub fn start(settings: &[&str]) -> Option<Self> {
         let programs = Self::find("initdb")?.parent()?.to_owned();
         let server = Self::create(programs).expect("the temporary folder is writable");
-        server.write("password", &server.password);
-        server.run("initdb", &["-Uordu", "-EUTF8", "--no-locale", "-N", "--pwfile=password"]);
-        let access = "host all,replication all all scram-sha-256";
-        server.write("data/pg_hba.conf", access);
         let defaults = "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''";
-        server.write("data/postgresql.conf", &format!("{defaults}\n{}", settings.join("\n")));
-        server.resume();
+        server.initialize(&format!("{defaults}\n{}", settings.join("\n")), "scram-sha-256");
         Some(server)
+    }
+
+    fn initialize(&self, settings: &str, login: &str) {
+        self.write("password", &self.password);
+        self.run("initdb", &["-Uordu", "-EUTF8", "--no-locale", "-N", "--pwfile=password"]);
+        self.write(
+            "data/pg_hba.conf",
+            &format!("host all,replication all all {login}\nlocal all all {login}"),
+        );
+        self.write("data/postgresql.conf", settings);
+        self.resume();
+    }
+
+    /// Starts a coordinator of Citus with so many `workers`, at least one. All have the same
+    /// `settings`, and the [URL](Self::url) has `citus=on`. Skips as [`TestServer::start`] does,
+    /// also if Citus is not installed.
+    pub fn start_citus(workers: usize, settings: &[&str]) -> Option<Self> {
+        // Otherwise Citus would turn TLS on, by a setting that a standby does not get.
+        let mut server =
+            Self::start(&[&["citus.node_conninfo = 'sslmode=disable'"], settings].concat())?;
+        if server.sql("SELECT 1 FROM pg_available_extensions WHERE name = 'citus'").is_empty() {
+            skip("the extension citus is not installed");
+            return None;
+        }
+        server.set("shared_preload_libraries", "citus");
+        server.set("max_connections", "200");
+        server.stop();
+        server.resume();
+        server.sql(CREATE_CITUS);
+        server.sql(&format!("SELECT citus_set_coordinator_host('127.0.0.1', {})", server.port));
+        (0..workers.max(1)).for_each(|_| server.add_worker());
+        server.sql("CREATE SCHEMA public");
+        Some(server)
+    }
+
+    /// Adds an empty worker to this coordinator. Every second worker is known by its Unix socket,
+    /// which other network namespaces can reach too.
+    pub fn add_worker(&mut self) {
+        let mut worker =
+            Self::create(self.programs.clone()).expect("the temporary folder is writable");
+        // The servers find the password for each other in their environment.
+        worker.password.clone_from(&self.password);
+        let folder = worker.folder.to_string_lossy();
+        let own = self.run("/bin/cat", &["data/postgresql.conf"]);
+        let settings = format!(
+            "{own}\nshared_preload_libraries = citus\nwal_level = logical\n\
+             unix_socket_directories = '{folder}'"
+        );
+        // An unoptimized client takes long to hash a password, and logs in to each worker.
+        worker.initialize(&settings, "password");
+        worker.sql(CREATE_CITUS);
+        let host = if self.workers.len().is_multiple_of(2) { &folder } else { "127.0.0.1" };
+        self.sql(&format!("SELECT citus_add_node('{host}', {})", worker.port));
+        self.workers.push(worker);
+    }
+
+    /// Returns the workers of a coordinator, and nothing for any other server.
+    pub fn workers(&self) -> &[Self] {
+        &self.workers
     }
 
     /// Starts an asynchronous standby of this server on another port. It has the same password, and
@@ -141,7 +201,15 @@ impl TestServer {
         let (port, _reservation) = (15432..16432).find_map(reserve).expect("a port is free");
         let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), port);
         let password = format!("{random:016x}");
-        let mut server = Self { programs, folder, port, _reservation, password, janitor: None };
+        let mut server = Self {
+            programs,
+            folder,
+            port,
+            _reservation,
+            password,
+            janitor: None,
+            workers: Vec::new(),
+        };
         let mut janitor = server.command("/bin/sh");
         janitor.args(["-c", JANITOR]).arg(server.programs.join("pg_ctl"));
         #[cfg(unix)]
@@ -157,7 +225,8 @@ impl TestServer {
 
     /// Returns the URL with another `host:port`, such as that of a proxy.
     pub fn url_at(&self, address: &str) -> String {
-        format!("postgres://ordu:{}@{address}/postgres", self.password)
+        let query = if self.workers.is_empty() { "" } else { "?citus=on" };
+        format!("postgres://ordu:{}@{address}/postgres{query}", self.password)
     }
 
     /// Returns the TCP port, which stays the same through restarts.

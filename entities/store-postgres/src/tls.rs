@@ -39,6 +39,7 @@ enum Mode {
     VerifyFull,
 }
 
+#[derive(Clone)]
 enum Roots {
     System,
     /// The file need not exist. A user without a home directory has no default path.
@@ -46,6 +47,7 @@ enum Roots {
     Given(Certificates),
 }
 
+#[derive(Clone)]
 pub(crate) struct Tls {
     mode: Mode,
     negotiation: SslNegotiation,

@@ -3,7 +3,7 @@
 //! These nodes use the loopback interface, so the tests need no network namespaces.
 
 use std::hint::black_box;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{self, Stdio};
 use std::sync::mpsc;
@@ -14,7 +14,7 @@ use ordu_launcher::{NodeProcess, this_test, wait_for};
 use ordu_store_raft::Raft;
 use serde::{Deserialize, Serialize};
 
-use crate::common::{NAMES, TIMEOUT, builder, now, runtime};
+use crate::common::{NAMES, TIMEOUT, builder, free_address, now, runtime};
 
 const SECOND: Duration = Duration::from_secs(1);
 const CRASHES_MAX: usize = 10;
@@ -142,11 +142,6 @@ async fn read(node: &Node, key: &str) -> Option<Vec<usize>> {
         return None;
     }
     node.entity::<Sheet>(key).numbers().await.ok()
-}
-
-/// Outgoing connections use 127.0.0.1, so they cannot take this address while its node is down.
-fn free_address(host: usize) -> SocketAddr {
-    TcpListener::bind(format!("127.0.1.{}:0", host + 1)).unwrap().local_addr().unwrap()
 }
 
 /// Stores one deadly call among good `messages`, and restarts each node that dies. Health must

@@ -6,6 +6,7 @@
 
 mod alarm_node;
 mod bank;
+mod citus;
 mod clocks;
 mod deadly;
 mod depot_node;
@@ -289,6 +290,7 @@ impl Run<'_> {
             }
             Fault::ServerRestart => {
                 let server = self.server.unwrap();
+                let server = server.workers().get(host).unwrap_or(server);
                 [TestServer::crash, TestServer::stop][self.draw(0..3) / 2](server);
                 self.pass(0..2_000);
                 server.resume();
@@ -305,7 +307,8 @@ impl Run<'_> {
                 self.restart_in_a_split(&hosts, fault == Fault::EmptyDisk);
             }
             Fault::Mix => thread::scope(|scope| {
-                for part in [0..5, 5..7].into_iter().chain(self.server.map(|_| 7..9)) {
+                let of_server = if citus_workers().is_some() { 7..8 } else { 7..9 };
+                for part in [0..5, 5..7].into_iter().chain(self.server.map(|_| of_server)) {
                     scope.spawn(|| {
                         self.pass(0..5_000);
                         self.inject(FAULTS[self.draw(part)], self.draw(0..size));
@@ -393,6 +396,17 @@ impl<'a> Run<'a> {
     }
 }
 
+/// With `ORDU_CITUS_WORKERS`, the tests on PostgreSQL use Citus with so many workers. The nodes
+/// reach half of those directly, and the others through the coordinator.
+fn citus_workers() -> Option<usize> {
+    env::var("ORDU_CITUS_WORKERS").ok().map(|text| text.parse().unwrap())
+}
+
+fn start_server() -> Option<TestServer> {
+    citus_workers()
+        .map_or_else(|| TestServer::start(&[]), |workers| TestServer::start_citus(workers, &[]))
+}
+
 fn clear(server: &TestServer) {
     server.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
 }
@@ -465,10 +479,15 @@ fn run_all<T: Send>(
     check: impl Fn(&Run<'_>, Fault, u64) -> T + Sync,
 ) -> Runs<T> {
     let Some(prefix) = Network::prefix() else { return Runs::new() };
+    // The proxy does not see the commits of workers, and `pg_dump` is no backup of them.
+    let applies = |fault: &Fault| {
+        citus_workers().is_none() || !matches!(fault, Fault::CutCommits | Fault::Restore)
+    };
+    let faults = Vec::from_iter(faults.iter().copied().filter(applies));
     let seeds = Mutex::new(ordu_sim::seeds(count));
     let runs = Mutex::new(BTreeMap::<_, Vec<_>>::new());
     let lane = || {
-        let server = has_server.then(|| TestServer::start(&[])).flatten();
+        let server = has_server.then(start_server).flatten();
         if let Some(server) = &server {
             // In a debug build, the hash of a password would dominate the waits.
             server.write("data/pg_hba.conf", "host all all all trust");

@@ -52,6 +52,22 @@ fn carts_survive_restarts_kills_and_a_crash_of_the_database() {
     });
 }
 
+#[test]
+fn carts_survive_on_citus() {
+    for workers in [2, 4] {
+        let Some(database) = TestServer::start_citus(workers, &[]) else { return };
+        let shop = Shop::new(PROGRAM.into(), Some(database.url()));
+        shop.roll("rolling restart");
+        shop.act("kill", 1, |node| shop.restart(Kill, &[node]));
+        shop.act("server crash", 2, |turn| {
+            let server = [&database.workers()[0], &database][turn];
+            server.crash();
+            sleep(2 * SECOND);
+            server.resume();
+        });
+    }
+}
+
 /// `.ci/long upgrade` builds the earlier program. Without it, this one stands in.
 #[test]
 fn carts_survive_upgrade_from_previous_release() {

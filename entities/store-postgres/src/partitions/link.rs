@@ -1,0 +1,174 @@
+//! Brings the writes of a commit to other partitions, once and in order, without a distributed
+//! transaction.
+//!
+//! A **link** leads from a shard to another partition. A commit puts its writes for that partition
+//! into the link's **outbox**, as one **parcel** that is stamped with the id of the commit. The
+//! receiver keeps the stamp of the last parcel that has arrived as its **mark**. One round has
+//! three transactions:
+//!
+//! 1. **Fetch** the first parcels, and the last stamp that was acknowledged.
+//! 2. **Deliver** them, if the mark still equals that stamp, and advance the mark.
+//! 3. **Acknowledge** the mark, which trims the outbox up to it.
+//!
+//! The second step is a compare-and-set, so any node may run a round at any time, and may stop
+//! halfway. It also shows when a server has lost writes. A mark below the acknowledged stamp means
+//! that the receiver has gone back. A mark that the outbox does not know means that the sender has,
+//! because epochs are random, and so its new commits get other stamps. The link then stays blocked
+//! until an operator accepts the loss, which moves the mark to a stamp that the sender knows.
+//!
+//! The tests in `model` explore all interleavings of these steps.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use ordu::Blob;
+use ordu::store::{Shard, StoreError};
+
+use crate::call::Call;
+use crate::parcel::{Parcel, Writes};
+use crate::procedures::{Procedures, Write, blobs, indexes};
+
+/// How many rows of one outbox a round reads.
+const FETCHED_ROWS: usize = 64;
+
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Link {
+    pub(crate) sender: Shard,
+    pub(crate) receiver: u32,
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the messages from {} to partition {}", self.sender, self.receiver)
+    }
+}
+
+/// Moves the mark of a link, and applies the writes of the parcels that it passes.
+#[derive(Clone)]
+pub(crate) struct Delivery {
+    pub(crate) link: Link,
+    pub(crate) old_mark: Blob,
+    pub(crate) new_mark: Blob,
+    pub(crate) writes: Writes,
+    /// Whether the outbox may have further parcels.
+    pub(crate) has_more: bool,
+    /// Whether the next parcel cannot be decoded.
+    pub(crate) is_stuck: bool,
+}
+
+impl Delivery {
+    pub(crate) fn without_writes(link: Link, old_mark: Blob, new_mark: Blob) -> Self {
+        Self { link, old_mark, new_mark, writes: Vec::new(), has_more: false, is_stuck: false }
+    }
+}
+
+/// One end of a link.
+#[derive(Clone, Copy)]
+pub(crate) enum End {
+    Sender,
+    Receiver,
+}
+
+/// The procedures of `outbox.sql`. Links must be given in their order, which is that of the locks.
+impl Procedures<'_> {
+    fn call_on_links<'c, I>(
+        &'c self,
+        procedure: &'static str,
+        items: &'c [I],
+        link: fn(&I) -> &Link,
+    ) -> Call<'c> {
+        self.call(procedure)
+            .array(items, |item| link(item).sender.kind())
+            .array(items, |item| self.shard(link(item).sender.number()))
+            .array(items, |item| self.shard(link(item).receiver))
+    }
+
+    /// Returns `None` for the links that had no room in the answer. The first one always has.
+    pub(crate) async fn fetch(&self, links: &[Link]) -> Result<Vec<Option<Delivery>>, StoreError> {
+        let call = self.call_on_links("ordu_fetch", links, |link| link).value(FETCHED_ROWS as i64);
+        let outputs = call.run(5).await?;
+
+        let answered = outputs.value::<i32>("answered") as usize;
+        let empty =
+            |link: &Link| Delivery::without_writes(link.clone(), Blob::default(), Blob::default());
+        let mut deliveries = Vec::from_iter(links[..answered].iter().map(empty));
+        deliveries[answered - 1].has_more = outputs.value("is_full");
+        let mut counts = vec![0; answered];
+        let rows = blobs(&outputs, "stamps").zip(outputs.array::<Option<&[u8]>>("parcels"));
+        for (index, (stamp, parcel)) in indexes(&outputs).zip(rows) {
+            let delivery = &mut deliveries[index];
+            match parcel.map(Parcel::unpack) {
+                Some(Some(writes)) if !delivery.is_stuck => delivery.writes.extend(writes),
+                Some(_) => {
+                    delivery.is_stuck = true;
+                    continue;
+                }
+                None => delivery.old_mark = stamp.clone(),
+            }
+            delivery.new_mark = stamp;
+            counts[index] += 1;
+            delivery.has_more |= counts[index] == FETCHED_ROWS;
+        }
+        let mut deliveries = Vec::from_iter(deliveries.into_iter().map(Some));
+        deliveries.resize(links.len(), None);
+        Ok(deliveries)
+    }
+
+    /// Returns the mark that each link has afterwards.
+    pub(crate) async fn deliver(&self, deliveries: &[Delivery]) -> Result<Vec<Blob>, StoreError> {
+        let mut writes = Vec::new();
+        for (place, delivery) in (1..).zip(deliveries) {
+            let shard = delivery.link.receiver;
+            for (id, row) in &delivery.writes {
+                writes.push(Write { place, shard, id, row: row.as_ref(), is_expected: false });
+            }
+        }
+        // The sort is stable, so the writes to one row keep their order.
+        writes.sort_by_key(|write| write.id);
+        let call = self
+            .call_on_links("ordu_deliver", deliveries, |delivery| &delivery.link)
+            .array(deliveries, |delivery| delivery.old_mark.as_bytes())
+            .array(deliveries, |delivery| delivery.new_mark.as_bytes());
+        Ok(blobs(&self.add_writes(call, &writes).run(1).await?, "marks").collect())
+    }
+
+    /// Returns for each mark that its sender has lost the stamp at which the link can resume.
+    pub(crate) async fn acknowledge(
+        &self,
+        marks: &[(Link, Blob)],
+    ) -> Result<Vec<Option<Blob>>, StoreError> {
+        let call = self
+            .call_on_links("ordu_acknowledge", marks, |(link, _)| link)
+            .array(marks, |(_, mark)| mark.as_bytes());
+        let outputs = call.run(1).await?;
+        let resumptions = outputs.array::<Option<&[u8]>>("resumptions");
+        Ok(resumptions.into_iter().map(|stamp| stamp.map(Blob::from)).collect())
+    }
+
+    /// Returns the links that have this `end` in the scope and the other one in `others`, each with
+    /// its last stamp at that end. A link with waiting parcels has `None`.
+    pub(crate) async fn list_links(
+        &self,
+        end: End,
+        others: &[u32],
+        shards: u32,
+    ) -> Result<Vec<(Link, Option<Blob>)>, StoreError> {
+        let procedure = match end {
+            End::Sender => "ordu_outgoing",
+            End::Receiver => "ordu_incoming",
+        };
+        let outputs =
+            self.call(procedure).array(others, |number| self.shard(*number)).run(4).await?;
+
+        let numbers = BTreeMap::from_iter((0..shards).map(|number| (self.shard(number), number)));
+        let [senders, receivers] = ["senders", "receivers"].map(|name| outputs.array::<i64>(name));
+        let stamps = outputs.array::<Option<&[u8]>>("stamps");
+        let mut links = Vec::new();
+        for (index, kind) in outputs.array::<&str>("kinds").into_iter().enumerate() {
+            let sender = Shard::new(kind, numbers[&senders[index]], shards);
+            let link = Link { sender, receiver: numbers[&receivers[index]] };
+            links.push((link, stamps[index].map(Blob::from)));
+        }
+        Ok(links)
+    }
+}

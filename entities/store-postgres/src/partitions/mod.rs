@@ -1,0 +1,219 @@
+//! The store on Citus, which places, moves and finds the data.
+//!
+//! The shards with one number form a partition, which is one shard of Citus. No transaction spans
+//! two servers: `servers` sends each operation to the worker that has its partition, and `link`
+//! takes the writes for other partitions through an outbox, as `relay` schedules it. The
+//! coordinator keeps only the manifest and the heartbeats.
+
+mod link;
+#[cfg(test)]
+mod model;
+mod relay;
+mod servers;
+#[cfg(test)]
+#[cfg(unix)]
+mod tests;
+pub(crate) mod version;
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::join3;
+use ordu::Blob;
+use ordu::store::{
+    Commit, DueQuery, DueRow, Key, Page, Partitioned, Read, Row, RowId, Shard, StoreError,
+    StoreErrorKind,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::Postgres;
+use crate::partitions::relay::Relay;
+use crate::partitions::servers::Servers;
+use crate::pool::Pool;
+use crate::schema::Schema;
+
+/// The pause between two probes of the servers.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+
+/// After this time without an answer of the coordinator, a heartbeat turns to the workers.
+const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
+
+pub(crate) struct Partitions {
+    servers: Servers,
+    relay: Relay,
+    heartbeat_failure: Mutex<Option<String>>,
+}
+
+impl Partitions {
+    /// Returns `None` if the store has no manifest.
+    pub(crate) async fn discover(pool: &Pool, schema: &Schema) -> Result<Option<Self>, StoreError> {
+        let servers = Servers::discover(pool, schema).await?;
+        Ok(servers.map(|servers| Self {
+            servers,
+            relay: Relay::default(),
+            heartbeat_failure: Mutex::default(),
+        }))
+    }
+
+    pub(crate) async fn open(&self, shards: &[Shard], step: u64) -> Result<Vec<u64>, StoreError> {
+        let epochs = self.servers.scatter(shards, Shard::number, |target, shards| async move {
+            target.procedures().open(&shards, step).await
+        });
+        let epochs = epochs.await?;
+        self.relay.queue_audits(&self.servers, shards.iter().map(Shard::number));
+        Ok(epochs)
+    }
+
+    pub(crate) async fn read(&self, reads: &[Read]) -> Result<Vec<Page>, StoreError> {
+        let pages = self.servers.scatter(
+            reads,
+            |read| read.shard.number(),
+            |target, reads| async move { target.procedures().read(&reads).await },
+        );
+        pages.await
+    }
+
+    pub(crate) async fn commit(&self, commits: &[Commit]) -> Result<Vec<bool>, StoreError> {
+        let count = self.servers.partitions();
+        if commits.iter().any(|commit| commit.shard.count() != count) {
+            return Err(StoreError::with_kind(
+                StoreErrorKind::Mismatch,
+                format!("it has {count} shards"),
+            ));
+        }
+        let results = self.servers.scatter(
+            commits,
+            |commit| commit.shard.number(),
+            |target, commits| async move { target.procedures().commit(&commits).await },
+        );
+        let results = results.await?;
+        let accepted = commits.iter().zip(&results).filter(|(_, is_accepted)| **is_accepted);
+        self.relay.handle_commits(&self.servers, accepted.map(|(commit, _)| commit));
+        Ok(results)
+    }
+
+    pub(crate) async fn due(&self, queries: &[DueQuery]) -> Result<Vec<Vec<DueRow>>, StoreError> {
+        let pages = self.servers.scatter(
+            queries,
+            |query| query.shard.number(),
+            |target, queries| async move { target.procedures().due(&queries).await },
+        );
+        pages.await
+    }
+
+    pub(crate) async fn scan(
+        &self,
+        kind: &str,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Vec<Key>, StoreError> {
+        let mut keys = Vec::new();
+        for target in self.servers.runs(self.partition_of(after)) {
+            if keys.len() < limit {
+                let found = target.procedures().scan(kind, after, limit - keys.len()).await;
+                keys.extend(target.finish(found).await?);
+            }
+        }
+        Ok(keys)
+    }
+
+    pub(crate) async fn kinds(&self) -> Result<Vec<String>, StoreError> {
+        let mut kinds = BTreeSet::new();
+        for target in self.servers.targets(0..self.servers.partitions()) {
+            kinds.extend(target.finish(target.procedures().kinds().await).await?);
+        }
+        Ok(kinds.into_iter().collect())
+    }
+
+    pub(crate) async fn export(
+        &self,
+        after: Option<&RowId>,
+        limit: usize,
+    ) -> Result<Vec<(RowId, Row)>, StoreError> {
+        for target in self.servers.runs(self.partition_of(after.map(|id| &id.key))) {
+            let page = target.finish(target.procedures().export(after, limit).await).await?;
+            if !page.is_empty() {
+                return Ok(page);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Nodes serve on without the coordinator. They only miss each other's notes, so the two sides
+    /// of a split can take shards from each other meanwhile, which the epochs keep safe.
+    pub(crate) async fn heartbeat(
+        &self,
+        on_coordinator: impl Future<Output = Result<Vec<(u64, Blob)>, StoreError>>,
+    ) -> Result<Vec<(u64, Blob)>, StoreError> {
+        let notes = within(COORDINATOR_PATIENCE, on_coordinator).await;
+        *lock(&self.heartbeat_failure) =
+            notes.as_ref().err().map(|error| format!("the coordinator: {error}"));
+        if notes.is_err() && self.servers.reaches_any().await { Ok(Vec::new()) } else { notes }
+    }
+
+    fn partition_of(&self, key: Option<&Key>) -> u32 {
+        key.map_or(0, |key| key.shard(self.servers.partitions()))
+    }
+}
+
+#[async_trait]
+impl Partitioned for Postgres {
+    fn servers(&self) -> Vec<u32> {
+        self.partitions.get().map(|partitions| partitions.servers.ids()).unwrap_or_default()
+    }
+
+    async fn relay(&self, arrived: &(dyn Fn(Vec<RowId>) + Sync)) {
+        let Partitions { servers, relay, .. } = loop {
+            match self.find_partitions().await {
+                Ok(Some(partitions)) => break partitions,
+                Ok(None) | Err(_) => sleep(PROBE_PAUSE).await,
+            }
+        };
+        let probe = async {
+            loop {
+                sleep(PROBE_PAUSE).await;
+                let was_sick = servers.problem().is_some();
+                servers.probe().await;
+                if was_sick && servers.problem().is_none() {
+                    relay.handle_recovery(servers);
+                }
+            }
+        };
+        join3(probe, relay.recheck_blocked(servers), relay.run(servers, arrived)).await;
+    }
+
+    async fn flush(&self) -> Result<(), StoreError> {
+        let Some(Partitions { servers, relay, .. }) = self.find_partitions().await? else {
+            return Ok(());
+        };
+        relay.flush(servers).await
+    }
+
+    fn losses(&self) -> Vec<String> {
+        self.partitions.get().map(|partitions| partitions.relay.losses()).unwrap_or_default()
+    }
+
+    async fn accept_losses(&self, partition: u32) -> Result<(), StoreError> {
+        let Some(Partitions { servers, relay, .. }) = self.partitions.get() else { return Ok(()) };
+        relay.accept_losses(servers, partition).await
+    }
+
+    fn problem(&self) -> Option<String> {
+        let Partitions { servers, relay, heartbeat_failure } = self.partitions.get()?;
+        servers.problem().or_else(|| relay.problem()).or_else(|| lock(heartbeat_failure).clone())
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    operation: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    let silence = |_| Err(StoreError::new("it does not answer; check that it runs, and its load"));
+    timeout(limit, operation).await.unwrap_or_else(silence)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

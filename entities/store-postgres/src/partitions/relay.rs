@@ -1,0 +1,394 @@
+//! Decides which [links](super::link) get a round, and runs those rounds.
+//!
+//! A commit queues the links to which it has added a parcel. An **audit** compares both ends of all
+//! links that leave a partition. It finds the parcels of an earlier owner, and losses on links
+//! without traffic. Each pair of servers has its own queue, so a sick server holds up only its own
+//! links.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::pin::pin;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::select;
+use futures_util::stream::FuturesUnordered;
+use ordu::Blob;
+use ordu::store::{Commit, RowId, StoreError};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use crate::partitions::link::{Delivery, End, Link};
+use crate::partitions::servers::Servers;
+use crate::partitions::{lock, within};
+
+/// How often the owner of a partition audits it.
+const AUDIT_PERIOD: Duration = Duration::from_secs(10);
+
+/// The most links in one round.
+const ROUND_LINKS: usize = 256;
+
+/// Ends a round or an audit whose connection hangs. Either moves only a few megabytes.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The pause after a failure doubles from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+pub(super) type Arrived<'a> = &'a (dyn Fn(Vec<RowId>) + Sync);
+
+/// The ids of the sending and the receiving server.
+type Route = (u32, u32);
+
+#[derive(Default)]
+pub(super) struct Relay {
+    state: Mutex<State>,
+    has_work: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    queues: BTreeMap<Route, Work>,
+    audited_at: BTreeMap<u32, Instant>,
+    /// The partition that has gone back, for each blocked link.
+    losses: BTreeMap<Link, u32>,
+    /// The links with a parcel that this build cannot decode.
+    stuck: BTreeSet<Link>,
+    /// Why the last attempt on a route has failed, and the pause after it.
+    failures: BTreeMap<Route, (StoreError, Duration)>,
+}
+
+impl State {
+    fn blocked(&self) -> Vec<Link> {
+        self.losses.keys().chain(&self.stuck).cloned().collect()
+    }
+
+    fn undecodable(&self) -> Option<String> {
+        self.stuck
+            .first()
+            .map(|link| format!("cannot decode {link}; upgrade Ordu, or restore a backup"))
+    }
+}
+
+#[derive(Default)]
+struct Work {
+    links: BTreeSet<Link>,
+    /// The sending partitions to audit.
+    audits: BTreeSet<u32>,
+}
+
+impl Relay {
+    /// Follows an open, after which no earlier owner adds a parcel.
+    pub(super) fn queue_audits(
+        &self,
+        servers: &Servers,
+        partitions: impl IntoIterator<Item = u32>,
+    ) {
+        let ids = servers.ids();
+        let mut state = lock(&self.state);
+        for partition in partitions {
+            state.audited_at.insert(partition, Instant::now());
+            for receiver in BTreeSet::from_iter(&ids) {
+                let route = (ids[partition as usize], *receiver);
+                state.queues.entry(route).or_default().audits.insert(partition);
+            }
+            self.has_work.notify_one();
+        }
+    }
+
+    fn queue_links(&self, servers: &Servers, links: impl IntoIterator<Item = Link>) {
+        let ids = servers.ids();
+        let mut state = lock(&self.state);
+        for link in links {
+            let route = (ids[link.sender.number() as usize], ids[link.receiver as usize]);
+            state.queues.entry(route).or_default().links.insert(link);
+            self.has_work.notify_one();
+        }
+    }
+
+    /// Follows accepted commits. An idle owner checks its epochs by commits too, so this also keeps
+    /// its audits going.
+    pub(super) fn handle_commits<'a>(
+        &self,
+        servers: &Servers,
+        commits: impl Iterator<Item = &'a Commit>,
+    ) {
+        let mut work = Work::default();
+        let state = lock(&self.state);
+        for Commit { shard, writes, .. } in commits {
+            let receivers = writes.iter().map(|(id, _)| id.key.shard(shard.count()));
+            let others = receivers.filter(|receiver| *receiver != shard.number());
+            work.links.extend(others.map(|receiver| Link { sender: shard.clone(), receiver }));
+            if state.audited_at.get(&shard.number()).is_none_or(|at| AUDIT_PERIOD <= at.elapsed()) {
+                work.audits.insert(shard.number());
+            }
+        }
+        work.links.retain(|link| !state.losses.contains_key(link));
+        drop(state);
+        self.queue_links(servers, work.links);
+        self.queue_audits(servers, work.audits);
+    }
+
+    /// Another node may have accepted a loss, or an operator may have brought the writes back.
+    /// Never completes.
+    pub(super) async fn recheck_blocked(&self, servers: &Servers) {
+        loop {
+            sleep(AUDIT_PERIOD / 2).await;
+            let blocked = lock(&self.state).blocked();
+            self.queue_links(servers, blocked);
+        }
+    }
+
+    /// Audits the partitions of this node at once, because a server that returns may have lost
+    /// writes.
+    pub(super) fn handle_recovery(&self, servers: &Servers) {
+        let audited = mem::take(&mut lock(&self.state).audited_at);
+        let recent = audited.into_iter().filter(|(_, at)| at.elapsed() < 2 * AUDIT_PERIOD);
+        self.queue_audits(servers, recent.map(|(partition, _)| partition));
+    }
+
+    pub(super) fn losses(&self) -> Vec<String> {
+        let describe = |(link, partition): (&Link, &u32)| {
+            format!("{link} (partition {partition} has lost some)")
+        };
+        lock(&self.state).losses.iter().map(describe).collect()
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        let state = lock(&self.state);
+        let failure = state
+            .failures
+            .values()
+            .next()
+            .map(|(error, _)| format!("messages are waiting: {error}"));
+        failure.or_else(|| state.undecodable())
+    }
+
+    /// Never completes.
+    pub(super) async fn run(&self, servers: &Servers, arrived: Arrived<'_>) {
+        let mut busy = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
+        loop {
+            lock(&self.state).queues.retain(|route, work| {
+                let is_free = busy.insert(*route);
+                if is_free {
+                    running.push(self.serve(servers, *route, mem::take(work), arrived));
+                }
+                !is_free
+            });
+            if running.is_empty() {
+                self.has_work.notified().await;
+            } else {
+                let ended = async { running.next().await.map(|route| busy.remove(&route)) };
+                select(pin!(ended), pin!(self.has_work.notified())).await;
+            }
+        }
+    }
+
+    /// Gives each link of `work` one round, and queues again what remains.
+    async fn serve(
+        &self,
+        servers: &Servers,
+        route: Route,
+        mut work: Work,
+        arrived: Arrived<'_>,
+    ) -> Route {
+        if let Err(error) = self.attempt(servers, route, &mut work, arrived).await {
+            let last_pause = lock(&self.state).failures.get(&route).map(|(_, pause)| *pause);
+            let pause = last_pause.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(2 * last));
+            lock(&self.state).failures.insert(route, (error, pause));
+            sleep(pause).await;
+            self.queue_links(servers, work.links);
+            // Even without work, the next attempt clears the failure.
+            lock(&self.state).queues.entry(route).or_default().audits.extend(work.audits);
+        } else {
+            lock(&self.state).failures.remove(&route);
+        }
+        route
+    }
+
+    async fn attempt(
+        &self,
+        servers: &Servers,
+        route: Route,
+        work: &mut Work,
+        arrived: Arrived<'_>,
+    ) -> Result<(), StoreError> {
+        while !work.links.is_empty() {
+            let links = Vec::from_iter(work.links.iter().take(ROUND_LINKS).cloned());
+            let round = within(TIMEOUT, self.round(servers, &links, arrived)).await?;
+            for link in &round.served {
+                work.links.remove(link);
+            }
+            self.queue_links(servers, round.unfinished);
+        }
+        if !work.audits.is_empty() {
+            let senders = Vec::from_iter(work.audits.iter().copied());
+            let receivers = (0..).zip(servers.ids()).filter(|(_, server)| *server == route.1);
+            let receivers = Vec::from_iter(receivers.map(|(partition, _)| partition));
+            self.queue_links(servers, within(TIMEOUT, audit(servers, &senders, &receivers)).await?);
+        }
+        Ok(())
+    }
+
+    /// Fetches, delivers and acknowledges the first parcels of the sorted `links`.
+    async fn round(
+        &self,
+        servers: &Servers,
+        links: &[Link],
+        arrived: Arrived<'_>,
+    ) -> Result<Round, StoreError> {
+        let fetched = servers.scatter(
+            links,
+            |link| link.sender.number(),
+            |target, links| async move { target.procedures().fetch(&links).await },
+        );
+        let deliveries = Vec::from_iter(fetched.await?.into_iter().flatten());
+        let marks = deliver(servers, &deliveries).await?;
+
+        let mut round = Round::default();
+        let mut rows = Vec::new();
+        let mut advanced = Vec::new();
+        let mut losses = BTreeMap::new();
+        for (Delivery { link, old_mark, new_mark, writes, has_more, is_stuck }, mark) in
+            deliveries.into_iter().zip(marks)
+        {
+            round.served.push(link.clone());
+            if is_stuck {
+                lock(&self.state).stuck.insert(link.clone());
+            } else {
+                lock(&self.state).stuck.remove(&link);
+            }
+            if mark < old_mark {
+                losses.insert(link.clone(), link.receiver);
+                round.repairs.push(Delivery::without_writes(link, mark, old_mark));
+                continue;
+            }
+            // The answer to an earlier delivery may have been lost, so this reports its rows too.
+            rows.extend(writes.into_iter().map(|(id, _)| id));
+            if (has_more && !is_stuck) || mark != new_mark {
+                round.unfinished.push(link.clone());
+            }
+            if old_mark < mark {
+                advanced.push((link, mark));
+            }
+        }
+        arrived(rows);
+
+        let resumptions = servers.scatter(
+            &advanced,
+            |(link, _)| link.sender.number(),
+            |target, marks| async move { target.procedures().acknowledge(&marks).await },
+        );
+        let resumptions = resumptions.await?;
+        for ((link, mark), resumption) in advanced.into_iter().zip(resumptions) {
+            if let Some(resumption) = resumption {
+                losses.insert(link.clone(), link.sender.number());
+                round.repairs.push(Delivery::without_writes(link, mark, resumption));
+            }
+        }
+        round.unfinished.retain(|link| !losses.contains_key(link));
+        let mut state = lock(&self.state);
+        for link in &round.served {
+            // Commits have not queued this link while it was blocked.
+            if state.losses.remove(link).is_some() && !losses.contains_key(link) {
+                round.unfinished.push(link.clone());
+            }
+        }
+        state.losses.extend(losses);
+        Ok(round)
+    }
+
+    /// Runs rounds until each of `links` is empty or blocked.
+    async fn drain(&self, servers: &Servers, mut links: BTreeSet<Link>) -> Result<(), StoreError> {
+        while !links.is_empty() {
+            let first = Vec::from_iter(links.iter().take(ROUND_LINKS).cloned());
+            let round = self.round(servers, &first, &drop).await?;
+            for link in &round.served {
+                links.remove(link);
+            }
+            links.extend(round.unfinished);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn flush(&self, servers: &Servers) -> Result<(), StoreError> {
+        let all = Vec::from_iter(0..servers.partitions());
+        let mut links = audit(servers, &all, &all).await?;
+        links.extend(lock(&self.state).blocked());
+        self.drain(servers, links).await?;
+        match self.losses().first() {
+            Some(loss) => Err(StoreError::new(format!(
+                "{loss} are blocked; accept that with `ordu accept-lost-writes`"
+            ))),
+            None => lock(&self.state)
+                .undecodable()
+                .map_or(Ok(()), |reason| Err(StoreError::new(reason))),
+        }
+    }
+
+    pub(super) async fn accept_losses(
+        &self,
+        servers: &Servers,
+        partition: u32,
+    ) -> Result<(), StoreError> {
+        let mut links = Vec::from_iter(lock(&self.state).losses.keys().cloned());
+        links.retain(|link| link.sender.number() == partition);
+        while !links.is_empty() {
+            // The round that has found a loss may have read one end before that loss, and the other
+            // one after an earlier repair. Only a new round knows where the link can resume.
+            let Round { served, repairs, .. } = self.round(servers, &links, &drop).await?;
+            deliver(servers, &repairs).await?;
+            links.retain(|link| !served.contains(link));
+            lock(&self.state).losses.retain(|link, _| !served.contains(link));
+            self.queue_links(servers, served);
+        }
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Round {
+    /// The links that have had room in this round.
+    served: Vec<Link>,
+    /// Those of them that need another round.
+    unfinished: Vec<Link>,
+    /// What would accept the losses that it has found.
+    repairs: Vec<Delivery>,
+}
+
+async fn deliver(servers: &Servers, deliveries: &[Delivery]) -> Result<Vec<Blob>, StoreError> {
+    let marks = servers.scatter(
+        deliveries,
+        |delivery| delivery.link.receiver,
+        |target, own| async move { target.procedures().deliver(&own).await },
+    );
+    marks.await
+}
+
+/// Returns the links from `senders` to `receivers` whose ends differ, or have differed for a
+/// moment.
+async fn audit(
+    servers: &Servers,
+    senders: &[u32],
+    receivers: &[u32],
+) -> Result<BTreeSet<Link>, StoreError> {
+    let sent = list(servers, End::Sender, senders, receivers).await?;
+    let received = list(servers, End::Receiver, receivers, senders).await?;
+    Ok(sent.symmetric_difference(&received).map(|(link, _)| link.clone()).collect())
+}
+
+async fn list(
+    servers: &Servers,
+    end: End,
+    own: &[u32],
+    others: &[u32],
+) -> Result<BTreeSet<(Link, Option<Blob>)>, StoreError> {
+    let mut links = BTreeSet::new();
+    for target in servers.targets(own.to_vec()) {
+        let listed = target.procedures().list_links(end, others, servers.partitions()).await;
+        links.extend(target.finish(listed).await?);
+    }
+    Ok(links)
+}

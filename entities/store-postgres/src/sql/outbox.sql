@@ -1,0 +1,210 @@
+-- The two ends of the links between partitions. partitions/link.rs explains the protocol.
+
+-- Lies with the sender. The last acknowledged row of each link stays, without its parcel.
+CREATE TABLE @schema@.ordu_outbox (
+    shard bigint,
+    receiver bigint,
+    kind text COLLATE "C",
+    stamp bytea,
+    parcel bytea,
+    PRIMARY KEY (shard, receiver, kind, stamp)
+) WITH (fillfactor = 80, autovacuum_vacuum_scale_factor = 0.02);
+
+-- Lies with the receiver. A mark is the stamp of the last parcel that has arrived, and never expires.
+CREATE TABLE @schema@.ordu_marks (
+    shard bigint,
+    sender bigint,
+    kind text COLLATE "C",
+    mark bytea NOT NULL,
+    PRIMARY KEY (shard, sender, kind)
+) WITH (fillfactor = 50);
+
+CREATE FUNCTION @schema@.ordu_post(
+    part bigint, this_kind text, this_receiver bigint, this_stamp bytea, this_parcel bytea
+) RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO @schema@.ordu_outbox VALUES (part, this_receiver, this_kind, this_stamp, this_parcel);
+    RETURN '';
+END $$;
+
+-- Returns up to `most` rows from the head of each link, until they have 4 MiB together. The first
+-- `answered` links have been read, and the last of them only in part if the answer is full.
+CREATE PROCEDURE @schema@.ordu_fetch(
+    anchor bigint, partitions bigint[], store bigint,
+    kinds text[], senders bigint[], receivers bigint[], most bigint,
+    OUT answered integer, OUT is_full boolean,
+    OUT places integer[], OUT stamps bytea[], OUT parcels bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := @schema@.ordu_enter(anchor, partitions, store);
+    size bigint := 0;
+    entry record;
+BEGIN
+    is_full := false;
+    FOR item IN 1..cardinality(kinds) LOOP
+        DECLARE
+            part bigint := senders[item];
+            this_kind text := kinds[item];
+            this_receiver bigint := receivers[item];
+        BEGIN
+            FOR entry IN
+                SELECT stamp, parcel FROM @schema@.ordu_outbox
+                WHERE shard = part AND receiver = this_receiver AND kind = this_kind
+                ORDER BY stamp LIMIT most
+            LOOP
+                places := places || item;
+                stamps := stamps || entry.stamp;
+                parcels := parcels || entry.parcel;
+                size := size + coalesce(length(entry.parcel), 0);
+                is_full := 4 << 20 <= size;
+                EXIT WHEN is_full;
+            END LOOP;
+        END;
+        answered := item;
+        EXIT WHEN is_full;
+    END LOOP;
+    COMMIT;
+END $$;
+
+-- Compares and sets the mark of each link, and applies its writes if that succeeds. Returns the
+-- marks that the links have afterwards. Locks the links and then the rows in the given order.
+CREATE PROCEDURE @schema@.ordu_deliver(
+    anchor bigint, partitions bigint[], store bigint,
+    kinds text[], senders bigint[], receivers bigint[], old_marks bytea[], new_marks bytea[],
+    places integer[], row_kinds text[], row_shards bigint[], hashes bigint[], keys bytea[],
+    row_keys bytea[], contents bytea[], queues smallint[], dues bigint[], listed boolean[],
+    OUT marks bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := @schema@.ordu_enter(anchor, partitions, store);
+    is_new boolean[];
+BEGIN
+    FOR item IN 1..cardinality(kinds) LOOP
+        DECLARE
+            part bigint := receivers[item];
+            this_kind text := kinds[item];
+            this_sender bigint := senders[item];
+            old_mark bytea := old_marks[item];
+            new_mark bytea := new_marks[item];
+        BEGIN
+            IF old_mark = '' THEN
+                INSERT INTO @schema@.ordu_marks VALUES (part, this_sender, this_kind, old_mark)
+                ON CONFLICT DO NOTHING;
+            END IF;
+            UPDATE @schema@.ordu_marks SET mark = new_mark
+            WHERE shard = part AND sender = this_sender AND kind = this_kind AND mark = old_mark;
+            is_new[item] := FOUND;
+            IF NOT FOUND THEN
+                SELECT mark INTO new_mark FROM @schema@.ordu_marks
+                WHERE shard = part AND sender = this_sender AND kind = this_kind;
+            END IF;
+            marks[item] := coalesce(new_mark, '');
+        END;
+    END LOOP;
+
+    FOR item IN 1..cardinality(places) LOOP
+        CONTINUE WHEN NOT is_new[places[item]];
+        ignored := @schema@.ordu_write(
+            row_shards[item], row_kinds[item], hashes[item], keys[item], row_keys[item],
+            contents[item], queues[item], dues[item], listed[item]
+        );
+    END LOOP;
+    ignored := @schema@.ordu_require_local(partitions);
+    COMMIT;
+END $$;
+
+-- Trims each link up to its mark, and returns null for it. If the sender does not know that mark,
+-- it returns the stamp after which the link can resume: the last one before the mark in the same
+-- epoch, or else the last acknowledged one.
+CREATE PROCEDURE @schema@.ordu_acknowledge(
+    anchor bigint, partitions bigint[], store bigint,
+    kinds text[], senders bigint[], receivers bigint[], marks bytea[],
+    OUT resumptions bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := @schema@.ordu_enter(anchor, partitions, store);
+BEGIN
+    -- A crash can undo a trim without harm, because the mark rejects those parcels.
+    ignored := set_config('synchronous_commit', 'off', true);
+    FOR item IN 1..cardinality(kinds) LOOP
+        DECLARE
+            part bigint := senders[item];
+            this_kind text := kinds[item];
+            this_receiver bigint := receivers[item];
+            this_mark bytea := marks[item];
+            its_epoch bytea := substring(this_mark FOR 8);
+            resumption bytea;
+        BEGIN
+            resumptions[item] := NULL;
+            UPDATE @schema@.ordu_outbox SET parcel = NULL
+            WHERE shard = part AND receiver = this_receiver AND kind = this_kind
+                AND stamp = this_mark;
+            IF FOUND THEN
+                DELETE FROM @schema@.ordu_outbox
+                WHERE shard = part AND receiver = this_receiver AND kind = this_kind
+                    AND stamp < this_mark;
+                CONTINUE;
+            END IF;
+            SELECT stamp INTO resumption FROM @schema@.ordu_outbox
+            WHERE shard = part AND receiver = this_receiver AND kind = this_kind
+                AND (parcel IS NULL OR stamp BETWEEN its_epoch AND this_mark)
+            ORDER BY stamp DESC LIMIT 1;
+            -- Otherwise another relay has trimmed further.
+            IF coalesce(resumption, '') < this_mark THEN
+                resumptions[item] := coalesce(resumption, '');
+            END IF;
+        END;
+    END LOOP;
+    ignored := @schema@.ordu_require_local(partitions);
+    COMMIT;
+END $$;
+
+-- Lists the links from `partitions` to `others`. Each has its last stamp, or null if parcels wait.
+CREATE PROCEDURE @schema@.ordu_outgoing(
+    anchor bigint, partitions bigint[], store bigint, others bigint[],
+    OUT kinds text[], OUT senders bigint[], OUT receivers bigint[], OUT stamps bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := @schema@.ordu_enter(anchor, partitions, store);
+    part bigint;
+    entry record;
+BEGIN
+    FOREACH part IN ARRAY partitions LOOP
+        FOR entry IN
+            SELECT receiver, kind, count(parcel) AS waiting,
+                string_agg(stamp, '') FILTER (WHERE parcel IS NULL) AS acknowledged
+            FROM @schema@.ordu_outbox WHERE shard = part AND receiver = ANY (others)
+            GROUP BY receiver, kind
+        LOOP
+            kinds := kinds || entry.kind;
+            senders := senders || part;
+            receivers := receivers || entry.receiver;
+            stamps := stamps || CASE entry.waiting WHEN 0 THEN entry.acknowledged END;
+        END LOOP;
+    END LOOP;
+    COMMIT;
+END $$;
+
+-- Lists the links from `others` to `partitions`, each with its mark.
+CREATE PROCEDURE @schema@.ordu_incoming(
+    anchor bigint, partitions bigint[], store bigint, others bigint[],
+    OUT kinds text[], OUT senders bigint[], OUT receivers bigint[], OUT stamps bytea[]
+) LANGUAGE plpgsql AS $$
+DECLARE
+    ignored text := @schema@.ordu_enter(anchor, partitions, store);
+    part bigint;
+    entry record;
+BEGIN
+    FOREACH part IN ARRAY partitions LOOP
+        FOR entry IN
+            SELECT sender, kind, mark FROM @schema@.ordu_marks
+            WHERE shard = part AND sender = ANY (others) AND mark <> ''
+        LOOP
+            kinds := kinds || entry.kind;
+            senders := senders || entry.sender;
+            receivers := receivers || part;
+            stamps := stamps || entry.mark;
+        END LOOP;
+    END LOOP;
+    COMMIT;
+END $$;
