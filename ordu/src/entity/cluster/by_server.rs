@@ -2,8 +2,8 @@
 //!
 //! A batch of commits costs one flush on each server that it touches, so scattered shards would
 //! make the batches small. The members take turns to pick a partition, as with `Placement::Even`.
-//! Each one stays with its favourite server until that has none left, and finds the next by
-//! rendezvous hashing (Thaler and Ravishankar, 1998).
+//! Each one stays with its server until that has none left, and then turns to the server with the
+//! most. Rendezvous hashing (Thaler and Ravishankar, 1998) breaks ties.
 
 use std::sync::Arc;
 
@@ -46,19 +46,21 @@ fn owner_of<'a>(
     let pace = |member: &Candidate<'_>| (1_u64 << 40) / u64::from(member.weight.points()).max(1);
     let seed = |member: &Candidate<'_>| hash64(member.node.as_str().as_bytes());
     let mut turns: Map<_, _> =
-        members.map(|member| ((pace(member), seed(member)), member)).collect();
+        members.map(|member| ((pace(member), seed(member)), (member, None))).collect();
     loop {
-        let ((turn, seed), member) = turns.pop_first()?;
+        let ((turn, seed), (member, last_server)) = turns.pop_first()?;
         let liking = |server: &u32| hash64(&(seed ^ u64::from(*server)).to_be_bytes());
         let open = free.iter_mut().filter(|(_, partitions)| !partitions.is_empty());
-        let (_, partitions) = open.max_by_key(|(server, _)| liking(server))?;
+        let (server, partitions) = open.max_by_key(|(server, partitions)| {
+            (Some(**server) == last_server, partitions.len(), liking(server))
+        })?;
         // Picks by position would all shift when one partition moves.
         let draw = hash64(&(seed ^ turn).to_le_bytes());
         let place = *partitions.range(draw..).chain(partitions.iter()).next()?.0;
         if partitions.remove(&place) == Some(partition) {
             return Some(member);
         }
-        turns.insert((turn + pace(member), seed), member);
+        turns.insert((turn + pace(member), seed), (member, Some(*server)));
     }
 }
 
@@ -85,6 +87,6 @@ mod tests {
         }
         // At random, each member would use ten servers.
         let pairs = BTreeSet::from_iter(owners.iter().zip(&servers));
-        assert!(pairs.len() <= 3 * nodes.len(), "{}", pairs.len());
+        assert_eq!(pairs.len(), nodes.len());
     }
 }
