@@ -140,7 +140,7 @@ impl Machine {
     /// tell yet, because a backup or a snapshot may still read such files.
     pub(crate) async fn check_removals(&self) -> Result<bool, StoreError> {
         let machine = self.clone();
-        let check = move |_: &Directory| {
+        let check = move |directory: &Directory| {
             // This thread runs the compactions, and this lock keeps checkpoints and exports out.
             let trees = lock(&machine.shared.trees);
             if machine.has_exports() {
@@ -148,7 +148,7 @@ impl Machine {
             }
             let earlier_readers = lock(&machine.shared.state).take_readers();
             drop(earlier_readers.write());
-            if trees.current().has_leftovers()? {
+            if trees.has_leftovers(directory)? {
                 return Err(io::Error::other("an old file of the rows could not be removed"));
             }
             Ok(true)

@@ -64,6 +64,15 @@ impl Trees {
         &self.current
     }
 
+    /// Returns whether a discarded tree, or a replaced file of the current one, is still on the
+    /// disk.
+    pub(super) fn has_leftovers(&self, directory: &Directory) -> io::Result<bool> {
+        let in_use = 1 + usize::from(self.staged.is_some());
+        let names = directory.volume().names()?;
+        let on_disk = names.iter().filter(|name| name.starts_with(TREE_PREFIX)).count();
+        Ok(in_use < on_disk || self.current.has_leftovers()?)
+    }
+
     pub(super) fn save(&self, head: &Head, changes: &Changes) -> io::Result<()> {
         write(&*self.current, changes, head)
     }

@@ -70,6 +70,13 @@ async fn files_shrink_and_lose_the_deleted_bytes() {
     fs::write(leftover, SECRET).unwrap();
     erase().await;
     assert!(!has_secret(directory));
+
+    // It can also leave a whole tree that a snapshot has replaced.
+    let replaced = directory.join("store/rows-99");
+    fs::create_dir(&replaced).unwrap();
+    fs::write(replaced.join("1"), SECRET).unwrap();
+    erase().await;
+    assert!(!has_secret(directory));
     assert_eq!(persist(async || export(&raft).await).await.len(), 2);
 }
 
