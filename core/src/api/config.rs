@@ -121,6 +121,10 @@ pub struct Config {
     /// Custom placement strategies. Default: none. A child with a custom strategy runs only on
     /// nodes that list the strategy here.
     pub strategies: UserStrategies,
+    /// A group for each number of [`Placement::Even`](crate::placement::Placement::Even), such as
+    /// the database server of each shard. Each member then gets children of as few groups as
+    /// possible. It applies to the sets that have exactly this many children. Default: empty.
+    pub affinities: Vec<u32>,
     /// Maximum bytes of keys and values in one delta. Default and upper limit: 256 KiB. An entry
     /// that is larger than this setting is sent in its own delta. Lower the limit for a transport
     /// with small packets.
@@ -231,6 +235,7 @@ impl Config {
             rebalance: Rebalance::default(),
             weight: Weight::DEFAULT,
             strategies: UserStrategies::default(),
+            affinities: Vec::new(),
             max_delta_bytes: DELTA_BYTES_MAX,
             max_journal_bytes: 256 << 20,
             max_all_journals_bytes: 2 << 30,

@@ -112,6 +112,9 @@ pub enum Input {
     /// The node limits the lag to ten failure timeouts, and to the excess of
     /// [`Config::forget_after`](crate::Config::forget_after) over its minimum.
     Lag(Duration),
+    /// Replaces [`Config::affinities`](crate::Config::affinities). Running children follow at the
+    /// next change of the members.
+    Affinities(Vec<u32>),
 }
 
 /// A request of a user. The reply reflects only what this node knows.

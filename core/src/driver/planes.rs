@@ -84,6 +84,7 @@ impl<T: Clone + Ord> Planes<T> {
             | Input::Persisted { .. }
             | Input::HoldLeave(_)
             | Input::Fitness(_)
+            | Input::Affinities(_)
             | Input::Relayed { .. }
             | Input::Lag(_)
             | Input::Address(_)

@@ -64,6 +64,7 @@ impl Input {
             | Self::Persisted { .. }
             | Self::HoldLeave(_)
             | Self::Fitness(_)
+            | Self::Affinities(_)
             | Self::Relayed { .. }
             | Self::Lag(_)
             | Self::Address(_)

@@ -87,6 +87,7 @@ impl Node {
                 self.config.address = address;
                 self.announce_change();
             }
+            Input::Affinities(groups) => self.config.affinities = groups,
             Input::Fitness(fitness) => {
                 self.announcement.set_fitness(fitness);
                 self.announce_change();

@@ -39,6 +39,9 @@ impl PlacementStrategy for Placement {
                 choice.able().find(|candidate| has_room(candidate))
             }
             Self::Spread { label } => choose_apart(choice, label.as_deref()),
+            Self::Even { number, count } if choice.affinities.len() == *count as usize => {
+                choose_by_affinity(choice, *number)
+            }
             Self::Even { number, count } => choose_in_turns(choice, *number, *count),
             Self::User(_) => None,
         }
@@ -65,9 +68,6 @@ fn choose_in_turns<'a>(choice: &Choice<'a>, number: u32, count: u32) -> Option<&
     let wanted = u64::from(number).checked_rem(count)?;
     let kind = hash64(choice.spec.kind.as_bytes());
     let seed = |candidate: &Candidate<'_>| hash64_seeded(candidate.node.as_str().as_bytes(), kind);
-    let pace = |candidate: &Candidate<'_>| {
-        (1_u64 << 40).checked_div(points(candidate)).unwrap_or(u64::MAX)
-    };
     let mut turns: Map<_, _> = choice
         .able()
         .map(|candidate| {
@@ -82,6 +82,41 @@ fn choose_in_turns<'a>(choice: &Choice<'a>, number: u32, count: u32) -> Option<&
         }
         turns.insert((turn.saturating_add(pace(member)), seed), (member, random));
     }
+}
+
+/// Like [`choose_in_turns`], but a member keeps drawing from one group until that is empty, and
+/// then turns to the group with the most free numbers. Rendezvous hashing (Thaler and Ravishankar,
+/// 1998) breaks ties.
+fn choose_by_affinity<'a>(choice: &Choice<'a>, wanted: u32) -> Option<&'a Candidate<'a>> {
+    let wanted = u64::from(wanted).checked_rem(choice.affinities.len() as u64)?;
+    let mut free = Map::<u32, Map<u64, u32>>::new();
+    for (number, group) in (0_u32..).zip(choice.affinities) {
+        free.get_or_default(*group).insert(hash64(&number.to_be_bytes()), number);
+    }
+    let seed = |member: &Candidate<'_>| hash64(member.node.as_str().as_bytes());
+    let mut turns: Map<_, _> =
+        choice.able().map(|member| ((pace(member), seed(member)), (member, None))).collect();
+    loop {
+        let ((turn, seed), (member, last_group)) = turns.pop_first()?;
+        let score = |group: &u32| hash64(&(seed ^ u64::from(*group)).to_be_bytes());
+        let open = free.iter_mut().filter(|(_, numbers)| !numbers.is_empty());
+        let (group, numbers) = open.max_by_key(|(group, numbers)| {
+            (Some(**group) == last_group, numbers.len(), score(group))
+        })?;
+        // Draws by position would all shift when one number changes its group.
+        let draw = hash64(&(seed ^ turn).to_le_bytes());
+        let hash = *numbers.range(draw..).chain(numbers.iter()).next()?.0;
+        if numbers.remove(&hash).map(u64::from) == Some(wanted) {
+            return Some(member);
+        }
+        turns.insert((turn.saturating_add(pace(member)), seed), (member, Some(*group)));
+    }
+}
+
+/// Returns the distance between two turns of a member. With twice the weight, it draws twice as
+/// often.
+fn pace(member: &Candidate<'_>) -> u64 {
+    (1_u64 << 40).checked_div(points(member)).unwrap_or(u64::MAX)
 }
 
 /// Chooses a random member, with probabilities proportional to the weights.
@@ -134,7 +169,7 @@ mod tests {
 
     use super::*;
     use crate::spec::child::ChildSpec;
-    use crate::types::{ChildId, Labels, NodeId};
+    use crate::types::{ChildId, Labels, NodeId, Set};
 
     /// The fields `able`, `children` and `with_same_key` of a `Candidate`.
     type Row = (bool, usize, usize);
@@ -168,6 +203,27 @@ mod tests {
             chosen.map(|candidate| candidates.iter().position(|other| other == candidate).unwrap());
         let able = (0..rows.len()).filter(|&number| rows[number].0).collect();
         (chosen, able)
+    }
+
+    #[test]
+    fn members_get_equal_shares_of_few_groups() {
+        let labels = Labels::new();
+        let nodes =
+            Vec::from_iter((0..16).map(|number| NodeId::new(format!("n{number}")).unwrap()));
+        let members = Vec::from_iter(nodes.iter().map(|node| Candidate::new(node, &labels)));
+        let affinities = &Vec::from_iter((0..256).map(|number| number % 16));
+        let spec = ChildSpec::new("shard", "");
+        let choice = Choice {
+            affinities,
+            ..Choice::new(ChildId::from_bytes([1; 16]), &spec, &members, &nodes[0])
+        };
+        let owner = |number| Placement::Even { number, count: 256 }.choose(&choice).unwrap().node;
+        let owners = Vec::from_iter((0..256).map(owner));
+        for node in &nodes {
+            assert_eq!(owners.iter().filter(|owner| **owner == node).count(), 16);
+        }
+        // At random, each member would have ten groups.
+        assert_eq!(Set::from_iter(owners.iter().zip(affinities)).len(), nodes.len());
     }
 
     fn ours() -> impl Strategy<Value = Placement> {

@@ -98,6 +98,8 @@ pub struct Choice<'a> {
     pub me: &'a NodeId,
     /// A pseudo-random number.
     pub chance: u64,
+    /// See [`Config::affinities`](crate::Config::affinities).
+    pub(crate) affinities: &'a [u32],
 }
 
 impl<'a> Choice<'a> {
@@ -108,7 +110,7 @@ impl<'a> Choice<'a> {
         candidates: &'a [Candidate<'a>],
         me: &'a NodeId,
     ) -> Self {
-        Self { child, spec, candidates, me, chance: 0 }
+        Self { child, spec, candidates, me, chance: 0, affinities: &[] }
     }
 
     /// Iterates over the members that can run the child, in their order on the consistent-hash

@@ -93,7 +93,8 @@ impl<'a> MovePlanner<'a> {
         let me = from;
         let chance = hash64(&key.1.to_bytes());
         let spec = &child.generations.current()?.spec();
-        let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
+        let affinities = &self.config.affinities;
+        let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance, affinities };
         let here = candidates.iter().find(|candidate| candidate.node == from);
         if !must_move && here.is_some_and(|here| strategy.keeps(&choice, here)) {
             return None;

@@ -16,7 +16,6 @@ use crate::encoding::EncodingError;
 use crate::entity::admin::copy::seems_unfinished_copy;
 use crate::entity::api::Entity;
 use crate::entity::api::config::EntityConfig;
-use crate::entity::cluster::by_server::ByServer;
 use crate::entity::cluster::peers::NodePeers;
 use crate::entity::cluster::{placement, stranded};
 use crate::entity::driver::{ShardDriver, partitions};
@@ -61,9 +60,8 @@ impl NodeBuilder {
     /// [`start`](Self::start) fails if it cannot use the store within 30 s. It does not wait for a
     /// store that runs [inside the nodes](crate::store::Embedded).
     pub fn store(mut self, store: impl Store) -> Self {
-        let store: Arc<dyn Store> = Arc::new(store);
-        self.entities().store = Some(Arc::clone(&store));
-        if store.partitioned().is_some() { self.placement_strategy(ByServer(store)) } else { self }
+        self.entities().store = Some(Arc::new(store));
+        self
     }
 
     /// Sets the number of shards of each kind of entity, from 1 to 1,024. The store keeps it from

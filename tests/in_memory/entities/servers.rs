@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ordu::admin::copy_store;
+use ordu::config::FlightRecorder;
 use ordu::store::{Fault, Key, MemoryStore, conformance};
 use ordu::{EntityConfig, Node, Turn};
+use ordu_core::flight::Dump;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -133,4 +135,21 @@ async fn frozen_server_stops_neither_the_timers_of_others_nor_a_start() {
         assert_eq!(a.entity::<Tray>(key).numbers().await, Ok(vec![7]));
     }
     started(rig.store_node("c").entity::<Tray>(()).seeds(["a"])).await;
+}
+
+#[tokio::test]
+async fn flight_dump_replays_without_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut rig = Rig::with_shards(SHARDS);
+    rig.store = MemoryStore::with_servers(SERVERS);
+    let recorder = || FlightRecorder::new(folder.path());
+    let nodes =
+        rig.store_pair(|builder| builder.entity::<Tray>(()).flight_recorder(recorder())).await;
+    for node in nodes {
+        node.entity::<Tray>("any").put(1).await.unwrap();
+        let file = std::fs::read(node.admin().dump_flight().await.unwrap()).unwrap();
+        let dump = Dump::decode(&file).unwrap();
+        assert!(dump.inputs().any(|(_, input)| matches!(input, ordu_core::Input::Affinities(_))));
+        dump.replay().unwrap();
+    }
 }

@@ -316,7 +316,8 @@ impl Placer {
         let loads = context.children.loads();
         let candidates = describe_candidates(key, child, context.candidate_set, loads, is_able);
         let chance = context.random.draw();
-        let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance };
+        let affinities = &context.config.affinities;
+        let choice = Choice { child: key.1, spec, candidates: &candidates, me, chance, affinities };
         Ok(strategy.try_choose(&choice)?.filter(|to| to.able).map(|to| to.node.clone()))
     }
 }

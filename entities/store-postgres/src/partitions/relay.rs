@@ -15,6 +15,7 @@ use futures_util::StreamExt;
 use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
 use ordu::Blob;
+use ordu::internal::{Backoff, Random};
 use ordu::store::{Commit, RowId, StoreError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -29,12 +30,12 @@ const AUDIT_PERIOD: Duration = Duration::from_secs(10);
 /// The most links in one round.
 const ROUND_LINKS: usize = 256;
 
-/// Ends a round or an audit whose connection hangs. Either moves only a few megabytes.
+/// Ends a round or an audit whose connection hangs. Either moves only a few megabytes. A slow
+/// server must still make progress, so an attempt that has run into its timeout doubles the next.
 const TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT_MAX: Duration = Duration::from_secs(240);
 
-/// The pause after a failure doubles from the first of these to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 pub(super) type Arrived<'a> = &'a (dyn Fn(Vec<RowId>) + Sync);
 
@@ -55,8 +56,14 @@ struct State {
     losses: BTreeMap<Link, u32>,
     /// The links with a parcel that this build cannot decode.
     stuck: BTreeSet<Link>,
-    /// Why the last attempt on a route has failed, and the pause after it.
-    failures: BTreeMap<Route, (StoreError, Duration)>,
+    failures: BTreeMap<Route, Failures>,
+}
+
+/// The failed attempts on a route since the last success.
+struct Failures {
+    count: u32,
+    last_error: StoreError,
+    next_timeout: Duration,
 }
 
 impl State {
@@ -161,7 +168,7 @@ impl Relay {
             .failures
             .values()
             .next()
-            .map(|(error, _)| format!("messages are waiting: {error}"));
+            .map(|failures| format!("messages are waiting: {}", failures.last_error));
         failure.or_else(|| state.undecodable())
     }
 
@@ -194,11 +201,17 @@ impl Relay {
         mut work: Work,
         arrived: Arrived<'_>,
     ) -> Route {
-        if let Err(error) = self.attempt(servers, route, &mut work, arrived).await {
-            let last_pause = lock(&self.state).failures.get(&route).map(|(_, pause)| *pause);
-            let pause = last_pause.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(2 * last));
-            lock(&self.state).failures.insert(route, (error, pause));
-            sleep(pause).await;
+        let (count, timeout) =
+            lock(&self.state).failures.get(&route).map_or((1, TIMEOUT), |earlier| {
+                (earlier.count.saturating_add(1), earlier.next_timeout)
+            });
+        let began = Instant::now();
+        if let Err(last_error) = self.attempt(servers, route, &mut work, timeout, arrived).await {
+            let elapsed = began.elapsed();
+            let next_timeout =
+                if elapsed < timeout { timeout } else { TIMEOUT_MAX.min(2 * timeout) };
+            lock(&self.state).failures.insert(route, Failures { count, last_error, next_timeout });
+            sleep(BACKOFF.pause(count, &mut Random::new(elapsed.subsec_nanos().into()))).await;
             self.queue_links(servers, work.links);
             // Even without work, the next attempt clears the failure.
             lock(&self.state).queues.entry(route).or_default().audits.extend(work.audits);
@@ -213,11 +226,12 @@ impl Relay {
         servers: &Servers,
         route: Route,
         work: &mut Work,
+        timeout: Duration,
         arrived: Arrived<'_>,
     ) -> Result<(), StoreError> {
         while !work.links.is_empty() {
             let links = Vec::from_iter(work.links.iter().take(ROUND_LINKS).cloned());
-            let round = within(TIMEOUT, self.round(servers, &links, arrived)).await?;
+            let round = within(timeout, self.round(servers, &links, arrived)).await?;
             for link in &round.served {
                 work.links.remove(link);
             }
@@ -227,7 +241,7 @@ impl Relay {
             let senders = Vec::from_iter(work.audits.iter().copied());
             let receivers = (0..).zip(servers.ids()).filter(|(_, server)| *server == route.1);
             let receivers = Vec::from_iter(receivers.map(|(partition, _)| partition));
-            self.queue_links(servers, within(TIMEOUT, audit(servers, &senders, &receivers)).await?);
+            self.queue_links(servers, within(timeout, audit(servers, &senders, &receivers)).await?);
         }
         Ok(())
     }

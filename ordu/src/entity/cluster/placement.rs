@@ -8,7 +8,6 @@ use ordu_core::placement::{Fitness, Placement};
 use ordu_core::{ChildView, MemberId, MemberStatus, MemberView, Scope, Time};
 
 use crate::encoding::decode_own;
-use crate::entity::cluster::by_server::ByServer;
 use crate::entity::store::Shard;
 use crate::node::Node;
 use crate::node::shard_kind::{SHARDS, ShardKind};
@@ -114,8 +113,6 @@ async fn store_of_a_shard(node: &Node) -> Option<u64> {
 pub(crate) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store_id: u64) {
     let supervisor = Supervisor::new(node, SHARDS);
     let runtime = node.runtime();
-    let is_partitioned =
-        node.entity_store().store().is_some_and(|store| store.partitioned().is_some());
     loop {
         while node.lifecycle().ready_by(runtime.now() + ENSURE_PERIOD).await.is_none() {
             runtime.sleep_until(runtime.now() + Duration::from_millis(1)).await;
@@ -134,12 +131,7 @@ pub(crate) async fn ensure_shards(node: &Node, kinds: &[&str], count: u32, store
                         &ShardKind::of(kind).to_string(),
                         (number, store_id),
                     );
-                    let placement = if is_partitioned {
-                        Placement::User(ByServer::NAME.into())
-                    } else {
-                        Placement::Even { number, count }
-                    };
-                    let start = start.placement(placement).grace(GRACE);
+                    let start = start.placement(Placement::Even { number, count }).grace(GRACE);
                     starts.push(start.movable().into_future());
                 }
             }

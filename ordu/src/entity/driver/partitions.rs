@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join;
 use ordu_shards::{Input, StoreWatch};
 
+use crate::engine::mail::Mail;
 use crate::entity::driver::ShardDriver;
 
 /// Runs the relay of the store, and follows the moves of its partitions. Returns at once for any
@@ -14,8 +15,16 @@ pub(in crate::entity) async fn run(driver: &Arc<ShardDriver>) {
     let runtime = driver.node.runtime();
     let shards = driver.node.entity_store().shards();
     let follow_servers = async {
+        let mut known = Vec::new();
         loop {
-            driver.handle(Input::Servers(store.servers()));
+            let servers = store.servers();
+            driver.handle(Input::Servers(servers.clone()));
+            if servers != known {
+                known.clone_from(&servers);
+                // A batch of commits costs one flush on each server that it touches, so the shards
+                // of a node should share their servers.
+                driver.node.engine().send(Mail::Input(ordu_core::Input::Affinities(servers))).await;
+            }
             runtime.sleep_until(runtime.now() + StoreWatch::PERIOD).await;
         }
     };
