@@ -32,6 +32,7 @@ mod documents {
         Jobs: "../../docs/src/jobs.md",
         OwnDisks: "../../docs/src/own-disks.md",
         Postgres: "../../docs/src/postgres.md",
+        FirstChild: "../../docs/src/first-child.md",
         Children: "../../docs/src/children.md",
         Cluster: "../../docs/src/cluster.md",
         Errors: "../../docs/src/errors.md",

@@ -1,3 +1,4 @@
+/// An entity: each change is on disk before the caller gets its reply.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
 
@@ -5,19 +6,25 @@ struct Counter(u64);
 impl Counter {
     fn increment(&mut self) -> u64 {
         self.0 += 1;
-        self.0 // The new state is on disk before the caller gets this reply.
+        self.0
+    }
+}
+
+/// A child: if it fails, or its node does, the cluster restarts it.
+async fn ticker(cx: ordu::Context) -> Result<(), ordu::EntityError> {
+    let counter = cx.node().entity::<Counter>("ticks");
+    loop {
+        let count = counter.increment().await?;
+        println!("{count}");
+        cx.sleep(std::time::Duration::from_secs(1)).await;
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let store = ordu_store_raft::Raft::new("data");
-    // In place of `()`, you can pass what the methods need, such as an HTTP client.
-    let node = ordu::Node::builder("a").store(store).entity::<Counter>(()).start().await?;
+    let builder = ordu::Node::builder("a").store(ordu_store_raft::Raft::new("data"));
+    let node = builder.entity::<Counter>(()).kind_fn("ticker", ticker).start().await?;
     node.wait_ready().await?;
-    let visits = node.entity::<Counter>("visits");
-    loop {
-        println!("{}", visits.increment().await?);
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    }
+    node.supervisor("default").ensure_fn("my-ticker", "ticker", ()).await?;
+    std::future::pending().await
 }
