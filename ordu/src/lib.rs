@@ -149,7 +149,11 @@ pub mod test {
     pub use crate::builder::test::network::Network;
     pub use crate::builder::test::{node, start};
     #[cfg(feature = "entities")]
-    pub use crate::entity::testing::entity;
+    pub use crate::entity::testing::{
+        entity,
+        time::advance,
+        turn::{RecordedCall, TestTurn, turn},
+    };
     pub use crate::samples::{SampleError, Samples};
 }
 
@@ -297,7 +301,7 @@ pub mod manual {
 }
 
 pub use ordu_core::Secret;
-pub use ordu_core::messages::{EndReason, TraceContext};
+pub use ordu_core::messages::EndReason;
 pub use ordu_core::{
     Address, Blob, Budget, CallError, CallFailure, CausalToken, ChildError, ChildId, Config, Event,
     ExitReason, FencingToken, LeaveError, Mode, Name, NodeId, ProcessId, Replicas, RequestError,

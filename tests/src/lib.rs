@@ -49,6 +49,7 @@ mod documents {
         Parts: "../../docs/src/parts.md",
         HostileMembers: "../../docs/src/hostile-members.md",
         InMemory: "../../docs/src/in-memory.md",
+        Testing: "../../docs/src/testing.md",
         TransportMem: "../../transport-mem/README.md",
         Simulation: "../../docs/src/simulation.md",
         FromHorde: "../../docs/src/from-horde.md",

@@ -177,6 +177,10 @@ impl<S: Shell> Shards<S> {
             Input::Delivered { rows, shards } => self.hint_receivers(rows.iter(), shards),
             Input::Flush => self.flush(),
             Input::Tick => self.tick(),
+            Input::TimeSkipped(time) => {
+                self.evict_old(time);
+                self.with_all_epochs(|epoch, cx| epoch.skip_time(cx, time));
+            }
             Input::Stop => self.stop(),
         }
         if self.outputs.trials().take_news() {
@@ -194,6 +198,11 @@ impl<S: Shell> Shards<S> {
     /// Returns whether requests to the store wait for [`Input::Flush`].
     pub fn needs_flush(&self) -> bool {
         !self.is_stopped && self.store.ready_at().any(|at| at <= self.now.time())
+    }
+
+    /// Returns whether a request to the store is queued or in flight.
+    pub fn waits_for_store(&self) -> bool {
+        self.store.is_busy()
     }
 
     /// Returns when the machine needs [`Input::Tick`], which is within a second.
@@ -389,7 +398,7 @@ impl<S: Shell> Shards<S> {
             self.with_epoch(id, ShardEpoch::handle_timeout);
         }
         if self.next_sleep <= now {
-            self.evict_old();
+            self.evict_old(Duration::ZERO);
         }
         if self.next_housekeeping <= now {
             self.next_housekeeping = now + HOUSEKEEPING_PERIOD;
@@ -462,11 +471,12 @@ impl<S: Shell> Shards<S> {
     }
 
     /// Puts the entities to sleep that have been idle for the time of their kind.
-    fn evict_old(&mut self) {
+    fn evict_old(&mut self, skipped: Duration) {
         let now = self.now.time();
         let next_of = |kind: &KindState| {
-            let is_old =
-                |entity: &&IdleEntity| kind.config().sleep_after <= now.since(entity.since);
+            let is_old = |entity: &&IdleEntity| {
+                kind.config().sleep_after <= now.since(entity.since).saturating_add(skipped)
+            };
             kind.idle().next_to_evict().filter(is_old).cloned()
         };
         for index in 0..self.kinds.len() {
@@ -487,9 +497,9 @@ impl<S: Shell> Shards<S> {
         self.kinds.iter().map(|kind| kind.idle().bytes()).sum()
     }
 
-    fn with_all_epochs(&mut self, act: fn(&mut ShardEpoch<S>, &mut Context<'_, S>)) {
+    fn with_all_epochs(&mut self, act: impl Fn(&mut ShardEpoch<S>, &mut Context<'_, S>)) {
         for id in Vec::from_iter(self.owned.keys().copied()) {
-            self.with_epoch(id, act);
+            self.with_epoch(id, &act);
         }
     }
 

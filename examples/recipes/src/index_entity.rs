@@ -1,11 +1,9 @@
 use std::error::Error;
 use std::ops::Bound;
-use std::time::Duration;
 
 use ordu::store::MemoryStore;
-use ordu::{EntityError, Map, Node, Turn};
+use ordu::{Log, Map, Node, Turn};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 #[derive(Default, Serialize, Deserialize)]
 struct User {
@@ -38,16 +36,24 @@ impl User {
 #[derive(Default, Serialize, Deserialize)]
 struct City {
     users: Map<String, ()>,
+    /// The number of users after each of the latest changes.
+    sizes: Log<u64>,
 }
 
 #[ordu::entity(kind = "city")]
 impl City {
     async fn add(&mut self, user: String) {
         self.users.insert(user, ()).await;
+        self.record_size();
     }
 
     async fn remove(&mut self, user: String) {
         self.users.remove(&user).await;
+        self.record_size();
+    }
+
+    fn sizes(&self) -> &Log<u64> {
+        &self.sizes
     }
 
     /// Returns up to 100 users in order. For the next page, pass the last one as `after`.
@@ -58,6 +64,13 @@ impl City {
     }
 }
 
+impl City {
+    fn record_size(&mut self) {
+        self.sizes.append(self.users.len());
+        self.sizes.keep_last(100);
+    }
+}
+
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let builder = Node::builder("a").store(MemoryStore::new());
@@ -65,26 +78,21 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     for user in ["cid", "ann", "bob"] {
         node.entity::<User>(user).move_to("oslo".into()).await?;
     }
-    print_city(&node, "oslo", 3).await?;
+    // The index follows a moment later, so wait until it has caught up.
+    let oslo = node.entity::<City>("oslo");
+    let mut sizes = oslo.sizes();
+    sizes.wait_for(|size| *size == 3).await?;
+    println!("oslo: {}", oslo.page(None).await?.join(", "));
 
     println!("bob moves, and cid unregisters");
     node.entity::<User>("bob").move_to("lima".into()).await?;
     node.entity::<User>("cid").unregister().await?;
-    print_city(&node, "oslo", 1).await?;
-    print_city(&node, "lima", 1).await?;
+    sizes.wait_for(|size| *size == 1).await?;
+    println!("oslo: {}", oslo.page(None).await?.join(", "));
+    let lima = node.entity::<City>("lima");
+    lima.sizes().wait_for(|size| *size == 1).await?;
+    println!("lima: {}", lima.page(None).await?.join(", "));
     Ok(())
-}
-
-/// The index follows a moment later, so this waits until it has `count` users.
-async fn print_city(node: &Node, city: &str, count: usize) -> Result<(), EntityError> {
-    loop {
-        let users = node.entity::<City>(city).page(None).await?;
-        if users.len() == count {
-            println!("{city}: {}", users.join(", "));
-            return Ok(());
-        }
-        sleep(Duration::from_millis(10)).await;
-    }
 }
 
 #[cfg(test)]
@@ -92,6 +100,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use futures_util::FutureExt;
+    use std::time::Duration;
+
     use ordu_sim::kit::{Client, Moment, Simulation, equal, eventually};
 
     use super::*;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ordu::store::MemoryStore;
-use ordu::{Job, JobId, JobOutcome, JobResult, Node, OrFail, Turn};
+use ordu::{Job, JobId, JobOutcome, JobResult, Log, Node, OrFail, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -38,30 +38,31 @@ struct Booking {
     status: Status,
     /// The id under which the hotel may hold a room, unless a job is releasing it.
     reservation: Option<JobId>,
+    history: Log<Status>,
 }
 
 #[ordu::entity(kind = "booking", env = Arc<dyn Hotel>)]
 impl Booking {
     fn book(&mut self, cx: &mut Turn<Self>) {
         if self.status == Status::New {
-            self.status = Status::Reserving;
+            self.set_status(Status::Reserving);
             cx.start_job("reserve", cx.handle().reserve(), cx.handle().reserved());
         }
     }
 
     fn cancel(&mut self, cx: &mut Turn<Self>) {
-        self.status = match self.status {
+        self.set_status(match self.status {
             Status::New | Status::SoldOut | Status::Cancelled => Status::Cancelled,
             Status::Reserving | Status::Booked | Status::Cancelling => Status::Cancelling,
-        };
+        });
         cx.cancel_job("reserve");
         if let Some(id) = self.reservation.take() {
             cx.start_job("release", cx.handle().release(id), cx.handle().released(id));
         }
     }
 
-    fn status(&self) -> Status {
-        self.status
+    fn history(&self) -> &Log<Status> {
+        &self.history
     }
 
     #[ordu(job)]
@@ -76,14 +77,14 @@ impl Booking {
         match outcome {
             JobOutcome::Done(id) if is_wanted => {
                 self.reservation = Some(id);
-                self.status = Status::Booked;
+                self.set_status(Status::Booked);
             }
             JobOutcome::Done(id) | JobOutcome::InDoubt { id, .. } => {
                 self.reservation = Some(id);
                 self.cancel(cx);
             }
-            JobOutcome::Failed(_) if is_wanted => self.status = Status::SoldOut,
-            JobOutcome::Failed(_) | JobOutcome::NeverBegan(_) => self.status = Status::Cancelled,
+            JobOutcome::Failed(_) if is_wanted => self.set_status(Status::SoldOut),
+            JobOutcome::Failed(_) | JobOutcome::NeverBegan(_) => self.set_status(Status::Cancelled),
         }
     }
 
@@ -95,10 +96,19 @@ impl Booking {
     #[ordu(reply)]
     fn released(&mut self, id: JobId, outcome: JobOutcome<()>) {
         if outcome == JobOutcome::Done(()) {
-            self.status = Status::Cancelled;
+            self.set_status(Status::Cancelled);
         } else {
             // An operator has stopped the job, for example. The next `cancel` starts it again.
             self.reservation = Some(id);
+        }
+    }
+}
+
+impl Booking {
+    fn set_status(&mut self, status: Status) {
+        if self.status != status {
+            self.status = status;
+            self.history.append(status);
         }
     }
 }
@@ -112,26 +122,20 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
     let ann = node.entity::<Booking>("ann");
     ann.book().await?;
-    println!("ann books: {:?}, rooms taken: {}", settled(&ann).await?, taken());
+    let is_decided = |status: &Status| matches!(status, Status::Booked | Status::SoldOut);
+    let status = ann.history().wait_for(is_decided).await?;
+    println!("ann books: {status:?}, rooms taken: {}", taken());
 
     let bob = node.entity::<Booking>("bob");
     bob.book().await?;
     bob.cancel().await?;
-    println!("bob books and cancels: {:?}, rooms taken: {}", settled(&bob).await?, taken());
+    let status = bob.history().wait_for(|status| *status == Status::Cancelled).await?;
+    println!("bob books and cancels: {status:?}, rooms taken: {}", taken());
 
     ann.cancel().await?;
-    println!("ann cancels: {:?}, rooms taken: {}", settled(&ann).await?, taken());
+    let status = ann.history().wait_for(|status| *status == Status::Cancelled).await?;
+    println!("ann cancels: {status:?}, rooms taken: {}", taken());
     Ok(())
-}
-
-async fn settled(booking: &BookingHandle) -> Result<Status, ordu::EntityError> {
-    loop {
-        let status = booking.status().await?;
-        if !matches!(status, Status::Reserving | Status::Cancelling) {
-            return Ok(status);
-        }
-        sleep(SECOND / 10).await;
-    }
 }
 
 /// Stands in for a hotel with 15 rooms.

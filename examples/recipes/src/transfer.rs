@@ -1,10 +1,8 @@
 use std::error::Error;
-use std::time::Duration;
 
 use ordu::store::MemoryStore;
-use ordu::{Node, Turn};
+use ordu::{Log, Node, Turn};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Account {
@@ -12,6 +10,9 @@ struct Account {
     balance: u64,
     /// The money that has left the balance, and that no receiver has accepted or refused yet.
     pending: u64,
+    last_transfer: u64,
+    /// The numbers of the transfers that were accepted or refused.
+    settled: Log<u64>,
 }
 
 #[ordu::entity(kind = "account")]
@@ -23,11 +24,14 @@ impl Account {
         }
     }
 
-    fn transfer(&mut self, to: String, amount: u64, cx: &mut Turn<Self>) -> Result<(), String> {
+    /// Returns the number of the transfer.
+    fn transfer(&mut self, to: String, amount: u64, cx: &mut Turn<Self>) -> Result<u64, String> {
         self.balance = self.balance.checked_sub(amount).ok_or("too little money")?;
         self.pending += amount;
-        cx.ask(cx.entity::<Self>(to).credit(amount), cx.handle().settle(amount));
-        Ok(())
+        self.last_transfer += 1;
+        let number = self.last_transfer;
+        cx.ask(cx.entity::<Self>(to).credit(amount), cx.handle().settle(number, amount));
+        Ok(number)
     }
 
     /// An `Err` rolls the turn back, and reaches the sender as its reply.
@@ -41,11 +45,16 @@ impl Account {
     }
 
     #[ordu(reply)]
-    fn settle(&mut self, amount: u64, result: Result<(), String>) {
+    fn settle(&mut self, number: u64, amount: u64, result: Result<(), String>) {
         self.pending -= amount;
+        self.settled.append(number);
         if result.is_err() {
             self.balance += amount;
         }
+    }
+
+    fn settled(&self) -> &Log<u64> {
+        &self.settled
     }
 
     fn balance(&self) -> u64 {
@@ -66,10 +75,8 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     bob.open(0).await?;
 
     for (request, to) in [("request-1", "bob"), ("request-1", "bob"), ("request-2", "eve")] {
-        ann.transfer(to.into(), 30).idempotency_key(request).await??;
-        while ann.pending().await? != 0 {
-            sleep(Duration::from_millis(10)).await;
-        }
+        let number = ann.transfer(to.into(), 30).idempotency_key(request).await??;
+        ann.settled().wait_for(|settled| *settled == number).await?;
         print!("{request} sends 30 to {to}: ");
         println!("ann has {}, bob has {}", ann.balance().await?, bob.balance().await?);
     }
@@ -78,7 +85,10 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use ordu_sim::kit::{Client, Simulation, equal, eventually};
+    use tokio::time::sleep;
 
     use super::*;
 

@@ -52,8 +52,8 @@ impl Cart {
 #[cfg(test)]
 mod tests {
     use ordu::collections::PositionError;
-    use ordu::test::{SampleError, Samples};
-    use tokio::time::{sleep, timeout};
+    use ordu::test::{SampleError, Samples, advance};
+    use tokio::time::timeout;
 
     use super::*;
 
@@ -62,7 +62,7 @@ mod tests {
         let cart = ordu::test::entity::<Cart>(()).await;
         for quantity in 1..=3 {
             assert_eq!(cart.add("tea".into()).await, Ok(quantity));
-            sleep(EXPIRY * 2 / 3).await;
+            advance(cart.as_handle().node(), EXPIRY * 2 / 3).await;
         }
         let (_, position) = cart.items().await.unwrap();
         let end = timeout(EXPIRY / 2, cart.changes().after(position).next()).await;

@@ -179,6 +179,20 @@ mod tests {
         assert_eq!(node.entity::<Customer>("ann").open_orders().await, Ok(Vec::new()));
     }
 
+    #[tokio::test]
+    async fn declined_payment_puts_the_units_back() {
+        let payments = Box::new(HttpPayments { url: String::new() });
+        let mut cx = ordu::test::turn::<Order>("1", payments).await;
+        let purchase = Purchase { customer: "ann".into(), article: "tea".into(), units: 2 };
+        let mut order = Order { purchase, status: Status::Charging, ..Order::default() };
+
+        order.charged(JobOutcome::Failed("declined".into()), &mut cx);
+
+        let put_back = cx.entity::<Stock>("tea").put_back(2);
+        let closed = cx.entity::<Customer>("ann").closed("1".into());
+        assert_eq!(cx.messages(), [put_back.into(), closed.into()]);
+    }
+
     #[test]
     fn stored_data_stays_readable() -> Result<(), SampleError> {
         use Status::*;

@@ -47,7 +47,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future;
-use ordu_core::messages::{AnswerWhen, TraceContext};
+use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError};
 
@@ -62,6 +62,7 @@ use crate::node::decoder::{decode_on, take_on};
 use crate::node::local::LocalProcess;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::observer::{Activity, Fact, FailedCall, Watch};
+use crate::telemetry::spans;
 
 /// How long a periodic timer waits for a busy process, before it sends the next message.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -83,14 +84,13 @@ pub struct Call<R> {
     route: Arc<Route>,
     message: Message,
     timeout: Option<Duration>,
-    trace: Option<Box<TraceContext>>,
     fails_fast: bool,
     reply: PhantomData<fn() -> R>,
 }
 
 impl<R: Data> Call<R> {
     pub(crate) fn new(route: Arc<Route>, message: Message) -> Self {
-        Self { route, message, timeout: None, trace: None, fails_fast: false, reply: PhantomData }
+        Self { route, message, timeout: None, fails_fast: false, reply: PhantomData }
     }
 
     /// Sets the maximum time to wait. Default: 5 s. If a process calls while it handles a call, the
@@ -104,13 +104,6 @@ impl<R: Data> Call<R> {
     /// again. The call can still wait for a session with the node of the current process.
     pub fn fail_fast(mut self) -> Self {
         self.fails_fast = true;
-        self
-    }
-
-    /// Makes the call a part of a distributed trace. The process reads the position in the trace
-    /// with [`Context::trace`](crate::Context::trace), and its own calls continue the trace.
-    pub fn trace(mut self, trace: TraceContext) -> Self {
-        self.trace = Some(Box::new(trace));
         self
     }
 
@@ -143,8 +136,8 @@ impl<R: Data> Call<R> {
 
     #[inline]
     pub(crate) fn untyped(self) -> Call<()> {
-        let Self { route, message, timeout, trace, fails_fast, .. } = self;
-        Call { route, message, timeout, trace, fails_fast, reply: PhantomData }
+        let Self { route, message, timeout, fails_fast, .. } = self;
+        Call { route, message, timeout, fails_fast, reply: PhantomData }
     }
 }
 
@@ -168,7 +161,7 @@ impl Call<()> {
 
     async fn send_output(self) -> Result<(), String> {
         let node = self.route.node();
-        let options = CallOptions::for_output(node, self.timeout, self.trace.as_deref().copied());
+        let options = CallOptions::for_output(node, self.timeout);
         let options = CallOptions { fails_fast: self.fails_fast, ..options };
         let sent = self.route.transmit(&mut Some(self.message), &options).await;
         sent.map(drop)
@@ -213,8 +206,7 @@ impl Call<()> {
 
     #[inline]
     fn options(&self, until: Option<AnswerWhen>) -> CallOptions {
-        let trace = self.trace.as_deref().copied();
-        let options = CallOptions::for_message(self.route.node(), until, self.timeout, trace);
+        let options = CallOptions::for_message(self.route.node(), until, self.timeout);
         CallOptions { fails_fast: self.fails_fast, ..options }
     }
 
@@ -227,13 +219,19 @@ impl Call<()> {
         T: Data,
         F: Future<Output = Result<T, CallError>> + Send + 'static,
     {
+        let span = spans::are_enabled().then(|| self.span());
         if !self.route.node().runtime().is_simulated() {
-            return Box::pin(run(self));
+            return spans::around_call(span, Box::pin(run(self)));
         }
         let node = self.route.node().clone();
         let watch = self.watch(is_send);
         self.timeout = watch.timeout(self.timeout);
-        Box::pin(simulate(node, watch, Box::pin(run(self))))
+        Box::pin(simulate(node, watch, spans::around_call(span, Box::pin(run(self)))))
+    }
+
+    fn span(&self) -> tracing::Span {
+        let ((kind, method), _) = self.message.header().unwrap_or_default();
+        spans::call(kind, self.route.to().key(), method)
     }
 
     fn watch(&self, is_send: bool) -> Watch {

@@ -6,9 +6,10 @@ use ordu_core::messages::{AnswerWhen, TraceContext};
 use ordu_core::{CallError, RequestError, Time};
 
 use crate::call::error::AnyCallError;
-use crate::instance::current::{current_call, current_gate, current_trace};
+use crate::instance::current::{current_call, current_gate};
 use crate::node::Node;
 use crate::node::operation::TIMEOUT;
+use crate::telemetry::spans::current_trace;
 
 /// How long the node tries to deliver what a committed turn has sent.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,31 +46,27 @@ impl CallOptions {
         }
     }
 
-    /// Returns the options of a message that begins now. By default, a call has the trace of the
-    /// call that the current task handles, and ends no later.
+    /// Returns the options of a message that begins now. By default, a call ends no later than the
+    /// call that the current task handles.
     #[inline]
     pub(crate) fn for_message(
         node: &Node,
         until: Option<AnswerWhen>,
         mut timeout: Option<Duration>,
-        mut trace: Option<TraceContext>,
     ) -> Self {
         let began = node.runtime().now();
+        let mut trace = None;
         if until == Some(AnswerWhen::Handled) {
             current_call(|outer| *timeout.get_or_insert(TIMEOUT.min(outer.until.since(began))));
-            trace = trace.or_else(current_trace);
+            trace = current_trace();
         }
         Self { until, trace, fails_fast: false, ..Self::new(began, timeout.unwrap_or(TIMEOUT)) }
     }
 
     /// Returns the options of a message that a committed turn has sent.
-    pub(crate) fn for_output(
-        node: &Node,
-        timeout: Option<Duration>,
-        trace: Option<TraceContext>,
-    ) -> Self {
+    pub(crate) fn for_output(node: &Node, timeout: Option<Duration>) -> Self {
         let timeout = timeout.or(Some(OUTPUT_TIMEOUT));
-        let options = Self::for_message(node, Some(AnswerWhen::Delivered), timeout, trace);
+        let options = Self::for_message(node, Some(AnswerWhen::Delivered), timeout);
         Self { is_admitted: true, ..options }
     }
 

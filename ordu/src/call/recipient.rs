@@ -131,6 +131,16 @@ impl To {
         }
     }
 
+    /// Returns the name of the recipient, or else its id.
+    pub(crate) fn key(&self) -> &dyn std::fmt::Display {
+        match self {
+            Self::Process(process) => process,
+            Self::Holder(_, name) | Self::NamedChild(_, name) => name,
+            Self::Child(_, child) => child,
+            Self::Invalid(_) => &"",
+        }
+    }
+
     pub(crate) fn child(&self) -> Option<(Scope, ChildId)> {
         match self {
             Self::Child(scope, child) => Some((*scope, *child)),

@@ -59,13 +59,13 @@ impl<'a> Scalar<'a> {
     }
 }
 
-/// Shows an encoded value in an error message. Long values are abbreviated.
+/// Shows an encoded value in an error message. Long values are abbreviated, except by `{:#?}`.
 pub(crate) struct Shown<'a>(pub(crate) &'a [u8]);
 
 impl fmt::Debug for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const BYTES_MAX: usize = 48;
-        let is_long = BYTES_MAX < self.0.len();
+        let bytes_max = if f.alternate() { usize::MAX } else { 48 };
+        let is_long = bytes_max < self.0.len();
         match split(self.0) {
             Parts::List(all) if is_long => write!(f, "{} elements", all.len()),
             Parts::Map(all) if is_long => write!(f, "{} entries", all.len()),
@@ -79,7 +79,7 @@ impl fmt::Debug for Shown<'_> {
                 Scalar::Bool(flag) => flag.fmt(f),
                 Scalar::Integer(number) => number.fmt(f),
                 Scalar::Float(bits) => f64::from_bits(bits).fmt(f),
-                Scalar::Text(text) => String::from_iter(text.chars().take(BYTES_MAX)).fmt(f),
+                Scalar::Text(text) => String::from_iter(text.chars().take(bytes_max)).fmt(f),
                 Scalar::Bytes(bytes) | Scalar::Other(bytes) => write!(f, "{} bytes", bytes.len()),
             },
         }

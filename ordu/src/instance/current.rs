@@ -1,6 +1,6 @@
 //! The call that the current task handles.
 //!
-//! The calls that a process makes while it handles a call inherit the deadline and the trace.
+//! The calls that a process makes while it handles a call inherit its deadline.
 //!
 //! A process handles one message at a time. If it calls itself while it handles a message, or calls
 //! a process that calls it in turn, none of them can ever reply. Therefore, each call contains the
@@ -34,8 +34,6 @@ pub(crate) struct Caller {
     waiting: Option<Waiting>,
     /// Set in a turn of an entity.
     gate: Option<Arc<Gate>>,
-    /// The trace of a stored message or a job, for which nothing waits.
-    trace: Option<Box<TraceContext>>,
     /// Set in code of an entity that runs outside its turns.
     aside: Option<Aside>,
 }
@@ -70,7 +68,7 @@ impl Waiting {
 
 impl Caller {
     pub(crate) fn new(process: &ProcessId, waiting: Option<Waiting>) -> Self {
-        Self { process: entry(process), waiting, gate: None, trace: None, aside: None }
+        Self { process: entry(process), waiting, gate: None, aside: None }
     }
 
     pub(crate) fn of_entity(
@@ -79,23 +77,13 @@ impl Caller {
         waiting: Option<Waiting>,
         gate: Arc<Gate>,
     ) -> Self {
-        Self {
-            process: entity_entry(kind, key),
-            waiting,
-            gate: Some(gate),
-            trace: None,
-            aside: None,
-        }
+        Self { process: entity_entry(kind, key), waiting, gate: Some(gate), aside: None }
     }
 
     pub(crate) fn aside(aside: Aside) -> Self {
         // The entity does not wait for this code, and no member has this key.
         let process = (MemberKey(0), 0);
-        Self { process, waiting: None, gate: None, trace: None, aside: Some(aside) }
-    }
-
-    pub(crate) fn with_trace(self, trace: Option<TraceContext>) -> Self {
-        Self { trace: trace.map(Box::new), ..self }
+        Self { process, waiting: None, gate: None, aside: Some(aside) }
     }
 
     /// Returns the processes that wait for a call of this process at `now`.
@@ -125,14 +113,6 @@ pub(crate) fn run_as<F: Future + ?Sized>(
 /// of a process, or if the method handles no call.
 pub(crate) fn current_call<T>(read: impl FnOnce(&Waiting) -> T) -> Option<T> {
     CURRENT.with_borrow(|caller| Some(read(caller.as_ref()?.waiting.as_ref()?)))
-}
-
-/// Returns the trace of the call, the message or the job that the current task handles.
-pub(crate) fn current_trace() -> Option<TraceContext> {
-    CURRENT.with_borrow(|caller| {
-        let caller = caller.as_ref()?;
-        caller.waiting.as_ref().map_or(caller.trace.as_deref().copied(), Waiting::trace)
-    })
 }
 
 pub(crate) fn current_aside() -> Option<Aside> {

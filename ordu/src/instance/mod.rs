@@ -291,12 +291,17 @@ impl Instance {
     }
 
     pub(crate) fn label(&self) -> ProcessLabel {
-        let key = match (self.name(), self.child()) {
-            (Some(name), _) => name.to_string(),
-            (None, Some((_, child))) => child.to_string(),
-            (None, None) => self.process.to_string(),
-        };
+        let key = self.key().to_string();
         ProcessLabel { number: self.process.number, kind: self.kind.name().to_owned(), key }
+    }
+
+    /// Returns what logs call this process: the name of its child, or else an id.
+    pub(crate) fn key(&self) -> &dyn std::fmt::Display {
+        match (self.name(), self.start()) {
+            (Some(name), _) => name,
+            (None, Some(start)) => &start.child,
+            (None, None) => &self.process,
+        }
     }
 
     /// Returns how many messages the mailbox of a subscriber has dropped since the last call.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Aborted, abortable};
 use ordu_core::limits::STATE_BYTES_MAX;
-use ordu_core::messages::TraceContext;
 use ordu_core::transport::{BoxFuture, Runtime};
 use ordu_core::wire::PackedState;
 use ordu_core::{
@@ -19,7 +18,7 @@ use crate::call::route::Route;
 use crate::encoding::loss::Loss;
 use crate::encoding::preserved::Preserved;
 use crate::encoding::{Data, EncodingError};
-use crate::instance::current::{current_call, current_trace};
+use crate::instance::current::current_call;
 use crate::node::Node;
 use crate::node::decoder::decode_on;
 use crate::node::layer::LayerSlot;
@@ -195,12 +194,6 @@ impl<P> Context<P> {
     /// outside a method, and if the message was sent without a call.
     pub fn deadline(&self) -> Option<Time> {
         current_call(|call| call.until)
-    }
-
-    /// Returns the position of the current call in a distributed trace, if the caller has set it
-    /// ([`Call::trace`](crate::Call::trace)). Returns `None` outside a method.
-    pub fn trace(&self) -> Option<TraceContext> {
-        current_trace()
     }
 
     /// Runs `task` concurrently with the process. The task is dropped when the process ends. If the

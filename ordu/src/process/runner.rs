@@ -1,7 +1,6 @@
 //! Runs the code of processes.
 
 use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::Either;
@@ -10,12 +9,12 @@ use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallFailure, ProcessEvent, Restart, StopReason, Time};
 use tokio::select;
 use tokio::sync::watch;
-use tracing::Instrument as _;
+use tracing::{Instrument as _, Span};
 
 use crate::encoding::EncodingError;
 use crate::encoding::codec::Codec;
 use crate::encoding::message::GAP_METHOD;
-use crate::instance::current::{Caller, run_as};
+use crate::instance::current::{Caller, Waiting, run_as};
 use crate::instance::delivery::{Delivery, ReplyCell};
 use crate::instance::inspection::shown_state;
 use crate::instance::kind::Kind;
@@ -120,7 +119,8 @@ impl<'a, P: Process> Runner<'a, P> {
                 P::create(decoded, &mut cx).await?
             }
         });
-        process.start(&mut cx).await?;
+        let span = turn_span(instance, "#start", None);
+        spans::around(span.as_deref(), Box::pin(process.start(&mut cx))).await?;
         Ok(Self { local, process, cx, watch, open_replies: None })
     }
 
@@ -181,9 +181,14 @@ impl<'a, P: Process> Runner<'a, P> {
         let arguments = message.into_arguments(method.1);
         let deadline = reply.as_ref().and_then(ReplyCell::deadline);
         // A panic of the decoder must not make the caller repeat the message.
-        let caller = Caller::new(instance.id(), reply.as_mut().and_then(ReplyCell::begin));
+        let waiting = reply.as_mut().and_then(ReplyCell::begin);
+        let span = turn_span(instance, handler.name, waiting.as_ref());
+        let caller = Caller::new(instance.id(), waiting);
         let result = match (handler.begin)(arguments, &mut self.process, &mut self.cx) {
-            Ok(turn) => Ok(Contained::new(run_as(caller, watch.around(turn).as_mut()).await)),
+            Ok(turn) => {
+                let mut turn = spans::around(span.as_deref(), watch.around(turn));
+                Ok(Contained::new(run_as(caller, turn.as_mut()).await))
+            }
             Err(error) => Err(error),
         };
         let result = match result {
@@ -213,7 +218,7 @@ impl<'a, P: Process> Runner<'a, P> {
             Either::Right(later) => {
                 let open = self.open_replies.get_or_insert_default().subscribe();
                 let reply = Box::pin(async move { answer(later.await) });
-                spawn_reply(self.local, reply, open, deadline);
+                spawn_reply(self.local, spans::around(span.as_deref(), reply), open, deadline);
             }
         }
     }
@@ -231,7 +236,9 @@ impl<'a, P: Process> Runner<'a, P> {
         self.local.instance().begin_cleanup();
         self.local.instance().set_code(UserCode::Stop);
         let caller = Caller::new(self.local.instance().id(), None);
-        run_as(caller, pin!(self.process.stop(reason, &mut self.cx))).await;
+        let span = turn_span(self.local.instance(), "#stop", None);
+        let hook = Box::pin(self.process.stop(reason, &mut self.cx));
+        run_as(caller, spans::around(span.as_deref(), hook).as_mut()).await;
         let state = self.cx.pack(&self.process, false)?;
         self.watch.note(|| Fact::State(state.clone()));
         Ok(ProcessEvent::Stopped { state, is_state_lost: false })
@@ -244,6 +251,16 @@ impl<'a, P: Process> Runner<'a, P> {
         self.local.instance().save_state(state.clone().unwrap_or_default());
         state.map(drop)
     }
+}
+
+/// The box keeps the future of an idle process small.
+#[inline]
+fn turn_span(instance: &Instance, method: &str, call: Option<&Waiting>) -> Option<Box<Span>> {
+    spans::are_enabled().then(|| {
+        let method = if method.is_empty() { "#receive" } else { method };
+        let cause = call.and_then(Waiting::trace);
+        Box::new(spans::turn(instance.kind().name(), instance.key(), method, cause))
+    })
 }
 
 /// Runs `reply` as a task of the process. The task holds `open` until it ends, or until its caller

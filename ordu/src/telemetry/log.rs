@@ -9,13 +9,19 @@ use crate::telemetry::repeats::{Repeats, counted};
 
 pub(crate) fn event(repeats: &Repeats, event: &Event) {
     match event {
-        Event::Joined { member_id } => info!(%member_id, "joined the cluster"),
-        Event::Ready { member_id } => info!(%member_id, "received the state of the cluster"),
-        Event::MemberUp { member_id } => info!(%member_id, "a member is up"),
-        Event::MemberSuspect { member_id } => info!(%member_id, "a member is suspected to be down"),
-        Event::MemberDown { member_id, silent } => warn!(%member_id, ?silent, "a member is down"),
+        Event::Joined { member_id } => info!(parent: None, %member_id, "joined the cluster"),
+        Event::Ready { member_id } => {
+            info!(parent: None, %member_id, "received the state of the cluster")
+        }
+        Event::MemberUp { member_id } => info!(parent: None, %member_id, "a member is up"),
+        Event::MemberSuspect { member_id } => {
+            info!(parent: None, %member_id, "a member is suspected to be down")
+        }
+        Event::MemberDown { member_id, silent } => {
+            warn!(parent: None, %member_id, ?silent, "a member is down")
+        }
         Event::MemberRetired { member_id } => {
-            info!(%member_id, "an incarnation of a member has ended");
+            info!(parent: None, %member_id, "an incarnation of a member has ended");
         }
         Event::Conflict(Conflict { claim_key, rule, winner, loser, .. }) => {
             let winner = &winner.process;
@@ -47,7 +53,11 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
             );
         }
         Event::StateMissing { nodes } => {
-            warn!(?nodes, "ready without the state of some nodes: no member can send it");
+            warn!(
+                parent: None,
+                ?nodes,
+                "ready without the state of some nodes: no member can send it"
+            );
         }
         Event::ChildFailed { child, reason, backoff } => {
             counted!(
@@ -68,30 +78,38 @@ pub(crate) fn event(repeats: &Repeats, event: &Event) {
             };
             counted!(repeats, warn, "no member can run a child", %child, kind, reason);
         }
-        Event::StartedAlone { seeds } => warn!(?seeds, "no seed answered: started a new cluster"),
+        Event::StartedAlone { seeds } => {
+            warn!(parent: None, ?seeds, "no seed answered: started a new cluster")
+        }
         Event::ClockDiffers { peer, ours, theirs } => {
             counted!(repeats, warn, "the wall clock of a peer differs", %peer, %ours, %theirs);
         }
         Event::Incompatible { peer, reason } => {
             counted!(repeats, warn, "refused a peer", %peer, reason)
         }
-        Event::VotersChanged { voter_set } => info!(%voter_set, "the voters have changed"),
+        Event::VotersChanged { voter_set } => {
+            info!(parent: None, %voter_set, "the voters have changed")
+        }
         Event::LeaseExpired(child) => {
             counted!(repeats, warn, "the lease on a child has expired", %child)
         }
         Event::Quorum { supervisor, met: true, up, of } => {
-            info!(?supervisor, up, of, "this node has gained a quorum");
+            info!(parent: None, ?supervisor, up, of, "this node has gained a quorum");
         }
         Event::Quorum { supervisor, up, of, .. } => {
-            warn!(?supervisor, up, of, "this node has lost a quorum");
+            warn!(parent: None, ?supervisor, up, of, "this node has lost a quorum");
         }
         Event::Refused { peer, reason } => {
             counted!(repeats, warn, "refused data of a peer", %peer, ?reason);
         }
         // The reporter logs it by `dropped`, with kind and key.
         Event::MessageDropped { .. } => (),
-        Event::DutyMissed { duty, detail } => warn!(%duty, detail, "the shell has missed a duty"),
-        Event::HandshakeFailed { peer, reason, .. } => warn!(peer, reason, "a handshake failed"),
+        Event::DutyMissed { duty, detail } => {
+            warn!(parent: None, %duty, detail, "the shell has missed a duty")
+        }
+        Event::HandshakeFailed { peer, reason, .. } => {
+            warn!(parent: None, peer, reason, "a handshake failed")
+        }
         // `Event` is non-exhaustive: later variants are logged in their debug format.
         other => counted!(repeats, info, "event", event = ?other),
     }

@@ -14,8 +14,12 @@ pub(crate) mod flight;
 pub(crate) mod log;
 #[cfg(not(feature = "flight"))]
 pub(crate) mod no_flight;
+#[cfg(not(feature = "opentelemetry"))]
+mod no_propagation;
 pub(crate) mod observer;
 pub(crate) mod problem;
+#[cfg(feature = "opentelemetry")]
+mod propagation;
 pub(crate) mod queues;
 pub(crate) mod repeats;
 pub(crate) mod reporter;
@@ -24,6 +28,8 @@ pub(crate) mod symptoms;
 
 #[cfg(not(feature = "flight"))]
 pub(crate) use self::no_flight as flight;
+#[cfg(not(feature = "opentelemetry"))]
+use self::no_propagation as propagation;
 
 /// Returns the lines that a flight dump lists beside the inputs, each with its time.
 pub(crate) type FlightNotes = Box<dyn Fn() -> Vec<(ordu_core::Time, String)> + Send + Sync>;

@@ -25,6 +25,9 @@ const PERIOD: Duration = Duration::from_secs(10);
 
 /// Logs like the macro `$level` of `tracing`, unless `$repeats` counts the line instead. The text
 /// comes before the fields. With `times`, the line stands for that many equal ones.
+///
+/// The lines belong to no span, because the state machines often run in the task of an unrelated
+/// call, whose kind and key would mislead.
 macro_rules! counted {
     (
         $repeats:expr, times = $times:expr, topic = $topic:expr,
@@ -34,9 +37,9 @@ macro_rules! counted {
             $text,
             $times,
             $topic,
-            &|| tracing::$level!($($fields)+, $text),
-            &|| tracing::debug!($($fields)+, $text),
-            |omitted| tracing::$level!(omitted, $text),
+            &|| tracing::$level!(parent: None, $($fields)+, $text),
+            &|| tracing::debug!(parent: None, $($fields)+, $text),
+            |omitted| tracing::$level!(parent: None, omitted, $text),
         )
     };
     ($repeats:expr, $level:ident, $text:literal, $($fields:tt)+) => {

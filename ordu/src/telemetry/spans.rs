@@ -1,7 +1,94 @@
-//! The spans of a node. A disabled span costs one comparison.
+//! The `tracing` spans of a node.
+//!
+//! Calls, turns and job attempts have spans at the level `INFO`, so that a log line from a method
+//! names its entity or child. Turns and attempts run in tasks of their own, often on another node,
+//! so they have no parent in `tracing`. The feature `opentelemetry` links them to their causes.
+//!
+//! Callers check [`are_enabled`] before they collect any field. Without a subscriber, that one
+//! atomic load is the whole cost.
 
+use std::fmt::Display;
+
+use futures_util::future::BoxFuture;
+use ordu_core::messages::TraceContext;
 use ordu_core::{Command, NodeId, ProcessId, Start, StopReason};
-use tracing::{Span, debug_span, field};
+use tracing::level_filters::LevelFilter;
+use tracing::{Instrument as _, Span, debug_span, field, info_span};
+
+use crate::telemetry::propagation;
+
+/// Lets a filter treat these spans differently from Ordu's log lines.
+const TARGET: &str = "ordu::span";
+
+/// Returns whether a subscriber may want the spans of calls, turns and jobs.
+#[inline]
+pub(crate) fn are_enabled() -> bool {
+    LevelFilter::INFO <= LevelFilter::current()
+}
+
+/// Returns the trace that a call or a stored call continues if the current task creates it.
+#[inline]
+pub(crate) fn current_trace() -> Option<TraceContext> {
+    if are_enabled() { propagation::current() } else { None }
+}
+
+/// Returns the caller's span, which includes all waiting and all retries.
+pub(crate) fn call(kind: &str, key: &dyn Display, method: &str) -> Span {
+    let span = info_span!(target: TARGET, "call", %kind, %key, %method);
+    propagation::start(&span, None, kind, method);
+    span
+}
+
+/// Returns the span of one run of a method or a hook.
+pub(crate) fn turn(
+    kind: &str,
+    key: &dyn Display,
+    method: &str,
+    cause: Option<TraceContext>,
+) -> Span {
+    let span = info_span!(target: TARGET, parent: None, "turn", %kind, %key, %method);
+    propagation::start(&span, cause, kind, method);
+    span
+}
+
+/// Returns the span of one attempt of a job.
+pub(crate) fn job(
+    kind: &str,
+    key: &dyn Display,
+    method: &str,
+    attempt: u32,
+    cause: Option<TraceContext>,
+) -> Span {
+    let span = info_span!(target: TARGET, parent: None, "job", %kind, %key, %method, attempt);
+    propagation::start(&span, cause, kind, method);
+    span
+}
+
+/// Marks `span` as failed in its trace.
+pub(crate) fn fail(span: &Span, error: &dyn Display) {
+    propagation::set_error(span, error);
+}
+
+/// Runs `work` in `span`, if there is one.
+#[inline]
+pub(crate) fn around<'a, T: 'a>(span: Option<&Span>, work: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+    match span {
+        Some(span) => Box::pin(work.instrument(span.clone())),
+        None => work,
+    }
+}
+
+/// Like [`around`], and marks the span as failed if `call` fails.
+#[inline]
+pub(crate) fn around_call<'a, T: 'a, E: Display + 'a>(
+    span: Option<Span>,
+    call: BoxFuture<'a, Result<T, E>>,
+) -> BoxFuture<'a, Result<T, E>> {
+    let Some(span) = span else { return call };
+    Box::pin(
+        async move { call.instrument(span.clone()).await.inspect_err(|error| fail(&span, error)) },
+    )
+}
 
 /// Returns the span from a request until its reply.
 pub(crate) fn request(node: &NodeId, command: &Command) -> Span {

@@ -57,7 +57,7 @@ pub enum RandomFault {
     ImpatientClients,
     /// In one run of three, Ordu's internal tables, pages and batches hold only 1, 2 or 3 entries.
     /// A few clients then cause what otherwise takes a heavy load: for example, an entity forgets a
-    /// call, so that its retry fails with `InDoubt`.
+    /// call, so that its retry fails with `ReplyLost`.
     TinyBounds,
 }
 

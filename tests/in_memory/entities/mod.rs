@@ -2,6 +2,7 @@
 
 mod admission;
 mod call_cost;
+mod everyday;
 mod handles;
 mod rows;
 mod servers;

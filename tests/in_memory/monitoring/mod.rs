@@ -5,3 +5,4 @@ mod health;
 mod inspection;
 pub(crate) mod logs;
 pub(crate) mod stats;
+mod traces;

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ordu::manual::{Actor, Handler, Method, State};
-use ordu::{
-    CallError, CallFailure, Context, Handle, Later, Process, StartError, Timer, TraceContext,
-};
+use ordu::{CallError, CallFailure, Context, Handle, Later, Process, StartError, Timer};
 use tokio::sync::{Barrier, oneshot};
 
 use crate::transports::{Clerk, on_all_transports};
@@ -114,34 +112,32 @@ struct Relay;
 impl Relay {
     #[ordu(start)]
     fn start(&mut self, cx: &mut Context<Self>) {
-        assert_eq!((cx.deadline(), cx.trace()), (None, None), "no caller waits");
+        assert_eq!(cx.deadline(), None, "no caller waits");
     }
 
-    /// Returns the time that the caller still waits, and the trace of the call.
-    fn terms(&self, cx: &mut Context<Self>) -> (Duration, Option<TraceContext>) {
+    /// Returns the time that the caller still waits.
+    fn terms(&self, cx: &mut Context<Self>) -> Duration {
         let deadline = cx.deadline().expect("the message is a call");
-        (deadline.since(cx.now()), cx.trace())
+        deadline.since(cx.now())
     }
 
-    async fn terms_of(&self, next: RelayHandle) -> (Duration, Option<TraceContext>) {
+    async fn terms_of(&self, next: RelayHandle) -> Duration {
         next.terms().await.expect("the next relay runs")
     }
 }
 
 /// B152.
 #[test]
-fn inner_call_inherits_deadline_and_trace() {
+fn inner_call_inherits_deadline() {
     on_all_transports(async |_, [a, b]| {
         let here = a.spawn::<Relay>((), ()).await.unwrap();
         let there = b.spawn::<Relay>((), ()).await.unwrap();
-        let trace = TraceContext { trace_id: [7; 16], span_id: [8; 8], flags: 1 };
         let timeout = Duration::from_secs(2);
         for (first, second) in [(&here, &there), (&there, &here)] {
-            let call = a.handle::<Relay>(first).terms_of(second.clone()).trace(trace);
-            let (left, seen) = call.timeout(timeout).await.unwrap();
+            let call = a.handle::<Relay>(first).terms_of(second.clone());
+            let left = call.timeout(timeout).await.unwrap();
             // The remaining time is rounded up to milliseconds.
             assert!(!left.is_zero() && left <= timeout + Duration::from_millis(1), "{left:?}");
-            assert_eq!(seen, Some(trace));
         }
     });
 }

@@ -57,6 +57,10 @@ impl Servers {
         self.clients.iter_mut()
     }
 
+    pub(crate) fn is_busy(&self) -> bool {
+        self.clients.iter().any(StoreClient::is_busy)
+    }
+
     pub(crate) fn ready_at(&self) -> impl Iterator<Item = Time> {
         self.clients.iter().flat_map(StoreClient::ready_at)
     }

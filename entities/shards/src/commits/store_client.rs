@@ -319,6 +319,15 @@ impl StoreClient {
         commits.chain(reads).chain(announced).min().map(|since| now.since(since))
     }
 
+    /// Returns whether a request is queued or in flight.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.ready_at().next().is_some()
+            || self.opens.heads().next().is_some()
+            || self.reads.heads().next().is_some()
+            || self.commits.heads().chain(self.checks.heads()).next().is_some()
+            || self.due.heads().next().is_some()
+    }
+
     /// Takes the maximum, because one locked row can hold up an operation of each type.
     pub(crate) fn overdue(&self, now: Time) -> usize {
         let counts = [

@@ -802,6 +802,13 @@ impl<S: Shell> ShardEpoch<S> {
         self.advance_blocked(cx);
     }
 
+    pub(crate) fn skip_time(&mut self, cx: &mut Context<'_, S>, time: Duration) {
+        if let OwnRecord::Known(own) = &mut self.own {
+            own.skip_time(time);
+        }
+        self.keep_house(cx);
+    }
+
     pub(crate) fn keep_house(&mut self, cx: &mut Context<'_, S>) {
         match &mut self.own {
             // An operator may have repaired it.

@@ -274,6 +274,9 @@ pub enum Input<S: Shell> {
     Flush,
     /// The time of [`Shards::poll_timeout`](crate::Shards::poll_timeout) has come.
     Tick,
+    /// A test has moved the wall clock ahead by this time. Idempotency keys and idle entities age
+    /// by it too, although they normally trust only the monotonic clock.
+    TimeSkipped(Duration),
     /// The node has stopped. The machine releases all shards at once, and reports what is lost.
     Stop,
 }

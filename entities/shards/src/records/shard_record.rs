@@ -188,6 +188,10 @@ impl LiveShardRecord {
         self.saved.clock.saturating_add(now.since(self.saved_at))
     }
 
+    pub(crate) fn skip_time(&mut self, time: Duration) {
+        self.saved.clock = self.saved.clock.saturating_add(time);
+    }
+
     /// Covers the calls of a dedup table that goes. The result must commit with that removal.
     pub(crate) fn raise_watermark(&mut self, now: Time, high_watermark: u64) -> Row {
         self.saved.low_watermark = self.saved.low_watermark.max(high_watermark);

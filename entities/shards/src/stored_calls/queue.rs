@@ -39,7 +39,7 @@ impl Queue {
     }
 
     /// Returns a place before all rows that are due at `time`.
-    pub(crate) fn before(self, time: WallTime) -> DueRow {
+    pub fn before(self, time: WallTime) -> DueRow {
         DueRow {
             due: self.at(time),
             key: Key::from_parts(0, Blob::default()),

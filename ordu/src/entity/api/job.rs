@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future;
-use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Name, NameError};
 use ordu_shards::{JobId, JobRun};
@@ -154,11 +153,6 @@ impl<E: Entity> Job<E> {
     /// it after each step of a long job. An answered call to [its entity](Self::handle) counts too.
     pub fn progress(&self) {
         self.scope.fence.note_progress();
-    }
-
-    /// Returns the trace of the turn that has started the job. The calls of the job continue it.
-    pub fn trace(&self) -> Option<TraceContext> {
-        self.scope.run.call.trace
     }
 
     /// Returns whether the job is cancelled, or its deadline has passed. No attempt follows. The

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::Data;
 use crate::encoding::message::Message;
-use crate::instance::current::current_trace;
 use crate::node::Node;
 use crate::node::decoder::encode_for_store;
+use crate::telemetry::spans::current_trace;
 
 /// What a job returns: its result `T`, a final error `E`, or the reason for another attempt.
 pub type JobResult<T, E = String> = Result<T, JobError<E>>;
@@ -196,6 +196,10 @@ impl<E, O> JobCall<E, O> {
     pub fn grace(mut self, grace: Duration) -> Self {
         self.policy.grace = grace;
         self
+    }
+
+    pub(crate) fn key(&self) -> Result<Name, NameError> {
+        self.key.clone()
     }
 
     pub(crate) fn into_message(self) -> Message {

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::encoding::Data;
 use crate::encoding::codec::Codec;
 use crate::encoding::message::{AnyData, Message, open_pair};
-use crate::instance::current::current_trace;
 use crate::node::Node;
 use crate::node::decoder::on_node;
+use crate::telemetry::spans::current_trace;
 
 /// A method of the entity `E` that still lacks its last argument, a `V`. [`Turn::ask`] and
 /// [`Turn::start_job`] take it. A handle returns it for each method with `#[ordu(reply)]`.

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, mem};
 
-use ordu_core::messages::TraceContext;
 use ordu_core::transport::BoxFuture;
 use ordu_core::wire::PACKED_BYTES_MAX;
 use ordu_core::{Name, NameError, Time, WallTime};
@@ -20,7 +19,7 @@ use crate::entity::api::reply::ReplyTo;
 #[cfg(feature = "cron")]
 use crate::entity::api::schedule::Schedule;
 use crate::entity::call::entity_call::EntityCall;
-use crate::instance::current::{current_call, current_trace};
+use crate::instance::current::current_call;
 use crate::instance::kind::Kind;
 use crate::node::Node;
 use crate::process::context::Clock;
@@ -129,12 +128,6 @@ impl<E: Entity> Turn<E> {
     /// Returns when the caller stops waiting for the reply; `None` if the turn has no caller.
     pub fn deadline(&self) -> Option<Time> {
         current_call(|call| call.until)
-    }
-
-    /// Returns the position of the current call in a distributed trace, if the caller has set it
-    /// ([`EntityCall::trace`]). Messages, their replies and jobs continue that trace.
-    pub fn trace(&self) -> Option<TraceContext> {
-        current_trace()
     }
 
     /// Sends `call` as a message, which commits with this turn, and then **takes effect exactly
@@ -344,6 +337,18 @@ impl<E: Entity> Turn<E> {
 
     pub(crate) fn commits_on_error(&self) -> bool {
         self.commits_on_error
+    }
+
+    /// Returns what the turn has done to timers, messages and jobs so far, or why it has failed.
+    pub(crate) fn orders(&self) -> Result<&[Order], String> {
+        match &*lock(&self.end) {
+            Some(TurnEnd::Fail(reason)) => Err(reason.clone()),
+            Some(TurnEnd::Sleep | TurnEnd::Delete) | None => Ok(&self.orders),
+        }
+    }
+
+    pub(crate) fn deletes(&self) -> bool {
+        *lock(&self.end) == Some(TurnEnd::Delete)
     }
 
     /// Returns what the turn has done to timers, messages and jobs.

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ordu_core::messages::{AnswerWhen, TraceContext};
+use ordu_core::messages::AnswerWhen;
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, Name, NameError, RequestError};
 use ordu_shards::{
@@ -19,10 +19,10 @@ use crate::encoding::{Data, EncodingError, encode};
 use crate::entity::call::fence::{JobFence, Origin, check_write};
 use crate::entity::call::route::{self, Query};
 use crate::entity::store::Key;
-use crate::instance::current::current_trace;
 use crate::node::Node;
 use crate::node::decoder::{decode_on, encode_for_store};
 use crate::telemetry::observer::{Activity, Fact, Watch};
+use crate::telemetry::spans;
 
 /// The default timeout in a job. It outlasts a failover, because an error begins the job anew.
 const JOB_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +51,6 @@ struct UntypedEntityCall {
     key: Result<Name, NameError>,
     message: Message,
     timeout: Option<Duration>,
-    trace: Option<TraceContext>,
     idempotency_key: Option<Result<Name, NameError>>,
     only_reads: bool,
     ignores_error: bool,
@@ -72,7 +71,6 @@ impl<E, R> EntityCall<E, R> {
             key,
             message,
             timeout: None,
-            trace: None,
             idempotency_key: None,
             only_reads: false,
             ignores_error: false,
@@ -100,13 +98,6 @@ impl<E, R> EntityCall<E, R> {
     /// the latest. The messages and timers of a turn never expire, so they refuse a timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.untyped.timeout = Some(timeout);
-        self
-    }
-
-    /// Makes the call a part of a distributed trace. The entity reads the position in the trace
-    /// with [`Turn::trace`](crate::Turn::trace), and its calls, messages and jobs continue it.
-    pub fn trace(mut self, trace: TraceContext) -> Self {
-        self.untyped.trace = Some(trace);
         self
     }
 
@@ -143,13 +134,11 @@ impl<E, R> EntityCall<E, R> {
     /// This waits for one commit, and normally for no turn of the entity. It fails as an awaited
     /// call does, and an [idempotency key](Self::idempotency_key) lets you repeat it.
     pub fn send(self) -> BoxFuture<Result<(), EntityError>> {
-        let mut call = self.untyped;
-        if !call.node.runtime().is_simulated() {
-            return Box::pin(call.store());
-        }
-        let watch = call.watch(true);
-        call.timeout = watch.timeout(call.timeout);
-        Box::pin(simulate(call.node.clone(), watch, Box::pin(call.store())))
+        self.untyped.start(true, |call| Box::pin(call.store()))
+    }
+
+    pub(crate) fn key(&self) -> Result<Name, NameError> {
+        self.untyped.key.clone()
     }
 
     pub(crate) fn into_message(self) -> Message {
@@ -161,8 +150,7 @@ impl<E, R> EntityCall<E, R> {
         if self.untyped.key.as_ref() != Ok(own) {
             return Err("a timer calls its own entity; use `cx.handle()`".into());
         }
-        // A periodic timer would continue the trace of its turn for ever.
-        Ok(StoredCall { trace: self.untyped.trace, ..self.untyped.for_turn()? })
+        self.untyped.for_turn()
     }
 
     /// Returns the message that a turn commits.
@@ -172,9 +160,25 @@ impl<E, R> EntityCall<E, R> {
 }
 
 impl UntypedEntityCall {
+    /// Returns the future that `run` makes of this call, in its span and visible to a simulation.
+    fn start<T: Data>(
+        mut self,
+        is_send: bool,
+        run: fn(Self) -> BoxFuture<Result<T, EntityError>>,
+    ) -> BoxFuture<Result<T, EntityError>> {
+        let key = self.key.as_ref().ok().filter(|_| spans::are_enabled());
+        let span = key.map(|key| spans::call(self.kind, key, self.message.method()));
+        if !self.node.runtime().is_simulated() {
+            return spans::around_call(span, run(self));
+        }
+        let watch = self.watch(is_send);
+        self.timeout = watch.timeout(self.timeout);
+        Box::pin(simulate(self.node.clone(), watch, spans::around_call(span, run(self))))
+    }
+
     fn stored_call(&self) -> Result<StoredCall, RequestError> {
         let message = encode_for_store(&self.node, &self.message)?;
-        let trace = self.trace.or_else(current_trace);
+        let trace = spans::current_trace();
         Ok(StoredCall {
             method: self.message.method().into(),
             message,
@@ -220,7 +224,7 @@ impl UntypedEntityCall {
 
     fn options(&self) -> CallOptions {
         let timeout = self.timeout.or(self.origin.is_running_job().then_some(JOB_TIMEOUT));
-        CallOptions::for_message(&self.node, Some(AnswerWhen::Handled), timeout, self.trace)
+        CallOptions::for_message(&self.node, Some(AnswerWhen::Handled), timeout)
     }
 
     async fn store(mut self) -> Result<(), EntityError> {
@@ -282,13 +286,7 @@ impl<E, R: Data> IntoFuture for EntityCall<E, R> {
     type IntoFuture = BoxFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let mut call = self.untyped;
-        if !call.node.runtime().is_simulated() {
-            return Box::pin(call.reply());
-        }
-        let watch = call.watch(false);
-        call.timeout = watch.timeout(call.timeout);
-        Box::pin(simulate(call.node.clone(), watch, Box::pin(call.reply())))
+        self.untyped.start(false, |call| Box::pin(call.reply()))
     }
 }
 

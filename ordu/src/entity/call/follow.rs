@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use ordu_core::transport::BoxFuture;
-use ordu_core::{Blob, Name, NameError, RequestError, Time};
-use ordu_shards::{EntityError, FeedReply, UnknownCause};
+use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
+use ordu_shards::{EntityError, FeedReply, NotRunCause, UnknownCause};
 use tokio::select;
 
 use crate::call::options::CallOptions;
@@ -28,6 +28,7 @@ use crate::entity::collections::value::decode_followed;
 use crate::entity::collections::{Cursor, LogHeader, Position, PositionError, entry_number};
 use crate::entity::node_state::tails::{LogName, Page, Tail, TailWriter};
 use crate::node::Node;
+use crate::telemetry::spans;
 
 /// How long a follower tries to reach its entity before it reports an error.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -120,6 +121,51 @@ impl<T: Data> Follower<T> {
     pub async fn next(&mut self) -> Option<Result<(Position, T), FollowError>> {
         StreamExt::next(self).await
     }
+
+    /// Waits for the next entry that `matches`, and returns it. Stored entries count too, so it
+    /// does not matter whether the event happens before or after this call.
+    ///
+    /// The wait continues while the entity sleeps, moves or fails over, and through outages of any
+    /// length. To limit it, wrap it in `tokio::time::timeout`. Entries that the log had dropped
+    /// before the wait began are not seen.
+    ///
+    /// ```
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     events: ordu::Log<String>,
+    /// }
+    ///
+    /// #[ordu::entity(kind = "order")]
+    /// impl Order {
+    ///     fn events(&self) -> &ordu::Log<String> {
+    ///         &self.events
+    ///     }
+    /// }
+    ///
+    /// # async fn wait(order: OrderHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// order.events().wait_for(|event| event == "done").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if waiting longer would not help: the log is deleted, an unread entry is truncated or
+    /// cannot be decoded, the entity rejects the method, or this node stops.
+    pub async fn wait_for(
+        &mut self,
+        mut matches: impl FnMut(&T) -> bool,
+    ) -> Result<T, FollowError> {
+        while let Some(next) = self.next().await {
+            match next {
+                Ok((_, entry)) if matches(&entry) => return Ok(entry),
+                Err(error) if !error.is_transient() => return Err(error),
+                Ok(_) | Err(_) => (),
+            }
+        }
+        let reason = "this subscriber has already ended with an error; create a new one".into();
+        Err(EntityError::from(NotRunCause::Invalid { reason }).into())
+    }
 }
 
 impl<T: Data> Stream for Follower<T> {
@@ -148,6 +194,23 @@ impl<T> fmt::Debug for Follower<T> {
 }
 
 impl FollowError {
+    /// Returns whether the error comes from an outage or an overload, which pass by themselves.
+    fn is_transient(&self) -> bool {
+        let Self::Call(error) = self else { return false };
+        match error {
+            EntityError::NotRun(NotRunCause::Undelivered(cause)) => {
+                !matches!(&**cause, CallError::Request(error) if *error != RequestError::NotReady)
+            }
+            EntityError::NotRun(cause) => {
+                error.is_overloaded() || matches!(cause, NotRunCause::NoShard { .. })
+            }
+            EntityError::RolledBack { .. } => false,
+            EntityError::Unknown(cause) => {
+                !matches!(cause, UnknownCause::Interrupted | UnknownCause::MalformedReply { .. })
+            }
+        }
+    }
+
     fn is_final(&self) -> bool {
         match self {
             Self::Position(_) | Self::Undecodable { .. } => true,
@@ -300,7 +363,11 @@ impl Source {
         let mut message = method.to_vec();
         encode_onto(&cursor, &mut message).map_err(RequestError::from)?;
         let now = self.node.runtime().now();
-        let options = CallOptions { delays_leave: false, ..CallOptions::new(now, TIMEOUT) };
+        let options = CallOptions {
+            delays_leave: false,
+            trace: spans::current_trace(),
+            ..CallOptions::new(now, TIMEOUT)
+        };
         let query = Query::Feed(message.into());
         let reply = route::request(&self.node, self.kind.into(), key, query, &options).await?;
         let malformed = |reason| {

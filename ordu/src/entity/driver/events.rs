@@ -30,12 +30,16 @@ pub(super) fn report(node: &Node, event: &Event) {
         EventKind::RecordDamaged(reason) => {
             node.record_undecodable(format!("entity {key} of kind {kind:?}: {reason}"));
         }
-        EventKind::Halted => tracing::error!(
+        EventKind::Halted => tracing::error!(parent: None,
             shard = %event.shard,
             "the store has lost answered writes; the shard halts until an operator accepts that"
         ),
         EventKind::LossAccepted => {
-            tracing::warn!(shard = %event.shard, "an operator has accepted the loss of writes");
+            tracing::warn!(
+                parent: None,
+                shard = %event.shard,
+                "an operator has accepted the loss of writes"
+            );
         }
         EventKind::Opened { .. }
         | EventKind::TurnBegan { .. }

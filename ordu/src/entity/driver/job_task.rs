@@ -7,6 +7,7 @@ use ordu_core::Name;
 use ordu_shards::{AttemptId, EntityId, Input, JobAttempt, JobReport, JobRun, JobVerdict};
 use tokio::select;
 use tokio::sync::{Notify, SetOnce};
+use tracing::Instrument;
 
 use crate::entity::api::job::{JobNotices, JobScope};
 use crate::entity::call::fence::JobFence;
@@ -16,6 +17,7 @@ use crate::entity::execution::kind::EntityKind;
 use crate::entity::execution::turn::shortened;
 use crate::telemetry::drops::Dropped;
 use crate::telemetry::repeats::counted;
+use crate::telemetry::spans;
 use crate::util::panics::{Contained, catch_future};
 
 /// The pause before a report is retried.
@@ -77,7 +79,7 @@ impl JobTask {
         Arc::clone(driver.node.runtime()).spawn(Box::pin(async move {
             let attempt = async {
                 let report = match self.run.take() {
-                    Some(run) => self.attempt(&driver, *run).await,
+                    Some(run) => self.traced_attempt(&driver, *run).await,
                     None => JobReport::Withdrawn,
                 };
                 self.report_surely(&driver, report).await;
@@ -85,6 +87,18 @@ impl JobTask {
             };
             driver.node.until_stopped(attempt).await;
         }));
+    }
+
+    async fn traced_attempt(&self, driver: &ShardDriver, run: JobRun) -> JobReport {
+        let span =
+            spans::job(self.kind.name(), &self.key, &run.call.method, run.attempt, run.call.trace);
+        let report = self.attempt(driver, run).instrument(span.clone()).await;
+        if let JobReport::Failed(error) | JobReport::Refused(error) | JobReport::Broken(error) =
+            &report
+        {
+            spans::fail(&span, error);
+        }
+        report
     }
 
     async fn attempt(&self, driver: &ShardDriver, run: JobRun) -> JobReport {

@@ -193,6 +193,12 @@ impl ShardDriver {
         (node.entity_store().local_shards()? as Arc<dyn Any + Send + Sync>).downcast().ok()
     }
 
+    /// Returns whether a turn runs, or a request to the store is open.
+    pub(super) fn is_busy(&self) -> bool {
+        let state = lock(&self.state);
+        !state.turns.is_empty() || state.machine.as_ref().is_some_and(Shards::waits_for_store)
+    }
+
     pub(super) fn overdue_operations(&self, now: Time) -> Vec<(u32, usize)> {
         self.read(|machine| machine.overdue_operations(now))
     }

@@ -12,17 +12,20 @@ use ordu_shards::store::Selection;
 use ordu_shards::{Finished, Input, Outcome, Reply, Rows, Turn, TurnId, Work};
 use tokio::select;
 use tokio::sync::SetOnce;
+use tracing::Span;
 
+use crate::encoding::message::Message;
 use crate::entity::collections::turn_rows::{RowSource, TurnRows};
 use crate::entity::driver::combiner::submit;
 use crate::entity::driver::{Duty, ShardDriver, ShardProcess, turn_facts};
 use crate::entity::execution::turn::{
     LaterReply, NodeShell, TurnRun, encode_reply, panicked, seed_of,
 };
-use crate::instance::current::{Aside, Caller, run_as};
+use crate::instance::current::{Aside, Caller, Waiting, run_as};
 use crate::instance::gate::{Barrier, Gate};
 use crate::node::Node;
 use crate::telemetry::drops::Dropped;
+use crate::telemetry::spans;
 use crate::util::locks::lock;
 use crate::util::panics::{Contained, catch_future};
 
@@ -68,11 +71,12 @@ impl TurnTask {
         let seed = seed_of(&self.turn);
         let state = self.turn.state.clone();
         let rows = TurnRows::new(Arc::clone(&self.signals) as _, generation, seed, state);
+        let span = spans::are_enabled().then(|| span_of(&self.turn));
         let mut run = TurnRun::new(&mut self.turn, local, kind.methods(), gate, Arc::clone(&rows));
         let outcome = if is_late {
             Outcome::TooLate
         } else {
-            let mut code = Contained::new(kind.run()(&mut run));
+            let mut code = Contained::new(spans::around(span.as_ref(), kind.run()(&mut run)));
             match self.signals.guard(deadline, rows.run(code.as_mut())).await {
                 Ok(result) => result.and_then(|result| result).unwrap_or_else(Outcome::Failed),
                 Err(Interruption::Panic(message)) => Outcome::Failed(panicked(&message)),
@@ -90,6 +94,11 @@ impl TurnTask {
             }
         }
         let later = later.filter(|_| matches!(outcome, Outcome::Finished(_)));
+        let later =
+            later.map(|later| Contained::new(spans::around(span.as_ref(), later.into_inner())));
+        if let Some(span) = span {
+            end_span(&span, &outcome);
+        }
         let mut next = None;
         let value = self.turn.value.take();
         for duty in submit(driver, Some(Input::TurnEnded { turn: id, value, outcome })) {
@@ -128,6 +137,34 @@ impl TurnTask {
             driver.node.reporter().record_drop(Dropped::Task, kind, key, cause, 1);
         }
         driver.handle(Input::Replied { turn: signals.id, reply });
+    }
+}
+
+fn span_of(turn: &Turn<NodeShell>) -> Span {
+    let encoded;
+    let caller = turn.context.as_ref().and_then(Waiting::trace);
+    let (method, cause) = match &turn.work {
+        Work::Start => ("#start", caller),
+        Work::Stop => ("#stop", caller),
+        Work::Edit(_) => ("#edit", caller),
+        Work::Call { message, .. } => {
+            encoded = Message::Encoded(message.clone().into());
+            (encoded.method(), caller)
+        }
+        Work::Timer(timer, _) => (timer.call.method.as_str(), timer.call.trace),
+        Work::Message(sent) => (sent.call.method.as_str(), sent.call.trace),
+    };
+    spans::turn(turn.entity.shard.kind(), turn.entity.key.bytes(), method, cause)
+}
+
+fn end_span(span: &Span, outcome: &Outcome<NodeShell>) {
+    match outcome {
+        Outcome::Finished(_) => (),
+        Outcome::Erred { error, .. } => spans::fail(span, error),
+        Outcome::Failed(cause) => spans::fail(span, cause),
+        Outcome::Refused(failure) => spans::fail(span, failure),
+        Outcome::TimedOut => spans::fail(span, &"the turn timed out or was cancelled"),
+        Outcome::TooLate => spans::fail(span, &"the call was refused because of overload"),
     }
 }
 

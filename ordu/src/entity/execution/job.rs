@@ -55,7 +55,7 @@ fn run_observed(scope: JobScope, attempt: JobFn, kind: &str) -> BoxFuture<JobRep
 fn attempt<E: Entity>(scope: JobScope) -> BoxFuture<JobReport> {
     Box::pin(async move {
         let message = Message::Encoded(scope.run.call.message.clone().into());
-        let caller = Caller::aside(Aside::Job(Arc::default())).with_trace(scope.run.call.trace);
+        let caller = Caller::aside(Aside::Job(Arc::default()));
         let (name, offset) = message.header().map_or(("", 0), |((_, name), at)| (name, at));
         let Some(handler) = E::JOBS.iter().find(|handler| handler.name == name) else {
             return JobReport::Refused(format!("this release has no job {name:?}"));

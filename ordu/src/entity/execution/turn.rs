@@ -250,13 +250,8 @@ impl<E: Entity> Awake<E> {
     }
 
     fn caller(&self, run: &TurnRun<'_>) -> Caller {
-        let trace = match &run.turn.work {
-            Work::Message(sent) => sent.call.trace,
-            Work::Timer(timer, _) => timer.call.trace,
-            Work::Start | Work::Call { .. } | Work::Stop | Work::Edit(_) => None,
-        };
         let waiting = run.turn.context.clone();
-        Caller::of_entity(E::KIND, self.cx.key(), waiting, Arc::clone(&run.gate)).with_trace(trace)
+        Caller::of_entity(E::KIND, self.cx.key(), waiting, Arc::clone(&run.gate))
     }
 
     /// Returns what the code has asked of its context. Fails if it has misused that context, even
@@ -281,7 +276,8 @@ impl<E: Entity> Awake<E> {
         reply: Reply,
     ) -> TurnResult {
         let end = self.take_end(run)?;
-        let orders = self.cx.take_orders();
+        let mut orders = self.cx.take_orders();
+        end_recurring_traces(&mut orders, &run.turn.work);
         let starts_job = orders.iter().any(|order| matches!(order, Order::StartJob(_)));
         if starts_job && run.turn.work == Work::Start {
             let reason = "its start hook runs at each wake, so it cannot start a job; start the \
@@ -399,6 +395,19 @@ impl<'a> TurnRun<'a> {
             cause,
             seed: seed_of(self.turn),
         })
+    }
+}
+
+/// A timer continues the trace of the turn that sets it. For a timer that recurs, or that sets
+/// itself again, such a trace would grow for ever. Each of those firings starts a new trace
+/// instead.
+fn end_recurring_traces(orders: &mut [Order], work: &Work) {
+    for order in orders {
+        if let Order::SetTimer(timer) = order
+            && (timer.repeat != Repeat::Never || matches!(work, Work::Timer(..)))
+        {
+            timer.call.trace = None;
+        }
     }
 }
 

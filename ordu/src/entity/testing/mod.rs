@@ -2,6 +2,8 @@
 
 pub(crate) mod rows;
 pub(crate) mod sandbox;
+pub(crate) mod time;
+pub(crate) mod turn;
 
 use crate::builder::test::node;
 use crate::entity::api::Entity;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use ordu::inspect::Problem;
 use ordu::store::Fault;
-use ordu::{EntityError, Node, NodeBuilder, NotRunCause, RollbackCause, TraceContext, Turn};
+use ordu::{EntityError, Node, NodeBuilder, NotRunCause, RollbackCause, Turn};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, interval, sleep};
 
@@ -28,7 +28,6 @@ struct Account {
     deposits: Vec<i64>,
     /// Each receiver, with its balance after a deposit.
     receipts: Vec<(String, i64)>,
-    traces: Vec<Option<TraceContext>>,
 }
 
 #[ordu::entity(kind = "account", env = Bank)]
@@ -64,15 +63,13 @@ impl Account {
             cx.sleep(cx.env().deposit_takes).await;
         }
         assert!(amount != 13 || !cx.env().is_unlucky.load(Relaxed), "13 is unlucky");
-        self.traces.extend(cx.trace().map(Some));
         self.deposits.push(amount);
         self.balance += amount;
         self.balance
     }
 
     #[ordu(reply)]
-    fn receipt(&mut self, from: String, balance: i64, cx: &Turn<Self>) {
-        self.traces.extend(cx.trace().map(Some));
+    fn receipt(&mut self, from: String, balance: i64) {
         self.receipts.push((from, balance));
     }
 
@@ -90,10 +87,6 @@ impl Account {
 
     fn receipts(&self) -> Vec<(String, i64)> {
         self.receipts.clone()
-    }
-
-    fn traces(&self) -> Vec<Option<TraceContext>> {
-        self.traces.clone()
     }
 }
 
@@ -226,15 +219,12 @@ async fn commit_whose_answer_is_lost_sends_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reply_reaches_only_the_life_that_has_asked_and_continues_the_trace() {
+async fn reply_reaches_only_the_life_that_has_asked() {
     let (rig, node) = Bank::taking(1_000).lone_node().await;
     let ann = account(&node, "ann");
-    let trace = TraceContext { trace_id: [1; 16], span_id: [2; 8], flags: 1 };
-    ann.transfer_with_receipt("bob".into(), 5).trace(trace).await.unwrap();
+    ann.transfer_with_receipt("bob".into(), 5).await.unwrap();
     pass(2).await;
     assert_eq!(ann.receipts().await, Ok(vec![("bob".into(), 5)]));
-    assert_eq!(ann.traces().await, Ok(vec![Some(trace)]));
-    assert_eq!(account(&node, "bob").traces().await, Ok(vec![Some(trace)]));
 
     ann.transfer_with_receipt("bob".into(), 6).await.unwrap();
     ann.as_handle().delete().await.unwrap();
