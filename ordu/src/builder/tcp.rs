@@ -72,7 +72,8 @@ impl NodeBuilder {
 
     /// Sets the secrets or the certificate of the node, in place of earlier credentials or files.
     /// [`Admin::set_credentials`](crate::admin::Admin::set_credentials) replaces them later. A
-    /// [custom transport](Self::transport) does not use this setting.
+    /// [custom transport](Self::transport) has its own credentials, so `start` refuses this
+    /// setting.
     pub fn credentials(mut self, credentials: impl Into<Credentials>) -> Self {
         self.tcp.credentials = Some(credentials.into());
         self.credential_files = None;
@@ -109,6 +110,11 @@ impl NodeBuilder {
     pub(super) async fn bind(
         &mut self,
     ) -> Result<(Arc<dyn Transport>, Arc<dyn Runtime>), StartNodeError> {
+        let has_credentials = self.tcp.credentials.is_some() || self.credential_files.is_some();
+        if self.transport.is_some() && has_credentials {
+            let source = "a custom transport would ignore them; give them to the transport".into();
+            return Err(StartNodeError::Invalid { what: "credentials".into(), source });
+        }
         match (self.transport.take(), self.runtime.take()) {
             (Some(transport), Some(runtime)) => return Ok((transport, runtime)),
             (Some(transport), None) => return Ok((transport, runtime()?)),
@@ -140,4 +146,16 @@ pub(super) fn runtime() -> Result<Arc<TokioNet>, StartNodeError> {
     let handle = Handle::try_current()
         .map_err(|source| StartNodeError::NoRuntime { source: source.into() })?;
     Ok(Arc::new(TokioNet::new(handle)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn secret_that_the_transport_would_ignore_is_refused() {
+        let secret = Secret::new([7; 32]).unwrap();
+        let error = crate::test::node().secret(secret).start().await.unwrap_err();
+        assert_eq!(error.to_string(), "invalid credentials");
+    }
 }

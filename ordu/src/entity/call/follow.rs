@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use ordu_core::transport::BoxFuture;
 use ordu_core::{Blob, CallError, Name, NameError, RequestError, Time};
-use ordu_shards::{EntityError, FeedReply, NotRunCause, UnknownCause};
+use ordu_shards::{EntityError, FeedReply, NotRunCause, RollbackCause, UnknownCause};
 use tokio::select;
 
 use crate::call::options::CallOptions;
@@ -28,6 +28,7 @@ use crate::entity::collections::value::decode_followed;
 use crate::entity::collections::{Cursor, LogHeader, Position, PositionError, entry_number};
 use crate::entity::node_state::tails::{LogName, Page, Tail, TailWriter};
 use crate::node::Node;
+use crate::telemetry::repeats::counted;
 use crate::telemetry::spans;
 
 /// How long a follower tries to reach its entity before it reports an error.
@@ -129,6 +130,10 @@ impl<T: Data> Follower<T> {
     /// length. To limit it, wrap it in `tokio::time::timeout`. Entries that the log had dropped
     /// before the wait began are not seen.
     ///
+    /// A deleted entity looks like one that has not been created yet, so a wait that begins after
+    /// the deletion does not end. If callers wait for a last entry, delete the entity from a later
+    /// timer.
+    ///
     /// ```
     /// #[derive(Default, serde::Serialize, serde::Deserialize)]
     /// struct Order {
@@ -150,8 +155,8 @@ impl<T: Data> Follower<T> {
     ///
     /// # Errors
     ///
-    /// Fails if waiting longer would not help: the log is deleted, an unread entry is truncated or
-    /// cannot be decoded, the entity rejects the method, or this node stops.
+    /// Fails if waiting longer would not help: a log with entries is deleted, an unread entry is
+    /// truncated or cannot be decoded, the entity rejects the method, or this node stops.
     pub async fn wait_for(
         &mut self,
         mut matches: impl FnMut(&T) -> bool,
@@ -160,7 +165,8 @@ impl<T: Data> Follower<T> {
             match next {
                 Ok((_, entry)) if matches(&entry) => return Ok(entry),
                 Err(error) if !error.is_transient() => return Err(error),
-                Ok(_) | Err(_) => (),
+                Err(error) => self.state.log_retry(&error),
+                Ok(_) => (),
             }
         }
         let reason = "this subscriber has already ended with an error; create a new one".into();
@@ -204,7 +210,15 @@ impl FollowError {
             EntityError::NotRun(cause) => {
                 error.is_overloaded() || matches!(cause, NotRunCause::NoShard { .. })
             }
-            EntityError::RolledBack { .. } => false,
+            // A start hook can fail because something that it needs is down.
+            EntityError::RolledBack { cause, .. } => matches!(
+                cause,
+                RollbackCause::StartFailed { .. }
+                    | RollbackCause::TimedOut { .. }
+                    | RollbackCause::Backlog { .. }
+                    | RollbackCause::CleanupBehind { .. }
+                    | RollbackCause::StoreFull
+            ),
             EntityError::Unknown(cause) => {
                 !matches!(cause, UnknownCause::Interrupted | UnknownCause::MalformedReply { .. })
             }
@@ -222,6 +236,13 @@ impl FollowError {
 type Entry<'a> = Result<(&'a Node, Position, Blob), FollowError>;
 
 impl State {
+    fn log_retry(&self, error: &FollowError) {
+        let Self::Ready(reader) = self else { return };
+        let Source { node, kind, name: (key, _) } = &reader.source;
+        let repeats = node.reporter().repeats();
+        counted!(repeats, warn, "cannot read a log; `wait_for` keeps trying", kind, %key, %error);
+    }
+
     fn poll_entry(&mut self, context: &mut Context<'_>) -> Poll<Option<Entry<'_>>> {
         if matches!(self, Self::Ready(reader) if reader.page.is_empty())
             && let Self::Ready(mut reader) = std::mem::replace(self, Self::Ended(None))

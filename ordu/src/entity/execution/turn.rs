@@ -401,10 +401,14 @@ impl<'a> TurnRun<'a> {
 /// A timer continues the trace of the turn that sets it. For a timer that recurs, or that sets
 /// itself again, such a trace would grow for ever. Each of those firings starts a new trace
 /// instead.
+///
+/// The same goes for hooks. They can set the same timer at every wake, and a new trace would turn
+/// that into a write.
 fn end_recurring_traces(orders: &mut [Order], work: &Work) {
     for order in orders {
         if let Order::SetTimer(timer) = order
-            && (timer.repeat != Repeat::Never || matches!(work, Work::Timer(..)))
+            && (timer.repeat != Repeat::Never
+                || matches!(work, Work::Timer(..) | Work::Start | Work::Stop))
         {
             timer.call.trace = None;
         }

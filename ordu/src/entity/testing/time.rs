@@ -25,11 +25,12 @@ const SECOND: Duration = Duration::from_secs(1);
 ///
 /// Timers, schedules and retries run in their order, and each sees its own due time in
 /// [`Turn::wall_time`](crate::Turn::wall_time). The messages and jobs that they start run before
-/// the next jump. Idempotency keys expire, and idle entities go to sleep.
+/// the next jump. Idempotency keys expire, and a long jump puts idle entities to sleep.
 ///
-/// The cost depends on the number of firings and of shards, and not on `duration`. Use it in a
-/// `#[tokio::test(start_paused = true)]`, because time passes normally while a turn or a job waits.
-/// The monotonic clock does not jump, so timeouts and the timers of children are not affected.
+/// Only idle time is skipped, so the cost depends on the number of firings and of shards. While a
+/// turn or a job waits, time passes normally; use `#[tokio::test(start_paused = true)]` to make
+/// that fast. The monotonic clock does not jump, so timeouts and the timers of children are not
+/// affected. Each test node has its own clock, which begins on 2030-01-01.
 ///
 /// ```
 /// use std::time::Duration;

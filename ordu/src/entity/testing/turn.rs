@@ -21,8 +21,9 @@ use crate::process::kind_of;
 /// Returns a context for the entity `key`, with which a test calls a method as a plain function.
 ///
 /// Messages, timers and jobs are only recorded, so the test needs neither a store nor the other
-/// kinds. Nothing is committed or rolled back, and a call that the method awaits fails. To test
-/// those things, use a [node](crate::test::node).
+/// kinds. Nothing is committed or rolled back, so size limits and duplicate job names are not
+/// checked, and a call that the method awaits fails. To test those things, use a
+/// [node](crate::test::node).
 ///
 /// ```
 /// #[derive(Default, serde::Serialize, serde::Deserialize)]
